@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from paxos.machine.context import Context
     from paxos.machine.replicated import Replicated
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
+    from paxos.machine.tables.table import Table
     from paxos.members.member_table import Member, Members
     from paxos.node.founding import init
     from paxos.release import __version__ as __version__
@@ -119,6 +120,7 @@ __all__ = [
     "SyncGroup",
     "SyncNode",
     "SyncSubscription",
+    "Table",
     "Transient",
     "Tuning",
     "UnknownGroup",
@@ -147,6 +149,7 @@ _MODULES = {
     "machine.context": ("Context",),
     "machine.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
+    "machine.tables.table": ("Table",),
     "members.member_table": ("Member", "Members"),
     "node.founding": ("init",),
     "status": ("BackupInfo", "GroupInfo", "Leader", "NodeStatus"),

@@ -178,8 +178,8 @@ class ResultNotKept(Applied):
 class CommandFailed(Applied):
     """A command has raised an exception that it does not declare. A copy of the exception is in ``__cause__``.
 
-    The command may be half done, because its changes before the exception stay. The nodes continue. Their alarm
-    ``command-failed`` has the traceback.
+    In a class with a :class:`Table`, the command has changed nothing. In another class, its changes before the exception stay.
+    The nodes continue. Their alarm ``command-failed`` has the traceback.
     """
 
 

@@ -27,9 +27,10 @@ from paxos.errors import CheckpointFailed
 from paxos.logger import logger
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, stores_state
+from paxos.machine.tables.stored import tables_in
 from paxos.system.deploy.code_in_force import CodeInForce
 from paxos.system.machines import Machines
-from paxos.system.records import Check
+from paxos.system.records import SYSTEM, Check
 from paxos.tasks.background import Background, Workers
 
 #: Function that the maker calls at the end. After success, the function gets the manifest and None, and the checkpoint
@@ -105,6 +106,7 @@ class Maker:
     The mirror reads the values from the log, so the node continues to apply values. Without a mirror, the state
     machines write their state on the thread that applies values. The checkpoint is then completed and verified in the
     background. If the log is long, and the snapshot takes only a moment, a copy in memory takes the place of the mirror.
+    That also holds for tables of any size.
     A state machine may also only pin its state, and return a function that writes it. That function runs on ``workers``.
 
     ``factory`` creates the state machines of the mirror. None: no mirror. A mirror is also impossible if the state
@@ -203,11 +205,12 @@ class Maker:
             taken(None, None)
 
     def _tries_memory(self, newest: Manifest | None) -> bool:
+        only_pins = all([tables_in(serving(each)) for id_, each in self._applied.by_id.items() if id_ != SYSTEM])
+        may_fit = newest is None or newest.raw_size <= self._holdable
         return (
             self._rate is None  # this limit would keep the copy in memory for long
             and not self._engine.alone  # no other node checks the results and the state, so the mirror must
-            and self._engine.node.log_used() >= LONG_LOG
-            and (newest is None or newest.raw_size <= self._holdable)
+            and (only_pins or (may_fit and self._engine.node.log_used() >= LONG_LOG))
             and can_be_held(self._applied.by_id)
         )
 

@@ -20,7 +20,7 @@ from paxos.checkpoints.checkpoint import CheckpointStore, Manifest, StreamWriter
 from paxos.checkpoints.progress import Copy
 from paxos.errors import ConfigError
 from paxos.logger import logger
-from paxos.machine.replicated import Replicated, storing
+from paxos.machine.replicated import Replicated, begin_snapshot, storing
 from paxos.machine.statemachine import StateMachine, has_snapshot
 from paxos.system.group_table import GroupTable
 from paxos.system.records import SYSTEM
@@ -71,7 +71,10 @@ class TooLong(Exception):
 
 
 class Held:
-    """Snapshots in memory. They may take ``room`` bytes, and ``seconds`` of the processor time of the present thread."""
+    """Snapshots in memory. They may take ``room`` bytes, and ``seconds`` of the processor time of the present thread.
+
+    The rows of a :class:`paxos.Table` are only pinned, so they do not count.
+    """
 
     def __init__(self, room: int, seconds: float) -> None:
         # The system gets this memory back at once. The allocator would keep a part of it.
@@ -79,6 +82,8 @@ class Held:
         self._until = time.thread_time() + seconds
         #: For each id of a state machine: its stream, and its table of groups or None.
         self.parts: dict[int, tuple[memoryview, bytes | None]] = {}
+        self._pinned: dict[int, Callable[[], object] | None] = {}
+        self._stream: StreamWriter | None = None
         #: The bytes that the snapshots have written, or tried to write.
         self.size = 0
 
@@ -86,10 +91,18 @@ class Held:
         """Calls ``snapshot()`` of every state machine. Raises TooLong. :func:`can_be_held` must be true."""
         for id_, machine in machines.items():
             start = self.size
-            storing(machine).snapshot(self)
+            self._pinned[id_] = begin_snapshot(machine, self)
             self.parts[id_] = memoryview(self._memory)[start : self.size], _table_of(machine)
 
+    def write_pinned(self, id_: int, stream: StreamWriter) -> None:
+        """Writes what follows after the part of a state machine."""
+        self._stream = stream
+        if (write := self._pinned.pop(id_)) is not None:
+            write()
+
     def write(self, data: Buffer, /) -> int:
+        if self._stream is not None:
+            return self._stream.write(data)
         self.size += memoryview(data).nbytes
         if self.size > len(self._memory) or time.thread_time() > self._until:
             raise TooLong
@@ -121,7 +134,7 @@ class Writing:
             if not has_snapshot(machine):
                 raise ConfigError(f"{type(machine).__name__} cannot be put into a checkpoint: it has no snapshot()")
             stream = self._writer.stream(id_)
-            if callable(function := storing(machine).snapshot(stream)):
+            if callable(function := begin_snapshot(machine, stream)):
                 self._functions.append((function, stream))
             else:
                 stream.close()
@@ -143,6 +156,7 @@ class Writing:
         for id_, (data, table) in held.parts.items():
             with self._writer.stream(id_) as stream:
                 stream.write(data)
+                held.write_pinned(id_, stream)
             self._add_table(table)
 
     def _add_table(self, table: bytes | None) -> None:

@@ -4,6 +4,7 @@ cdef class Access:
     cdef frozenset skipped
     cdef bint has_dict
     cdef bint is_set
+    cdef bint is_value
     cdef bint is_enum
     cdef bint is_flag
     cdef int leaf                   # the index in LEAVES, or -1

@@ -5,7 +5,7 @@ import enum
 from cpython.dict cimport PyDict_GetItem
 from cpython.object cimport PyObject
 
-from paxos.codec.classes import describe, type_name
+from paxos.codec.classes import describe, is_value, type_name
 from paxos.codec.errors import Unstorable
 from paxos.codec.leaves import leaf_of
 
@@ -32,6 +32,7 @@ cdef class Access:
         self.slots = tuple([slot for slot in description.slots.items() if slot[0] not in self.skipped])
         self.has_dict = kind.__dictoffset__ != 0
         self.is_set = issubclass(kind, (set, frozenset))
+        self.is_value = is_value(kind)
 
     cdef tuple gather(self, object value, list values):
         """Appends the stored attributes of an object to `values`, and returns their names."""

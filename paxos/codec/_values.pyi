@@ -8,6 +8,9 @@ from paxos.codec.containers import Container
 SUMMED: Final[bytes]
 """The first byte of a result of which only the first five bytes are compared between nodes. No value begins with it."""
 
+FIELD_TAG: Final[bytes]
+"""In a row, the first byte of the tag of a field."""
+
 @final
 class Layout:
     """A class, and the names of the attributes that one of its objects has. ``text`` names both in the bytes.
@@ -36,6 +39,11 @@ class Layout:
         places: tuple[int, ...] | None = None,
         blank: Callable[[object], list[object]] | None = None,
     ) -> None: ...
+    def for_row(self, defaults: tuple[bytes | None, ...], tags: tuple[bytes, ...]) -> Layout:
+        """Makes this a layout for rows. A field with a default is left out, or follows its tag of three bytes.
+
+        For a writer, ``places`` then has the index of each name among the attributes of the object.
+        """
 
 def set_attribute(target: object, name: str, setter: object, value: object) -> None:
     """Sets an attribute without calling code of the class. For ``setter``, see :class:`Layout`."""
@@ -59,6 +67,8 @@ class Codec:
         """``compared``: nodes compare this result. It may then begin with :data:`SUMMED`, a checksum, and ``v``."""
 
     def decode_result(self, data: bytes, start: int = 0) -> Any: ...
+    def encode_row(self, row: object) -> bytes: ...
+    def decode_row(self, data: bytes) -> Any: ...
     def write_state(
         self, root: object, write: Callable[[bytes], object], replace: Callable[[Any], object] | None = None
     ) -> None:

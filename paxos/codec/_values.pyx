@@ -18,6 +18,7 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
 from paxos.codec._objects cimport Access, access_of, int_bytes
 
+import json
 from collections import deque
 
 import msgspec
@@ -38,10 +39,12 @@ cdef enum:
     # The bytes below NONE are the numbers from 0 to 127.
     NONE = 0x80
     FALSE, TRUE, INT, BIG_INT, FLOAT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, MEMBER, CLASS, SHARED, AGAIN, DEFAULT
+    FIELD, END      # only in rows
 
 # With checks of overflow, Cython cannot translate an operator in an enum.
 cdef enum:
     DEEPEST = 100
+    TAG = 3                     # bytes before a field of a row that has another value than its default
     MOST_REPEATED = 0x40000     # values that shared parts may add to a call, if each part counts at each of its places
     LARGEST_KEY = 0x400000      # values
     PIECE = 0x100000            # bytes of a state that are written at once
@@ -53,15 +56,18 @@ cdef enum:
     LARGEST = 0x40000000        # bytes of arguments or of a result
 
 cdef enum Mode:
-    ARGUMENTS, RESULT, STATE
+    ARGUMENTS, RESULT, STATE, ROW
 
 SUMMED = b"\xc1"
+FIELD_TAG = bytes([FIELD])
 
 #: Stands in a container until the item is read. The garbage collector stops tracking a tuple that holds only None.
 cdef list UNREAD = []
 #: Many commands return None, a bool or a small number. Such a result needs no Writer and no Reader.
 cdef tuple OF_ONE_BYTE = (*range(<int>NONE), None, False, True)
 cdef tuple ONE_BYTE = tuple([bytes([byte]) for byte in range(len(OF_ONE_BYTE))])
+#: The bits of a computed NaN depend on the processor.
+cdef bytes ONE_NAN = bytes.fromhex("000000000000f87f")
 cdef object BY_ADDRESS = object.__hash__
 cdef object DICTS = containers.CONTAINERS[dict]
 cdef tuple LEAVES = leaves.LEAVES
@@ -73,12 +79,6 @@ cdef object TOO_DEEP = f"is nested more than {DEEPEST} levels deep, or contains 
 cdef class Layout:
     """See the stub _values.pyi."""
 
-    cdef object kind, container, adapt, blank
-    cdef bytes text
-    cdef tuple names, setters, defaults, resets, places
-    cdef Py_ssize_t fields_set
-    cdef bint rebuilds, is_struct
-
     def __init__(self, kind, container, bytes text not None, tuple names not None, tuple setters not None, tuple defaults,
                  tuple resets not None, bint rebuilds, adapt=None, tuple places=None, blank=None):
         if len(setters) != len(names) or (defaults is not None and len(defaults) != len(names)):
@@ -88,6 +88,13 @@ cdef class Layout:
         self.places, self.blank = places, blank
         self.fields_set = names.index(FIELDS_SET) if FIELDS_SET in names else -1
         self.is_struct = issubclass(kind, msgspec.Struct)
+
+    def for_row(self, tuple defaults not None, tuple tags not None):
+        if not len(defaults) == len(tags) == len(self.names):
+            raise ValueError("a layout needs an entry for each name")
+        self.defaults, self.tags = defaults, tags
+        self.is_value = classes.is_value(self.kind)
+        return self
 
 
 def set_attribute(target, name, setter, value):
@@ -104,11 +111,6 @@ cdef inline int _set(object target, object name, object setter, object value) ex
     return 0
 
 
-cdef inline bint _is_scalar(object value) noexcept:
-    kind = type(value)
-    return kind is str or kind is int or kind is bytes or kind is float or kind is bool or value is None
-
-
 cdef inline int _only_byte(object value) except -2:
     """Returns the encoding of a value if it is a single byte, and otherwise -1."""
     cdef int overflow
@@ -120,8 +122,6 @@ cdef inline int _only_byte(object value) except -2:
 
 cdef class Codec:
     """See the stub _values.pyi."""
-
-    cdef dict _written, _read
 
     def __cinit__(self):
         self._written, self._read = {}, {}
@@ -196,6 +196,33 @@ cdef class Codec:
         cdef Reader reader = new_reader(self, RESULT, data, start)
         return reader.whole()
 
+    cdef bytes write_row(self, PyObject *row, list shared):
+        """Adds the mutable parts to `shared` that another object may refer to. The caller has one reference to the row."""
+        cdef Writer writer = new_writer(self, ROW)
+        writer.value(row, 1, 0)
+        writer.finish()
+        if writer.kept is not None and shared is not None:
+            shared.extend(writer.kept)
+        if writer.repeated is not None:
+            writer.again()
+            writer.whole(<object>row)
+        return writer.taken()
+
+    cdef object read_row(self, bytes data):
+        return new_reader(self, ROW, data, 0).whole()
+
+    cdef list mutable_parts(self, object value):
+        """Returns at least the outermost parts of a value that can change."""
+        cdef Writer writer = new_writer(self, ROW)
+        writer.whole(value)
+        return writer.kept or []
+
+    def encode_row(self, row):
+        return self.write_row(<PyObject *>row, None)
+
+    def decode_row(self, bytes data not None):
+        return self.read_row(data)
+
     def write_state(self, root, write, replace=None):
         cdef Writer writer = new_writer(self, STATE)
         writer.sink, writer.replace = write, replace
@@ -230,7 +257,7 @@ cdef bint _fits(object value, int depth, Py_ssize_t *left) except -1:
     left[0] -= 1
     if left[0] < 0:
         return False
-    if _is_scalar(value) or isinstance(value, type):
+    if is_scalar(value) or isinstance(value, type):
         return True
     access = access_of(value)
     if access.leaf >= 0 or access.is_enum:
@@ -254,10 +281,10 @@ cdef bint _fits(object value, int depth, Py_ssize_t *left) except -1:
 @cython.no_gc
 @cython.freelist(4)
 cdef class Writer:
-    """Writes one state, one result, or the arguments of one call.
+    """Writes one state, one row, one result, or the arguments of one call.
 
     In a state, each object that has several references is numbered, so that a restored state is no larger than the original.
-    Arguments and results must have the same bytes wherever they are made. So there, a first pass finds the mutable objects
+    All other values must have the same bytes wherever they are made. So there, a first pass finds the mutable objects
     that are repeated, and only a second pass numbers them.
     """
 
@@ -362,6 +389,9 @@ cdef class Writer:
 
     cdef int whole(self, object value) except -1:
         self.value(<PyObject *>value, 0, 0)
+        return self.finish()
+
+    cdef int finish(self) except -1:
         while self.waiting:
             content, count, layout = self.waiting.popleft()
             self.content(content, count, layout, 0)
@@ -430,7 +460,7 @@ cdef class Writer:
             real = value
             self.has_nan |= real != real
             self.put_byte(FLOAT)
-            return self.put(&real, 8)
+            return self.put_all(ONE_NAN) if real != real and self.mode == ROW else self.put(&real, 8)
         if kind is tuple or kind is list or kind is dict:
             self.mutables += kind is not tuple
             if shared and not numbered and kind is not tuple and self.refers(value):
@@ -457,9 +487,10 @@ cdef class Writer:
             self.put_sized(self.codec.name_of(type(value), value))
             return self.put_sized(self.codec.member_name(value))
         self.mutables += 1
-        if may_repeat and self.refers(value):
+        # Two equal constants are one object before a restart, and two after it.
+        if may_repeat and not (access.is_value and self.mode == ROW) and self.refers(value):
             return 0
-        if access.is_set and self.mode == STATE:
+        if access.is_set and (self.mode == STATE or self.mode == ROW):
             raise Unstorable(value, "is a built-in set, whose order differs between the nodes. Use paxos.OrderedSet, or "
                                     "paxos.FrozenOrderedSet")
         if self.mode == ARGUMENTS and (type(value) is set or type(value) is frozenset):
@@ -481,16 +512,10 @@ cdef class Writer:
                     _check_depth(value, part)
         count = len(parts)
         cdef Layout layout = self.codec.written(value, access.gather(value, parts))
-        if self.layouts is None:
-            self.layouts = {}
         self.put_byte(OBJECT)
-        number = self.layouts.get(layout.text)
-        if number is None:
-            self.put_number(<uint64_t>len(self.layouts))
-            self.put_sized(layout.text)
-            self.layouts[layout.text] = len(self.layouts)
-        else:
-            self.put_number(number)
+        self.put_layout(layout)
+        if layout.places is not None:
+            parts[count:] = [parts[count + index] for index in layout.places]
         if container is not None:
             self.put_number(<uint64_t>count)
             if container.fill is None and container.make is not None:       # the reader needs these items at once
@@ -503,6 +528,49 @@ cdef class Writer:
                 del parts[:count]
         return self.content(parts, len(parts), layout, depth)
 
+    cdef int put_layout(self, Layout layout) except -1:
+        if self.mode == ROW:
+            return self.put_sized(layout.text)
+        if self.layouts is None:
+            self.layouts = {}
+        number = self.layouts.get(layout.text)
+        if number is not None:
+            return self.put_number(number)
+        self.put_number(<uint64_t>len(self.layouts))
+        self.layouts[layout.text] = len(self.layouts)
+        return self.put_sized(layout.text)
+
+    cdef int parts_in_row(self, list parts, Layout layout, int depth) except -1:
+        """Of pydantic's set of fields, it writes only how it differs from the fields that it has written."""
+        cdef Py_ssize_t first = len(parts) - len(layout.names), index, start
+        cdef Py_ssize_t owners = 0 if layout.is_value else 2    # a repeated value repeats parts that have no other reference
+        cdef set written = set() if layout.fields_set >= 0 else None
+        cdef bytes default
+        for index in range(first):
+            self.value(PyList_GET_ITEM(parts, index), owners, depth)
+        for index in range(len(layout.names)):
+            start, default = self.size, layout.defaults[index]
+            if default is not None:
+                self.put_all(layout.tags[index])
+            if index == layout.fields_set:
+                self.put_sized(_names_text(written ^ parts[first + index]))
+            elif layout.kind is FrozenOrderedSet:
+                self.frozen_items(parts[first + index], depth)
+            else:
+                self.value(PyList_GET_ITEM(parts, first + index), owners, depth)
+            if (default is not None and self.size - start - TAG == len(default)
+                    and memcmp(self.data + start + TAG, <char *>default, len(default)) == 0):
+                self.size = start
+            elif written is not None:
+                written.add(layout.names[index])
+        return self.put_byte(END)
+
+    cdef int frozen_items(self, dict items, int depth) except -1:
+        """Writes the dict within a frozen set, which is no mutable part. The copy makes each of its keys count as shared."""
+        self.put_byte(DICT)
+        self.put_number(<uint64_t>len(items))
+        return self.content(items.copy(), len(items), None, depth)
+
     cdef int content(self, object content, Py_ssize_t count, Layout layout, int depth) except -1:
         """Writes the items of a built-in container, or the parts of an object with a layout. `count` was written before."""
         cdef Py_ssize_t index, at = 0, start, first
@@ -514,6 +582,8 @@ cdef class Writer:
             if self.waiting is None:
                 self.waiting = deque()
             self.waiting.append((content, count, layout))
+        elif layout is not None and self.mode == ROW:
+            self.parts_in_row(content, layout, depth + 1)
         elif layout is not None:
             first = count - len(layout.names)       # the items of a container come before the attributes
             for index in range(count):
@@ -545,6 +615,15 @@ cdef class Writer:
         return 0
 
 
+cdef bytes _names_text(set names):
+    if not names:
+        return b""
+    try:
+        return json.dumps(sorted(names)).encode()
+    except TypeError:
+        raise Unstorable(None, "has a pydantic model with a field whose name is no text") from None
+
+
 cdef Writer new_writer(Codec codec, Mode mode):
     cdef Writer writer = Writer.__new__(Writer)
     writer.codec, writer.mode = codec, mode
@@ -558,7 +637,7 @@ cdef inline uint64_t _zigzag(int64_t number) noexcept:
 
 
 cdef inline int _check_key(object mapping, object key) except -1:
-    if _is_scalar(key):
+    if is_scalar(key):
         return 0
     _check_depth(mapping, key)
     if not dict.__contains__(mapping, key):
@@ -588,7 +667,7 @@ cdef int _raise_malformed(object error, Mode mode) except -1:
 @cython.no_gc
 @cython.freelist(4)
 cdef class Reader:
-    """Reads one state, one result, or the arguments of one call. The bytes may come from an enemy."""
+    """Reads one state, one row, one result, or the arguments of one call. The bytes may come from an enemy."""
 
     cdef Codec codec
     cdef Mode mode
@@ -725,7 +804,7 @@ cdef class Reader:
         cdef Py_ssize_t index, step = container.keys
         if step:
             for index in range(0, len(items), step):
-                if not _is_scalar(items[index]):
+                if not is_scalar(items[index]):
                     if self.hashed is None:
                         self.hashed = []
                     self.hashed.append((target, container, items))
@@ -817,6 +896,8 @@ cdef class Reader:
         raise Malformed(f"no value begins with the byte {tag:#x}")
 
     cdef Layout layout(self):
+        if self.mode == ROW:
+            return self.codec.read(self.sized())
         cdef uint64_t number = self.number()
         if self.layouts is None:
             self.layouts = []
@@ -882,7 +963,7 @@ cdef class Reader:
             self.need(2)
         cdef int tag = self.at[1] if self.at[0] == SHARED else self.at[0]
         item = self.value(0) if tag < TUPLE or tag == AGAIN else UNREAD
-        if not _is_scalar(item):
+        if not is_scalar(item):
             raise Malformed("a text, a number or a buffer has other content")
         self.copyable -= item.bit_length() // 8 if type(item) is int else len(item) if type(item) in (str, bytes) else 0
         if self.copyable < 0:
@@ -933,7 +1014,7 @@ cdef class Reader:
             self.promised -= 1
             key = self.value(depth + 1)
             item = self.value(depth + 1)
-            if items is None and _is_scalar(key):
+            if items is None and is_scalar(key):
                 target[key] = item
                 continue
             if items is None:
@@ -942,29 +1023,47 @@ cdef class Reader:
             items.append(item)
         return 0 if items is None else self.fill_or_wait(target, DICTS, items)
 
-    cdef inline object attribute(self, Layout layout, Py_ssize_t index, int depth):
+    cdef inline object attribute(self, Layout layout, Py_ssize_t index, int depth, set written):
+        if self.mode == ROW:
+            return self.attribute_in_row(layout, index, depth, written)
         self.in_fields_set = index == layout.fields_set
         value = self.value(depth + 1)
         self.in_fields_set = False
         return value
 
+    cdef object attribute_in_row(self, Layout layout, Py_ssize_t index, int depth, set written):
+        cdef bytes default = layout.defaults[index]
+        if default is not None:
+            if self.end - self.at < TAG or memcmp(self.at, <char *>layout.tags[index], TAG) != 0:
+                return self.codec.read_row(default)
+            self.at += TAG
+        if index == layout.fields_set:
+            text = self.sized()
+            return written.symmetric_difference(json.loads(text) if text else ())
+        if written is not None:
+            written.add(layout.names[index])
+        return self.value(depth + 1)
+
     cdef int attributes(self, object target, Layout layout, int depth) except -1:
         cdef Py_ssize_t index
         cdef dict values
+        cdef set written = set() if self.mode == ROW and layout.fields_set >= 0 else None
         if layout.fields_set >= 0 and layout.kind.__dictoffset__:
             # pydantic gives each model a plain dict. The one that Python 3.13 would make has room for 30 attributes.
             PyObject_GenericSetDict(target, dict(PyObject_GenericGetDict(target, NULL).items()), NULL)
         if layout.adapt is None:
             for index in range(len(layout.names)):
-                _set(target, layout.names[index], layout.setters[index], self.attribute(layout, index, depth))
+                _set(target, layout.names[index], layout.setters[index], self.attribute(layout, index, depth, written))
         else:
             values = {}
             for index in range(len(layout.names)):
                 if type(layout.setters[index]) is str:
                     self.skip_default(layout.setters[index])
                 else:
-                    values[layout.names[index]] = self.attribute(layout, index, depth)
+                    values[layout.names[index]] = self.attribute(layout, index, depth, written)
             layout.adapt(target, values)
+        if self.mode == ROW and self.byte() != END:
+            raise Malformed("an object has more fields than its class")
         for name in layout.resets:
             PyObject_GenericSetAttr(target, name, None)
         if layout.rebuilds:
@@ -1023,7 +1122,7 @@ cdef bint _hash_ends(object key, int depth, bint in_mutable, Py_ssize_t *left) e
     """Mutable objects may form any graph, and then have a hash of their own. So it enters only the first one on a path."""
     cdef Access access
     left[0] -= 1
-    if _is_scalar(key):
+    if is_scalar(key):
         return True
     if depth >= KEY_LEVELS or left[0] < 0:
         return False

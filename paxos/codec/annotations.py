@@ -17,7 +17,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
 import typing_extensions
 
 from paxos.codec._shapes import Shape
-from paxos.codec.classes import Description, describe, is_foreign, type_name
+from paxos.codec.classes import MISPLACED_TABLE, Description, describe, is_foreign, is_table, type_name
 from paxos.codec.errors import OR_TRANSIENT, Unstorable
 from paxos.codec.leaves import leaf_of
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
@@ -190,6 +190,8 @@ class Annotations:
         if kind is abc.Callable or issubclass(kind, abc.Iterator | abc.Awaitable):  # type: ignore[comparison-overlap]
             instead = "a list" if issubclass(kind, abc.Iterator) else "plain data"
             raise TypeError(_cannot(place, f"is a {kind.__name__}, which cannot be stored. Use {instead}"))
+        if is_table(kind):
+            raise TypeError(f"{place} {MISPLACED_TABLE}")
         if place.in_state and issubclass(kind, set | frozenset):
             ordered = "OrderedSet" if issubclass(kind, set) else "FrozenOrderedSet"
             raise TypeError(

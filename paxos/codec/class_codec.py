@@ -107,6 +107,17 @@ class ClassCodec(Codec):
         except Unstorable:
             return None
 
+    @staticmethod
+    def has_layout(kind: type) -> bool:
+        """Whether the objects of a class are written with the names of their attributes."""
+        return kind not in _FACTORIES and not issubclass(kind, enum.Enum)
+
+    def types_of(self, kind: type) -> dict[str, int]:
+        """Returns a checksum of the type of each field."""
+        if issubclass(kind, tuple):
+            return dict.fromkeys(getattr(kind, "_fields", ()), 0)
+        return self._types(kind)
+
     def _types(self, kind: type) -> dict[str, int]:
         return {name: zlib.crc32(shape.text.encode()) for name, shape in self._fields.get(kind, {}).items()}
 
@@ -127,11 +138,9 @@ class ClassCodec(Codec):
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
         kind = type(value)
-        name, description, types = self.name_of(kind, value), describe(kind), self._types(kind)
+        name, description, types = self.name_of(kind, value), describe(kind), self.types_of(kind)
         if not all(type(each) is str for each in names) or len(names) != len(attributes(value)):
             raise Unstorable(value, "has an attribute whose name is no text, or two attributes with one name")
-        if description.container is not None and description.container.kind is tuple:
-            types = dict.fromkeys(getattr(kind, "_fields", ()), 0)
         base = [description.container.kind.__name__] if description.container and kind not in _ALWAYS else []
         try:
             text = msgspec.msgpack.encode((name.decode(), types, None if names == (*types,) else names, *base))
@@ -172,7 +181,7 @@ class ClassCodec(Codec):
         """The ``tolerant`` classes leave out the fields that only the writer has."""
         name, theirs, names, _ = read_layout(text)
         kind = self.class_named(name.encode())
-        if kind in _FACTORIES or issubclass(kind, enum.Enum):
+        if not self.has_layout(kind):
             raise Unknown(f"{kind.__name__} has no fields")
         description, own = describe(kind), self._types(kind)
         names = (*theirs,) if names is None else names

@@ -41,6 +41,13 @@ _UNCHANGING: Final = (
     type(None), bool, int, float, str, bytes, enum.Enum, type, types.FunctionType, types.MappingProxyType, re.Pattern,
     struct.Struct, logging.Logger,
 )  # fmt: skip
+_OWN_CONTAINERS: Final = "paxos.codec.ordered_set", "paxos.machine.tables.table"
+#: The name of the class of tables, which lies in a layer above the codec.
+TABLE: Final = "paxos.Table"
+MISPLACED_TABLE: Final = (
+    "has a table, which can only be an attribute of the state machine itself. For rows within rows, give one table a key of "
+    "two parts. Elsewhere, use a dict"
+)
 _HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8  # flags of classes
 #: Python 3.13 has renamed these members of HTTPStatus. Bytes and checksums have the old names, which every Python knows.
 OLD_MEMBER_NAMES: Final = {
@@ -72,11 +79,13 @@ class Description(msgspec.Struct, frozen=True):
     """Whether the class checks its fields itself, and may store other types than the annotated ones."""
     private: tuple[Any, ...] = ()
     """The annotations of the private attributes of a pydantic model."""
+    tables: frozenset[str] = frozenset()
+    """The fields that are tables. A checkpoint has them after the other attributes."""
 
     @property
     def skipped(self) -> frozenset[str]:
-        """The attributes that are not stored."""
-        return self.transient | self.cached | _NO_CONTENT
+        """The attributes that the codec leaves out."""
+        return self.transient | self.cached | self.tables | _NO_CONTENT
 
 
 def is_foreign(kind: type) -> bool:
@@ -87,7 +96,7 @@ def is_foreign(kind: type) -> bool:
         return getattr(sys.modules.get(kind.__module__), kind.__name__, None) is kind or package == "builtins"
     if package == "pydantic" and "__pydantic_core_schema__" in vars(kind):
         return getattr(sys.modules[kind.__module__], kind.__name__, None) is kind
-    return package in ("pydantic", "pydantic_core", "msgspec") or kind.__module__ == "paxos.codec.ordered_set"
+    return package in ("pydantic", "pydantic_core", "msgspec") or kind.__module__ in _OWN_CONTAINERS
 
 
 @cached
@@ -110,12 +119,21 @@ def name_of_member(member: enum.Enum) -> str:
 # -- annotations
 
 
-def _is_transient(hint: Any) -> bool:
+def is_transient(hint: Any) -> bool:
     if is_alias(hint):
-        return _is_transient(alias_value(hint))
+        return is_transient(alias_value(hint))
     if typing.get_origin(hint) in (typing.Union, types.UnionType, Final):
-        return any(map(_is_transient, typing.get_args(hint)))
+        return any(map(is_transient, typing.get_args(hint)))
     return any(mark is _TRANSIENT for mark in getattr(hint, "__metadata__", ()))
+
+
+def is_table(hint: Any) -> bool:
+    """Whether an annotation is ``paxos.Table[...]``."""
+    if is_alias(hint):
+        return is_table(alias_value(hint))
+    if (kind := typing.get_origin(hint) or hint) in (Annotated, Final):
+        return any(map(is_table, typing.get_args(hint)[:1]))
+    return isinstance(kind, type) and type_name(kind) == TABLE
 
 
 def own_classes(kind: type) -> list[type]:
@@ -128,7 +146,7 @@ def _inherited_annotations(kind: type) -> dict[str, Any]:
     return {name: hint for each in own_classes(kind) for name, hint in annotations_of(each, each).items()}
 
 
-def _all_annotations(kind: type) -> dict[str, Any]:
+def object_annotations(kind: type) -> dict[str, Any]:
     """Returns the annotations of the attributes that the objects of a class have."""
     apart = class_constants(kind)
     return {
@@ -162,6 +180,8 @@ def _container_of(kind: type) -> Container | None:
             f"is of the class {kind.__name__}, which is derived from a class of pathlib. Its inner parts differ between "
             "the nodes. Use the class of pathlib itself",
         )
+    if is_table(kind):
+        raise Unstorable(kind, MISPLACED_TABLE)
     for each in kind.__mro__[:-1]:
         if each in CONTAINERS:
             return CONTAINERS[each]
@@ -294,7 +314,7 @@ def _model_annotations(kind: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
     if not kind.__private_attributes__:
         return fields, ()
     private = tuple(hint for name, hint in _inherited_annotations(kind).items() if name in kind.__private_attributes__)
-    if any(map(_is_transient, private)):
+    if any(map(is_transient, private)):
         raise TypeError(f"{kind.__name__}: a private attribute of a pydantic model cannot be Transient. Use a property")
     return fields, private
 
@@ -309,8 +329,8 @@ def describe(kind: type) -> Description:
     container = _container_of(kind)
     slots = _slots(kind, container)
     style, frozen = _style(kind)
-    hints, private = _model_annotations(kind) if _is_model(kind) else (_all_annotations(kind), ())
-    transient = frozenset(name for name, hint in hints.items() if _is_transient(hint))
+    hints, private = _model_annotations(kind) if _is_model(kind) else (object_annotations(kind), ())
+    transient = frozenset(name for name, hint in hints.items() if is_transient(hint))
     fields = {name: hint for name, hint in hints.items() if name not in transient}
     caches = {
         name for each in kind.__mro__ for name, found in vars(each).items() if isinstance(found, functools.cached_property)
@@ -323,9 +343,30 @@ def describe(kind: type) -> Description:
         style += " with slots"
     validates = _is_model(kind) or hasattr(kind, "__pydantic_validator__")
     defaults = _defaults(kind, fields)
+    tables = frozenset(name for name, hint in fields.items() if is_table(hint))
     return Description(
-        kind, style, container, slots, fields, defaults, transient, frozenset(caches), frozen, validates, private
+        kind,
+        style,
+        container,
+        slots,
+        fields,
+        defaults,
+        transient,
+        frozenset(caches),
+        frozen,
+        validates,
+        private,
+        tables,
     )
+
+
+def is_value(kind: type) -> bool:
+    """Whether a copy can stand for an object of a class. The object cannot change, though its parts may."""
+    if issubclass(kind, tuple | str | bytes | int | float):
+        return True
+    description = describe(kind)
+    is_frozen = description.frozen or (is_foreign(kind) and description.container is None and bool(kind.__hash__))
+    return is_frozen and kind.__eq__ is not object.__eq__
 
 
 def is_immutable(value: Any) -> bool:

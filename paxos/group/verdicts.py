@@ -253,8 +253,8 @@ class Verdicts:
                 self._alarmed[what] = now
                 self._alarms.sound(
                     "command-failed",
-                    "%s at instance %d. The group goes on, but the call may be half done: its changes before the exception "
-                    "stay. Deploy a correction, or declare the exception with raises=; see docs/how-to/repair.md. This alarm "
+                    "%s at instance %d. The group goes on. In a class without a table, the call may be half done. "
+                    "Deploy a correction, or declare the exception with raises=; see docs/how-to/repair.md. This alarm "
                     "comes at most once in a minute",
                     what, instance, level=logging.ERROR, instance=instance, error=error,
                 )  # fmt: skip

@@ -9,6 +9,7 @@ from paxos.codec._values import Codec
 from paxos.codec.class_codec import ClassCodec
 from paxos.codec.errors import Malformed, Unstorable
 from paxos.machine.methods import Method
+from paxos.machine.tables._transaction import Transaction
 
 _R_co = TypeVar("_R_co", covariant=True)
 
@@ -92,6 +93,7 @@ class Decoder:
         raised: Callable[..., bytes],
         unsendable: Callable[[object, Unstorable], bytes],
         emitting: Emitting,
+        transaction: Transaction | None,
         root: object,
         machine: object,
         calls: Iterable[bytes],
@@ -115,6 +117,7 @@ class Answerer:
         results: ClassCodec,
         check: Callable[[Any, object], None],
         refused: Callable[[Any, Malformed], bytes],
+        transaction: Transaction | None,
     ) -> None: ...
     def answer(self, root: object, machine: object, queries: Iterable[object]) -> list[object]:
         """Returns a copy of the result for each Query, and the encoded outcome for each query in bytes.

@@ -9,6 +9,7 @@ from libc.string cimport memchr, memcmp
 from paxos.codec._objects cimport Access, access_of
 from paxos.codec._shapes cimport first_misfit
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
+from paxos.machine.tables._transaction cimport Transaction
 
 from collections import defaultdict
 from types import GenericAlias
@@ -164,14 +165,16 @@ cdef class Decoder:
         cdef Plan plan = self.plan_for(call)
         return plan, self.arguments(plan, call)
 
-    def apply(self, encode, refused, raised, unsendable, Emitting emitting not None, root, machine, calls):
+    def apply(self, encode, refused, raised, unsendable, Emitting emitting not None, Transaction transaction, root, machine,
+              calls):
         emitting.allowed = True
         try:
-            return self.outcomes(encode, refused, raised, unsendable, emitting, root, machine, calls)
+            return self.outcomes(encode, refused, raised, unsendable, emitting, transaction, root, machine, calls)
         finally:
             emitting.allowed = False
 
-    cdef list outcomes(self, encode, refused, raised, unsendable, Emitting emitting, root, machine, calls):
+    cdef list outcomes(self, encode, refused, raised, unsendable, Emitting emitting, Transaction transaction, root, machine,
+                       calls):
         cdef list outcomes = [], values
         cdef Plan plan, timed = None
         cdef CommandTimer command_timer = command_timer_used()
@@ -191,6 +194,9 @@ cdef class Decoder:
             values.insert(0, machine)
             emitting.refusal = None
             try:
+                if transaction is not None:
+                    outcomes.append(_all_or_nothing(transaction, plan, values, encode, unsendable))
+                    continue
                 result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
             except BaseException as error:
                 declared = is_declared(error, plan.method.raises)
@@ -208,6 +214,23 @@ cdef class Decoder:
         if count and command_timer is not None:
             command_timer.record(timed.label, count, begun)
         return outcomes
+
+
+cdef object _all_or_nothing(Transaction transaction, Plan plan, list values, encode, unsendable):
+    """Runs a command of a class with a table, and returns its encoded result. `unsendable` raises TypeError there."""
+    machine = values[0]
+    transaction.begin(machine)
+    try:
+        result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
+        try:
+            outcome = encode(result, True)
+        except Unstorable as error:
+            outcome = unsendable(result, error)
+        transaction.commit(machine)
+    except BaseException:
+        transaction.undo(machine)
+        raise
+    return outcome
 
 
 cdef list sizes_of_defaultdicts(machine):
@@ -238,9 +261,11 @@ cdef class Answerer:
     """See the stub _calls.pyi."""
 
     cdef Decoder calls
+    cdef Transaction transaction
     cdef object results, encode, check, refused
 
-    def __init__(self, Decoder calls not None, results, check, refused):
+    def __init__(self, Decoder calls not None, results, check, refused, Transaction transaction):
+        self.transaction = transaction
         self.calls, self.results, self.encode, self.check, self.refused = calls, results, results.encode_result, check, refused
 
     def answer(self, root, machine, queries):
@@ -267,12 +292,16 @@ cdef class Answerer:
         # `self.votes[name]` adds a key to a defaultdict. That must not happen on one node only.
         sizes = sizes_of_defaultdicts(machine)
         cdef object number = <size_t><void *>machine        # its id
+        if self.transaction is not None:
+            self.transaction.begin_query(machine)
         answering[number] = plan.method
         try:
             if len(values) == 1:
                 result = plan.run(machine, values[0])
             else:
                 result = plan.run(machine, *values)
+            if self.transaction is not None:
+                self.transaction.check_query(machine, plan.label)
             if method is not None and needs_no_copy(result):
                 return result
             try:
@@ -287,6 +316,8 @@ cdef class Answerer:
             outcome = _outcomes.raised_by_query(error, self.results)
         finally:
             del answering[number]
+            if self.transaction is not None:
+                self.transaction.end_query(machine)
             if sizes is not None:
                 for mapping, size in sizes:
                     while len(mapping) > size:

@@ -10,3 +10,6 @@ cdef class Tally:
     cdef readonly bint enabled
 
     cpdef int add(self, uint64_t instance, uint32_t machine, list results, bint typed) except -1
+
+cdef uint64_t checksum_of_bytes(const void *data, size_t size) noexcept nogil
+cdef uint64_t joined_checksum(uint64_t first, uint64_t second) noexcept nogil

@@ -70,6 +70,14 @@ cdef uint64_t _of_bytes(uint64_t kind, const void *data, size_t size) noexcept n
     return _mix(state, word)
 
 
+cdef uint64_t checksum_of_bytes(const void *data, size_t size) noexcept nogil:
+    return _pair(_of_bytes(BYTES, data, size), 0)       # these checksums are added up, so the last word needs more rounds
+
+
+cdef uint64_t joined_checksum(uint64_t first, uint64_t second) noexcept nogil:
+    return _pair(first, second)
+
+
 cdef uint64_t _of_text(uint64_t kind, object text) noexcept:
     cdef int width = PyUnicode_KIND(text)
     return _mix(_of_bytes(kind, PyUnicode_DATA(text), PyUnicode_GET_LENGTH(text) * width), width)

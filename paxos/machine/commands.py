@@ -17,6 +17,7 @@ from paxos.machine._calls import ANSWERING, EncodedCall, MethodOrMaker, Query
 from paxos.machine.declarations import rules_of
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.statemachine import NoMachine, StateMachine, command_check, unwrapped
+from paxos.machine.tables._transaction import TRANSACTIONS
 
 __all__ = [
     "Command",
@@ -90,7 +91,7 @@ class _Descriptor(Declaration, MethodOrMaker, Generic[S, P, R]):
                 f"the query {ANSWERING[id(machine)].what} calls the command {self.function.__name__}. A query runs on one node "
                 "only, so it must not change the state. Make it a command"
             )
-        return self.function.__get__(machine)
+        return (self.in_transaction if id(machine) in TRANSACTIONS else self.function).__get__(machine)
 
 
 class CommandMethod(_Descriptor[S, P, R]):
@@ -189,7 +190,7 @@ def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     :class:`StateMachine`. It gets exact copies of the arguments, but a built-in set arrives as an :class:`OrderedSet`.
 
     :param raises: exceptions of your domain. If the command raises one of them, the caller gets it, and the nodes continue.
-        The changes that the command has made before stay. For any other exception, the caller gets
+        In a class with a :class:`Table`, its changes are undone. Otherwise they stay. For any other exception, the caller gets
         :exc:`CommandFailed`, and the nodes raise an alarm. ``MemoryError``, ``RecursionError``, ``ImportError``, ``OSError``
         and ``SystemError`` stop their node unless they are named here; ``raises=Exception`` does not name them.
     """

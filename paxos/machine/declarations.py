@@ -20,6 +20,7 @@ from paxos.machine.deploy.steps import check_methods
 from paxos.machine.inspection import UNVERSIONED, known_versions, of_library
 from paxos.machine.methods import Calls, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
+from paxos.machine.tables.declared import check_tables, table_shape
 
 #: Attributes that configure a state machine.
 _SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits"})
@@ -35,6 +36,7 @@ class Rules:
         #: The names in the class body that are no state.
         self.settings = _SETTINGS | ({"versions"} if known_versions(owner) != UNVERSIONED else set())
         check_methods(owner, on_disk=self.on_disk)
+        check_tables(owner)
         declarations = _declarations(owner)
 
         #: The annotations of the state and of the commands. They are the schema.
@@ -51,6 +53,8 @@ class Rules:
         #: Also the subclasses that the state may contain.
         self.stored = self.logged.copy()
         _declare_subclasses(self.stored, self.stored.in_state, owner)
+        #: The classes of the rows of tables.
+        self.rows = ClassCodec(self.stored.classes, self.stored.fields, owner)
 
         #: Also the classes of queries, results and exceptions.
         self.known = known = self.stored.copy()
@@ -96,7 +100,8 @@ class Rules:
             for hint in [hint for generic in vars(base).get("__orig_bases__", ()) for hint in get_args(generic)]:
                 annotations.shape(hint, Place(name, True))
         hints = {each: hint for each, hint in description.fields.items() if each not in self.settings}
-        return hints, {each: annotations.shape(hint, Place(f"{name}.{each}", True)) for each, hint in hints.items()}
+        shapes = {each: table_shape if each in description.tables else Annotations.shape for each in hints}
+        return hints, {each: shapes[each](annotations, hints[each], Place(f"{name}.{each}", True)) for each in hints}
 
     def method(self, name: str) -> Method:
         """Returns a command or a query."""

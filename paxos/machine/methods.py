@@ -6,6 +6,7 @@ depend on the class that has made it. So the class of another version takes the 
 
 from __future__ import annotations
 
+import functools
 import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from enum import Enum
@@ -24,8 +25,21 @@ from paxos.errors import Applied, InvalidValue
 from paxos.hints import annotations_of, is_unpacked, signature_of
 from paxos.machine import outcomes
 from paxos.machine._calls import Decoder, Plan, Query, usual_maker, usual_reader
+from paxos.machine.tables._transaction import TRANSACTIONS
 
 _NO_DEFAULT: Final = inspect.Parameter.empty
+
+
+def in_transaction(function: Callable[..., object], *, is_query: bool) -> Callable[..., object]:
+    """Returns a method that keeps the rules of transactions if its object has a table."""
+
+    @functools.wraps(function)
+    def method(machine: object, /, *args: Any, **kwargs: Any) -> object:
+        if (transaction := TRANSACTIONS.get(id(machine))) is None:
+            return function(machine, *args, **kwargs)
+        return (transaction.ask if is_query else transaction.call)(function, machine, args, kwargs)
+
+    return method
 
 
 class Declaration:
@@ -35,6 +49,7 @@ class Declaration:
 
     def __init__(self, function: Callable[..., object], raises: tuple[type[BaseException], ...]) -> None:
         self.function = self.__wrapped__ = function
+        self.in_transaction = in_transaction(function, is_query=self.is_query)
         self.raises = raises
         self.__doc__ = function.__doc__
 
@@ -128,6 +143,7 @@ class Method:
     ) -> None:
         self.owner, self.name, self.what = owner, name, signature.what
         self.function, self.raises = declaration.function, declaration.raises
+        self._in_transaction = declaration.in_transaction
         self._declared = None if declaration.is_query else self.raises
         self.signature = signature
         self.codec = codec
@@ -158,7 +174,7 @@ class Method:
 
         def general(*values: Any, **named: Any) -> object:
             if values and isinstance(values[0], owner):  # a subclass calls the method of its base
-                return self.function(*values, **named)
+                return self._in_transaction(*values, **named)
             if is_variadic:
                 bound = self._bound(values, named)
                 form, values = self._form(tuple(bound)), tuple(bound.values())

@@ -22,8 +22,10 @@ from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
 from paxos.codec.texts import path_to
 from paxos.errors import Applied, CommandFailed, EventRefused, VersionRefused, error_text
 from paxos.machine.deploy.imported import FROZEN, is_standard, original
+from paxos.machine.tables.table import Table
 
 _VALUE, _RAISED, _REFUSED, _UNSENDABLE, _EVENT_REFUSED, _FAILED = b"v", b"e", b"r", b"u", b"n", b"f"
+_UNDONE: Final = b"t"  # is _FAILED, in a class with a table
 _HEAD: Final = 6  # bytes
 _GROUPS: Final = 8  # levels of exception groups
 _LARGEST_ERROR: Final = 1 << 20  # bytes; the exception of a query may have the whole state in it
@@ -38,6 +40,7 @@ _VIEWS: Final[dict[bytes, tuple[type, Callable[[Any], object], Callable[[Any], o
     b"w": (ValuesView, list, lambda values: dict(enumerate(values)).values()),
     b"p": (ItemsView, list, lambda pairs: dict(pairs).items()),
     b"m": (MappingProxyType, dict, MappingProxyType),
+    b"d": (Table, lambda table: dict(table.items()), dict),
 }
 
 
@@ -68,6 +71,14 @@ def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
     return _unsendable(result, error)
 
 
+def of_transaction(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
+    """Is :func:`of_command` before a commit. It raises TypeError for a result that no caller could get."""
+    outcome = of_command(result, error, codec)
+    if outcome[_HEAD - 1 : _HEAD] == _UNSENDABLE:
+        raise TypeError(outcome[_HEAD:].decode()) from None
+    return outcome
+
+
 def of_query(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
     """Is :func:`of_command`, but also runs an iterator to its end. The state would change under it later."""
     if not isinstance(result, Iterator):
@@ -90,10 +101,10 @@ def _unsendable(result: object, error: Unstorable) -> bytes:
     return _outcome(_UNSENDABLE, "", f"its result{path_to(error.value, result)} {error}".encode("utf-8", "replace"))
 
 
-def raised(error: BaseException, codec: ClassCodec, declared: bool = True) -> bytes:
+def raised(error: BaseException, codec: ClassCodec, declared: bool = True, undone: bool = False) -> bytes:
     """Returns the outcome of a command that has raised an exception. Nodes compare only the class."""
     if not declared:
-        return _bounded(_FAILED, error, codec, _LARGEST_FAILURE, 300)
+        return _bounded(_UNDONE if undone else _FAILED, error, codec, _LARGEST_FAILURE, 300)
     return _outcome(_RAISED, type_name(type(error)), codec.encode_result(_parts(error, codec, _GROUPS), False))
 
 
@@ -198,11 +209,11 @@ def _decoded(
         return (each for each in _value(data, _HEAD, codecs))
     if letter in _VIEWS:
         return _VIEWS[letter][2](_value(data, _HEAD, codecs))
-    if letter in (_RAISED, _FAILED):
+    if letter in (_RAISED, _FAILED, _UNDONE):
         parts = _value(data, _HEAD, codecs)
         if not _are_parts(parts, _GROUPS, set()):
             raise _NoResult("this process cannot read its exception")
-        raise _exception(parts, codecs, declared) if letter == _RAISED else _failure(parts, what, codecs)
+        raise _exception(parts, codecs, declared) if letter == _RAISED else _failure(parts, what, codecs, letter)
     text = data[_HEAD:].decode("utf-8", "replace")
     if letter == _REFUSED:
         raise VersionRefused(f"{what} {text}")
@@ -303,10 +314,11 @@ def _exception(
     raise _NoResult(f"it has raised {classes[0][1]}: {text}. This process does not know that class")
 
 
-def _failure(parts: Any, what: str, codecs: Sequence[ClassCodec]) -> CommandFailed:
+def _failure(parts: Any, what: str, codecs: Sequence[ClassCodec], letter: bytes) -> CommandFailed:
     """Returns the error for an undeclared exception."""
     (module, name), text = parts[0][0], parts[1]
-    error = CommandFailed(f"{what} has raised {name}: {text}. Its changes before the exception stay")
+    effect = "Nothing was changed" if letter == _UNDONE else "Its changes before the exception stay"
+    error = CommandFailed(f"{what} has raised {name}: {text}. {effect}")
     known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow
     with contextlib.suppress(_NoResult):  # the text names the exception
         error.__cause__ = _exception(parts, codecs, [known])

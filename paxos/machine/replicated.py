@@ -38,7 +38,7 @@ from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_va
 from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration, name_in
-from paxos.machine.state import State, state_of
+from paxos.machine.state import State, next_piece, state_of, write_pieces
 from paxos.machine.statemachine import (
     SnapshotReader,
     SnapshotWriter,
@@ -47,6 +47,11 @@ from paxos.machine.statemachine import (
     read_exactly,
     stores_state,
 )
+from paxos.machine.tables._rows import Rows
+from paxos.machine.tables._transaction import TRANSACTIONS, Transaction
+from paxos.machine.tables.binding import give_tables
+from paxos.machine.tables.declared import check_tables
+from paxos.machine.tables.stored import pinned, read_tables, restore_tables, tables_in, write_tables
 
 M = TypeVar("M", bound=StateMachine)
 T = TypeVar("T")
@@ -59,15 +64,12 @@ _SMALL_REST: Final = 1 << 19  # bytes; copying more would hold up writes
 class Replicated(StateMachine):
     """The base class of state machines with typed methods.
 
-    The attributes of the object are its state, and checkpoints give them back exactly. Annotate them in the class body, and set
-    them in ``__init__``. Mark the methods that change the state with :func:`command`, and those that read it with :func:`query`:
+    The attributes of the object are its state, and checkpoints give them back exactly. Annotate them in the class body. Mark the
+    methods that change the state with :func:`command`, and those that read it with :func:`query`:
 
-    >>> from paxos import command
+    >>> from paxos import Table, command
     >>> class Bank(Replicated):
-    ...     accounts: dict[str, int]
-    ...
-    ...     def __init__(self) -> None:
-    ...         self.accounts = {}
+    ...     accounts: Table[str, int]
     ...
     ...     @command
     ...     def deposit(self, account: str, amount: int) -> int:
@@ -80,6 +82,9 @@ class Replicated(StateMachine):
 
     All nodes call the same commands in the same order. So a command takes the time, random numbers and ids from
     ``self.paxos``; see :class:`Context`.
+
+    In a class with a :class:`Table`, each command is all or nothing. A class without one may set any containers in
+    ``__init__``. A command that raises then keeps the changes that it has made.
 
     **Hooks.** To replace a method of this class, such as ``validate`` or ``after_restore``, mark yours with
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
@@ -113,6 +118,7 @@ class Replicated(StateMachine):
                     raise TypeError(f"{cls.__name__}() takes no arguments")
                 _arguments[id(machine)] = args, kwargs
                 weakref.finalize(machine, _arguments.pop, id(machine)).atexit = False
+            give_tables(machine)
             return machine
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
@@ -120,6 +126,7 @@ class Replicated(StateMachine):
         cls.commands_of = cls
         note_files(cls)
         check_hooks(cls, Replicated)
+        check_tables(cls)
         if isinstance(vars(cls).get("versions"), tuple | range) and not (
             of_library(cls) or "versions" in annotated_names(cast("type", cls))
         ):
@@ -132,11 +139,11 @@ class Replicated(StateMachine):
         """Tells the subscribers of a topic about a change; see :meth:`Group.events`. Call it in a command, in ``wake``, or in
         ``upgrade_from``.
 
-        The subscribers get a copy of ``event``, after the instance has been applied. As with changes of the state, they also
-        get it if the command raises an exception afterwards. Without a node, the event goes to ``self.paxos.emitted``.
+        The subscribers get a copy of ``event``, after the instance has been applied. Without a node, the event goes to
+        ``self.paxos.emitted``. In a class with a table, a command that raises emits nothing, and a bad event raises TypeError.
 
-        A bad event does not interrupt the command, which would leave half of a change. The command runs to its end. Its caller
-        then gets :exc:`EventRefused`, and the subscribers of the topic get :exc:`EventsLost`.
+        In another class, an event stays like a change of the state. A bad event does not interrupt the command there, which would
+        leave half of a change. Its caller gets :exc:`EventRefused`, and the subscribers of the topic get :exc:`EventsLost`.
 
         :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers name its beginning.
         :param event: an object of a class in :attr:`emits`, of up to 256 KiB.
@@ -152,10 +159,21 @@ class Replicated(StateMachine):
         try:
             name, data = encoded(running.state.rules, topic, event)
         except Unfit as why:
+            _fail_transaction(self, event, why)
             name, data = _beginning(topic), b""
             if running.emitting.refusal is None:
                 running.emitting.refusal = outcomes.event_refused(_why_refused(event, why))
-        running.record(name, data)
+        if running.transaction is None or _is_of_recipe(event):
+            running.record(name, data)
+        else:
+            running.transaction.defer(partial(running.record, name, data))
+
+    def _paxos_defer(self, action: Callable[[], object]) -> None:
+        """Calls a function when the present command can no longer be undone."""
+        if (transaction := TRANSACTIONS.get(id(self))) is None:
+            action()
+        else:
+            transaction.defer(action)
 
     def after_restore(self) -> None:
         """Sets the :data:`Transient` attributes again, for example an index. Override it if you have such attributes.
@@ -179,9 +197,13 @@ class Replicated(StateMachine):
             return []
         running = _running.get(id(self))
         if running is not None and running.server is None and not running.replayed:  # the usual case
-            return running.apply(self, self, values)
-        machine = serving(self)
-        return _quiet_in_replay(self, _running_of(machine).apply, self, machine, values)
+            results = running.apply(self, self, values)
+        else:
+            running = _running_of(machine := serving(self))
+            results = _quiet_in_replay(self, running.apply, self, machine, values)
+        if running.transaction is not None:
+            running.report_writes(instance)
+        return results
 
     def _paxos_refuse(self, value: bytes) -> None:
         """Raises an error if neither this class nor a frozen copy takes a value."""
@@ -212,14 +234,14 @@ class Replicated(StateMachine):
         return _running_of(machine).answerer.answer(self, machine, queries)
 
     def snapshot(self, writer: SnapshotWriter) -> Callable[[], object] | None:
-        running = _running_of(self)
-        running.state.check_class_values(running.class_values)
-        writer.write(_HEAD.pack(_FORMAT))
-        running.state.write(self, writer)
+        if (write_rest := _snapshot(self, writer)) is not None:
+            write_rest()
         return None
 
     def restore(self, reader: SnapshotReader) -> None:
         _running_of(self).state.read(self, _after_head(reader, type(self)))
+        if tables_in(self):
+            restore_tables(self, read_tables(partial(next_piece, reader, type(self).__name__)))
         self.after_restore()
 
     def digest(self) -> str:
@@ -231,7 +253,26 @@ class Replicated(StateMachine):
         if has_marks(self):
             return ""
         machine = serving(self)
-        return f"{Walk(machine, sys.maxsize, exact=True).whole(machine):016x}"
+        return f"{Walk(machine, sys.maxsize, exact=True).whole(machine) ^ checksum_of_tables(machine):016x}"
+
+
+def checksum_of_tables(machine: StateMachine) -> int:
+    """Returns a checksum of 64 bits for all rows of a state machine, at once. It is 0 without rows."""
+    return TRANSACTIONS[id(machine)].checksum() if id(machine) in TRANSACTIONS else 0
+
+
+def begin_snapshot(root: StateMachine, writer: SnapshotWriter) -> Callable[[], object] | None:
+    """Is ``snapshot`` of the object that stores the state. But it only pins tables, and returns the function that writes them."""
+    machine = storing(root)
+    return _snapshot(cast("Replicated", machine), writer) if tables_in(machine) else machine.snapshot(writer)
+
+
+def _snapshot(machine: Replicated, writer: SnapshotWriter) -> Callable[[], object] | None:
+    running = _running_of(machine)
+    running.state.check_class_values(running.class_values)
+    writer.write(_HEAD.pack(_FORMAT))
+    running.state.write(machine, writer)
+    return partial(write_tables, pinned(machine), partial(write_pieces, writer)) if tables_in(machine) else None
 
 
 def _after_head(reader: SnapshotReader, kind: type) -> SnapshotReader:
@@ -244,19 +285,30 @@ def _after_head(reader: SnapshotReader, kind: type) -> SnapshotReader:
 class _Running:
     """The library's own data for one state machine. It is kept apart, because the attributes are the state."""
 
-    __slots__ = ("answerer", "apply", "class_values", "emitting", "record", "replayed", "server", "state", "used")
+    __slots__ = (
+        "answerer", "apply", "class_values", "emitting", "record", "replayed", "report", "server", "state", "transaction", "used",
+    )  # fmt: skip
 
-    def __init__(self, state: State) -> None:
-        self.state = state
+    def __init__(self, state: State, transaction: Transaction | None) -> None:
+        self.state, self.transaction = state, transaction
         codec = state.rules.results
-        raised, unsendable = partial(outcomes.raised, codec=codec), partial(outcomes.of_command, codec=codec)
+        raised = partial(outcomes.raised, codec=codec, undone=transaction is not None)
+        unsendable = partial(outcomes.of_command if transaction is None else outcomes.of_transaction, codec=codec)
+        #: Takes an instance, and a checksum of writes to tables. None: no node has this object.
+        self.report: Callable[[int, int], object] | None = None
         self.emitting = Emitting()
         #: Takes the events. None: no node has this object.
         self.record: Record | None = None
         self.apply = partial(
-            state.rules.commands.apply, codec.encode_result, _unknown_command, raised, unsendable, self.emitting
+            state.rules.commands.apply,
+            codec.encode_result,
+            _unknown_command,
+            raised,
+            unsendable,
+            self.emitting,
+            transaction,
         )
-        self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query)
+        self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query, transaction)
         self.class_values = state.class_values()
         #: The object that has the state in place of this one, or None.
         self.server: StateMachine | None = None
@@ -264,6 +316,12 @@ class _Running:
         self.used = False
         #: The number of instances that the log had at the start. 0: the replay is over.
         self.replayed = 0
+
+    def report_writes(self, instance: int) -> None:
+        transaction = self.transaction
+        if transaction is not None and transaction.written and self.report is not None:
+            self.report(instance, transaction.written)
+            transaction.written = 0
 
 
 _running: Final[dict[int, _Running]] = {}  # by the id of the object
@@ -274,6 +332,8 @@ _arguments: Final[dict[int, tuple[tuple[Any, ...], dict[str, Any]]]] = {}
 def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
     """Checks a ``new`` object, and prepares ``machine``, which has the same class. Raises TypeError."""
     kind = type(machine)
+    if id(new) in TRANSACTIONS:
+        TRANSACTIONS[id(new)].accept_attributes(new)
     state = state_of(new, newest=newest)
     if not state.rules.commands.methods:
         raise TypeError(f"{kind.__name__} has no commands: mark the methods that change its state with @paxos.command")
@@ -286,7 +346,7 @@ def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
             f"{kind.__name__} has last_applied(), so a replay would not bring its events back. Define open_files(), "
             "close_files(), commit_instance() and marks() in its place"
         )
-    running = _running[id(machine)] = _Running(state)
+    running = _running[id(machine)] = _Running(state, TRANSACTIONS.get(id(machine)))
     weakref.finalize(machine, _running.pop, id(machine), None).atexit = False
     return running
 
@@ -342,6 +402,17 @@ def _quiet_in_replay(root: StateMachine, call: Callable[..., T], *arguments: obj
     return replay_filter.run(call, *arguments) if running.replayed else call(*arguments)
 
 
+def report_writes_to(machine: StateMachine, report: Callable[[int, int], object] | None) -> None:
+    """Makes a state machine report the checksums of its writes to tables (rule 77). Only the log changes them from now on."""
+    if isinstance(machine, Replicated):
+        running = _running_of(machine)
+        running.report = report
+        if running.transaction is not None:
+            running.transaction.has_node, running.transaction.written = True, 0
+        if running.server is not None:
+            report_writes_to(running.server, report)
+
+
 # -- events
 
 
@@ -360,7 +431,11 @@ def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
     if not isinstance(machine, Replicated):
         machine.wake()
         return
-    _quiet_in_replay(root, _call_without_caller, machine, "wake", call or machine.wake)
+    running, call = _running_of(machine), call or machine.wake
+    if running.transaction is not None:
+        call = partial(running.transaction.run, machine, call)
+    _quiet_in_replay(root, _call_without_caller, machine, "wake", call)
+    running.report_writes(machine.paxos.instance)
 
 
 def _call_without_caller(machine: Replicated, name: str, call: Callable[[], T]) -> T:
@@ -381,6 +456,16 @@ def _call_without_caller(machine: Replicated, name: str, call: Callable[[], T]) 
 
 def _why_refused(event: object, why: Unfit) -> str:
     return f"its event {brief(event)} was not emitted, because it {why}"
+
+
+def _fail_transaction(machine: Replicated, event: object, why: Unfit) -> None:
+    if id(machine) in TRANSACTIONS:
+        raise TypeError(f"the event {brief(event)} of {type(machine).__name__} {why}") from None
+
+
+def _is_of_recipe(event: object) -> bool:
+    """No transaction undoes the attributes of a recipe. So its workers must hear of each change."""
+    return type(event).__module__.startswith("paxos.recipes.")
 
 
 def _beginning(topic: object) -> bytes:
@@ -405,8 +490,9 @@ def _emit_without_node(machine: Replicated, topic: str, event: object) -> None:
     try:
         _, data = encoded(rules_of(type(machine)), topic, event)
     except Unfit as why:
+        _fail_transaction(machine, event, why)
         raise EventRefused(f"{type(machine).__name__} has called emit(), but {_why_refused(event, why)}") from None
-    machine.paxos.emitted.append((topic, event_value(type(machine), data)))
+    machine._paxos_defer(partial(machine.paxos.emitted.append, (topic, event_value(type(machine), data))))
 
 
 # -- the code in force
@@ -473,6 +559,7 @@ def _object_for(root: Replicated, kind: type, *, new: bool) -> Replicated:
     machine = new_object(root, kind)
     attach(machine, root.paxos)
     _running_of(machine).record = running.record
+    report_writes_to(machine, running.report)
     if stores_state(root):  # only the live object opens the files
         vars(root).update(vars(machine) | vars(root))
         object.__setattr__(machine, "__dict__", vars(root))
@@ -540,6 +627,8 @@ def convert_state(root: StateMachine, kind: type, schema: Schema, steps: Steps, 
     else:
         _fill(machine, old, schema, steps)
     if not trial:
+        for table in tables_in(serving(root)).values():  # the program may hold the old object for ever
+            table._rows = Rows()
         _running_of(root).server = None if machine is root else machine
 
 
@@ -550,6 +639,7 @@ def _successor(root: Replicated, kind: type, trial: bool) -> Replicated:
     for name in ("instance", "now", "steady", "epoch"):
         setattr(machine.paxos, name, getattr(root.paxos, name))
     emit_into(machine, lambda topic, data: None)
+    report_writes_to(machine, None)
     return machine
 
 

@@ -4,7 +4,7 @@ One node chooses a sample. Each copy of the state then takes this sample between
 
 A sample of a ``Replicated`` is a tree of :class:`_Part`. It names attributes, keys and indexes, down to values that count whole.
 Only choosing may depend on chance, or on the memory of one process. Taking covers all that the sample names, or gives up. So the
-limit of the work has no effect on a checksum.
+limit of the work has no effect on a checksum. Each sample covers all rows of all tables, by their running sum (rule 77).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from paxos.codec._checksum import NO_DEFAULT, UNKNOWN_DEFAULT, Checksum, TooLarg
 from paxos.codec.class_codec import ClassCodec
 from paxos.codec.errors import Malformed, Unavailable, Unstorable
 from paxos.machine._checksums import checksum_of
-from paxos.machine.replicated import Replicated, serving, state_in
+from paxos.machine.replicated import Replicated, checksum_of_tables, serving, state_in
 from paxos.machine.statemachine import StateMachine, has_marks
 
 #: The largest number of bytes that name a sample.
@@ -85,14 +85,15 @@ def take(machine: StateMachine, chosen: bytes) -> int | None:
     bytes that name no sample.
     """
     root = serving(machine)
+    rows = checksum_of_tables(root) & 0xFFFFFFFF
     if _has_own_digest(root):
-        return checksum_of(root.digest())  # type: ignore[attr-defined]
+        return rows ^ checksum_of(root.digest())  # type: ignore[attr-defined]
     if not _is_in_attributes(root):
         return None
     if len(chosen) > LARGEST:
         raise ValueError(f"a sample has {len(chosen)} bytes; the limit is {LARGEST}")
     try:
-        return _Taker(root).checksum(root, _decode(chosen) if chosen else None, 0) & 0xFFFFFFFF
+        return rows ^ _Taker(root).checksum(root, _decode(chosen) if chosen else None, 0) & 0xFFFFFFFF
     except (TooLarge, Malformed, Unavailable):
         return None
 

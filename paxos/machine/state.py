@@ -22,6 +22,7 @@ from paxos.codec.texts import exact, holder_of, path_to
 from paxos.hints import is_type, parsed, resolved
 from paxos.machine.declarations import Rules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
+from paxos.machine.tables.stored import tables_in
 
 _SIZE: Final = struct.Struct("<I")  # of a piece
 _LARGEST_PIECE: Final = 8 << 20  # bytes
@@ -131,6 +132,16 @@ class State:
             raise ValueError(f"the state in the checkpoint does not fit {name}: {error}") from error.__cause__
 
 
+def write_pieces(writer: SnapshotWriter, stream: Iterable[bytes]) -> None:
+    """Writes a stream of bytes for :func:`next_piece`."""
+    for data in stream:
+        for start in range(0, len(data), _LARGEST_PIECE):
+            piece = data[start : start + _LARGEST_PIECE]
+            writer.write(_SIZE.pack(len(piece)))
+            writer.write(piece)
+    writer.write(_SIZE.pack(0))
+
+
 def next_piece(reader: SnapshotReader, name: str) -> bytes:
     """Returns the next piece of the state of the class ``name``, or no bytes after the last one."""
     (size,) = _SIZE.unpack(read_exactly(reader, _SIZE.size, f"the values of {name}"))
@@ -176,6 +187,7 @@ def state_of(machine: object, *, newest: bool) -> State:
             shown += (error.kind,)
     if state.initial is None:
         state.initial = {name: value_checksum(value) for name, value in own.items() if name != FIELDS_SET}
+        state.initial |= {name: value_checksum(dict(table)) for name, table in tables_in(machine).items()}
     if newest:
         _check_abstract(state)
         _check_subclasses(rules)

@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from paxos.errors import error_text
 from paxos.group.group import Group
-from paxos.machine.replicated import storing
+from paxos.machine.replicated import begin_snapshot
 from paxos.machine.samples import is_small
 from paxos.machine.statemachine import unwrapped
 
@@ -47,7 +47,7 @@ class TrialSnapshots:
         try:
             small = [machine for machine in machines if is_small(machine)]
             for machine in small:
-                storing(machine).snapshot(_NOWHERE)
+                begin_snapshot(machine, _NOWHERE)  # a commit has encoded each row of a table already
         except Exception as error:
             if failures.last is None:
                 self._failed[group] = f"a trial has shown that {error_text(error)}"

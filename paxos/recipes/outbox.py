@@ -91,6 +91,8 @@ class Outbox(JobMachine[T]):
 
         A delay that is not above 0 is over already. If the class of ``item`` is not declared, nothing is recorded, and the
         caller of the command gets :exc:`paxos.EventRefused`. In a query, this method raises TypeError.
+
+        In a class with a table, a command that raises records no effect, and an undeclared class raises TypeError.
         """
         self._add_effect(item, delay)
 
@@ -98,7 +100,8 @@ class Outbox(JobMachine[T]):
     def _add_effect(self, item: Any, delay: float) -> None:
         """Is a command, so that a query cannot call it. The effect would exist on one node only."""
         if any(type(item) in choices_of(vars(base).get("emits", ())) for base in type(self).__mro__):
-            self._add_job(_NAME, copy.deepcopy(item), delay)
+            # Nothing may fail after a commit. So a delay that is no number must fail here.
+            self._paxos_defer(partial(self._add_job, _NAME, copy.deepcopy(item), max(min(delay, 1e9), 0) + 0.0))
         else:
             self.emit(_TOPIC, item)  # an exception would leave half a change, and the item would break each checkpoint
 

@@ -13,7 +13,8 @@ from functools import partial
 from typing import Final
 
 from paxos.errors import UnknownVersion
-from paxos.machine.replicated import emit_into
+from paxos.machine._checksums import Tally
+from paxos.machine.replicated import emit_into, report_writes_to
 from paxos.machine.statemachine import RESERVED, SnapshotReader, SnapshotWriter, StateMachine, read_exactly, unwrapped
 from paxos.system import records as r
 from paxos.system.agreed import Agreed, is_stamp, saved_position
@@ -50,6 +51,10 @@ def position_in(reader: SnapshotReader) -> tuple[int, int]:
     return saved_position(_opened(reader))
 
 
+def _add_writes(tally: Tally, machine: int, instance: int, checksum: int) -> None:
+    tally.add(instance, machine, [checksum >> 1], False)  # a number of 63 bits is the fastest
+
+
 class SystemMachine(StateMachine):
     """The system state of one group. Use it on the applying thread only.
 
@@ -70,6 +75,7 @@ class SystemMachine(StateMachine):
         self.events = EventLog(self.agreed.context, self.results.tally)
         for id_, machine in machines.items():
             emit_into(unwrapped(machine), partial(self.events.add, id_))
+            report_writes_to(unwrapped(machine), partial(_add_writes, self.results.tally, id_))
         self.callers = CallerTable()
         self.parts = PartTable()
         self.table = table

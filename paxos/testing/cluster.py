@@ -32,7 +32,7 @@ from paxos.engine.engine_status import EngineStatus
 from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
 from paxos.group.group import Group
 from paxos.machine.outcomes import compared
-from paxos.machine.replicated import storing
+from paxos.machine.replicated import begin_snapshot, storing
 from paxos.machine.statemachine import (
     Consistency,
     NoMachine,
@@ -174,7 +174,7 @@ class Watched(StateMachine):
 class _WithStream(Watched):
     def snapshot(self, writer: SnapshotWriter) -> Any:
         self._check_snapshot()
-        return self._pinned(storing(self.inner).snapshot(writer))
+        return self._pinned(begin_snapshot(self.inner, writer))
 
     def restore(self, reader: SnapshotReader) -> None:
         self._check_pins()

@@ -11,7 +11,8 @@ import copy
 import enum
 import inspect
 import io
-from collections.abc import Mapping
+import re
+from collections.abc import Container, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -29,10 +30,13 @@ from paxos.hints import annotations_of, signature_of
 from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.bytecode import is_own_function, named_by, uses_of
 from paxos.machine.deploy.old_state import OldReader, OldWriter, can_hold, fill
+from paxos.machine.deploy.old_tables import reversing, stays, take_rows
 from paxos.machine.deploy.schema_changes import ANY, Changes, defaults_of, undeclared
 from paxos.machine.deploy.steps import Steps, next_name
 from paxos.machine.state import State, next_piece
 from paxos.machine.statemachine import SnapshotReader
+from paxos.machine.tables._transaction import TRANSACTIONS
+from paxos.machine.tables.stored import Stored, pinned, read_tables, tables_in
 
 
 class _Uses(NamedTuple):
@@ -93,7 +97,7 @@ def _check(changes: Changes, owner: type, steps: Steps, before: type) -> None:
             if not has(reads, name):
                 lines[f"self.NEW_NAME = old.{name}  # or give it up: _ = old.{name}"] = why
         elif not (has(reads, name) and has(others, name)):
-            lines[f"self.{name} = ...  # make it from old.{name}"] = why
+            lines[_line_for(name, changes, owner)] = why
     if changes.items and hasattr(owner, "upgrade_items") and "upgrade_items" not in reads | others:
         lines["self.upgrade_items(lambda item: ...)  # return the new form of an item"] = changes.items
     if (changes.items or changes.held) and not uses and not lines:
@@ -110,6 +114,16 @@ def _check(changes: Changes, owner: type, steps: Steps, before: type) -> None:
     known = {*changes.attributes, *describe(owner).skipped, *dir(owner), *(reads - changes.gone.keys())}
     for step, used in zip(steps.up + steps.down, uses, strict=True):
         _refuse_unknown(step, used.assigns - known - (set() if used is uses[-1] else reads))
+
+
+def _line_for(name: str, changes: Changes, owner: type) -> str:
+    if name not in describe(owner).tables:
+        return f"self.{name} = ...  # make it from old.{name}"
+    if name in changes.old_tables or not re.match(
+        r"Any|[\w.]*([dD]ict|Mapping|Counter)\b", changes.old[""].fields[name]
+    ):
+        return f"self.{name}.update(...)  # make the keys and the rows from old.{name}"
+    return f"self.{name}.update(old.{name})  # warning: a table has the order of its keys, not that of their insertion"
 
 
 def _refuse_unknown(step: str, names: set[str]) -> None:
@@ -159,8 +173,13 @@ def convert(
     a conversion raises. ``machine`` is of no use then. Otherwise the caller must call its ``after_restore``.
     """
     owner, before = type(machine), object
+    tables: dict[str, Stored | bytes] = {}
     if isinstance(old, tuple):
         before, writer = type(old[0]), OldWriter(old[1], after)
+        for name, stored in pinned(old[0]).items():
+            if name in vars(old[0]):  # a reverse may have removed or replaced the table
+                value = vars(old[0])[name]
+                tables[name] = stored if value is tables_in(old[0])[name] else b"".join(writer.pieces(value))
         pieces = writer.pieces(old[0])
         pieces.append(b"")
         more, schema = partial(pieces.popleft), {**dict(undeclared(writer.undeclared)), **schema}
@@ -174,25 +193,73 @@ def convert(
         if target is not machine:  # a further object of this class, within the state
             fill(target, copy.deepcopy(initial, {id(machine): target}) | values)
             return
-        data.update(reader.defaults(changes.old[""]) | stored)
-        reader.drop("", data)
-        for name, value in data.items():
+        take_attributes(reader.defaults(changes.old[""]) | stored, values)
+
+    def take_attributes(found: dict[str, Any], stored: Container[str]) -> None:
+        reader.drop("", found)
+        data.update(found)
+        for name, value in found.items():
             if why := surprise(changes, owner, name, value, initial.get(name)):
                 changes.left.setdefault(name, why)
-        names = [each for each in data if each in initial or (each in values and not each.startswith("__pydantic_"))]
+        names = [each for each in found if each in initial or (each in stored and not each.startswith("__pydantic_"))]
         fill(machine, {name: data[name] for name in names if name not in changes.left})
 
     reader = OldReader(changes, after, take)
+    with _transaction(machine, reader.stand_ins, steps):
+        try:
+            reader.read_state(machine, more)
+            if changes.old_tables and not isinstance(old, tuple):
+                tables |= read_tables(more)
+            take_attributes(
+                {name: _rows_of(name, each, machine, changes, reader) for name, each in tables.items()}, tables
+            )
+        except Malformed as error:
+            raise ValueError(
+                f"the stored state does not fit this code of {owner.__name__}: {error}"
+            ) from error.__cause__
+        if steps.only_defaults and reader.lost:
+            check_conversion(schema, after, steps._replace(drop=(*({*steps.drop} - reader.lost),)), before)
+        _check(changes, owner, steps, before)
+        take_rows(machine)
+        for name, table in tables_in(machine).items():
+            if name in changes.left:
+                table.clear()  # a row from __init__ may have been deleted since
+            elif name in data:
+                data[name] = table
+        _run(steps, machine, data, changes, reader)
+        if steps.up or steps.down or reader.stand_ins or changes.changed:
+            _settle(machine, after, reader.stand_ins, steps)
+
+
+def _rows_of(name: str, old: Stored | bytes, machine: object, changes: Changes, reader: OldReader) -> object:
+    """Returns the new table if it has taken the old bytes. Otherwise it returns a dict, or what a reverse has assigned."""
+    if isinstance(old, bytes):
+        return reader.decode_result(old)
+    if not stays(name, old, machine, changes):
+        return old.decoded(reader)
+    old.give_to(table := tables_in(machine)[name])
+    return table
+
+
+@contextlib.contextmanager
+def _transaction(machine: object, stand_ins: dict[type, str], steps: Steps) -> Iterator[None]:
+    """Lets conversions change rows in place, as a command does."""
+    if (transaction := TRANSACTIONS.get(id(machine))) is None:
+        yield
+        return
+    transaction.begin(machine, defers=False)
     try:
-        reader.read_state(machine, more)
-    except Malformed as error:
-        raise ValueError(f"the stored state does not fit this code of {owner.__name__}: {error}") from error.__cause__
-    if steps.only_defaults and reader.lost:
-        check_conversion(schema, after, steps._replace(drop=(*({*steps.drop} - reader.lost),)), before)
-    _check(changes, owner, steps, before)
-    _run(steps, machine, data, changes, reader)
-    if steps.up or steps.down or reader.stand_ins or changes.changed:
-        _settle(machine, after, reader.stand_ins, steps)
+        yield
+        transaction.commit(machine)
+    except TypeError as error:
+        place, found, _ = str(error).partition(" needs the class ")
+        if found and isinstance(cause := error.__context__, Undeclared) and cause.kind in stand_ins:
+            raise _still_old(
+                machine, place.removeprefix(type(machine).__name__), stand_ins[cause.kind], steps
+            ) from None
+        raise
+    finally:
+        transaction.undo(machine)  # does nothing after the commit
 
 
 def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, reader: OldReader) -> None:
@@ -208,13 +275,16 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
         getattr(machine, "_before_upgrade", lambda: None)()  # recipes have it
         given = vars(record).copy()
         getattr(machine, step)(record)
+        take_rows(machine)
         if wrong := [name for name, value in vars(record).items() if value is not given.get(name)]:
             raise TypeError(f"{step} assigns old.{wrong[0]}, which has no effect. Assign self.{wrong[0]}")
         passed_on |= assigned & uses.reads
-        assigned |= uses.assigns
+        assigned |= uses.assigns | (uses.changes & tables_in(machine).keys())
         # A default of the newest class has had all conversions already, so no later one may get it as an old value.
         real = (data.keys() - changes.left.keys()) | assigned
-        data = data | {name: value for name, value in attributes(machine).items() if name in real}
+        data = data | {
+            name: value for name, value in {**attributes(machine), **tables_in(machine)}.items() if name in real
+        }
     for name in passed_on - changes.attributes.keys():  # only a release in between has this attribute
         vars(machine).pop(name, None)
     _refuse_unknown(" or ".join(steps.up), attributes(machine).keys() - known)  # a helper may have assigned it
@@ -227,10 +297,11 @@ def reverse(machine: object, schema: Mapping[str, str], after: State, steps: Ste
     """
     classes = {kind.__name__: getattr(kind, "model_construct", kind) for kind in after.stored.classes}
     known, assigned = {*after.rules.attributes, *after.unannotated}, set[str]()
-    for step in steps.down:
-        getattr(machine, step)(old := type("old", (), classes)())
-        fill(machine, vars(old))
-        assigned |= vars(old).keys()
+    with reversing(machine):
+        for step in steps.down:
+            getattr(machine, step)(old := type("old", (), classes)())
+            fill(machine, vars(old))
+            assigned |= vars(old).keys()
     _refuse_unknown(step, vars(old).keys() - known)
     for name in assigned - known:
         vars(machine).pop(name, None)
@@ -241,7 +312,7 @@ def reverse(machine: object, schema: Mapping[str, str], after: State, steps: Ste
 def surprise(changes: Changes, owner: type, name: str, value: object, initial: object) -> str:
     """Returns why an attribute does not convert, if only its value shows this. The schema lacks it, or lacks its type."""
     place, new = f"{owner.__name__}.{name}", changes.attributes.get(name, ANY)
-    if name.startswith("__pydantic_") or changes.old[""].fields.get(name, ANY) != ANY:
+    if name.startswith("__pydantic_") or name in describe(owner).tables or changes.old[""].fields.get(name, ANY) != ANY:
         return ""
     if not can_hold(owner, name) or isinstance(inspect.getattr_static(owner, name, None), property):
         return f"{place} is no longer stored"
@@ -254,21 +325,25 @@ def surprise(changes: Changes, owner: type, name: str, value: object, initial: o
 
 def _settle(machine: object, after: State, stand_ins: dict[type, str], steps: Steps) -> None:
     """Writes the new state, and reads it again. That finds what is left of the old one, and renews transient fields."""
-    name, written = type(machine).__name__, io.BytesIO()
+    written = io.BytesIO()
     try:
         after.write(machine, written)
     except TypeError as error:
         cause = error.__context__
         if isinstance(cause, Undeclared) and cause.kind in stand_ins:
-            path = path_to(cause.value, machine)
-            why = f"{name}{path} is still an old value, and {stand_ins[cause.kind]}"
-            line = f"...  # replace self{path}, and all values like it"
-            if hasattr(machine, "upgrade_items"):
-                line += ". For the items of a recipe: self.upgrade_items(lambda item: ...)"
-            raise TypeError(_refusal(type(machine), steps, {line: why})) from None
+            raise _still_old(machine, path_to(cause.value, machine), stand_ins[cause.kind], steps) from None
         raise TypeError(f"after the conversion, {error}") from None
     written.seek(0)
     after.read(machine, written)
+
+
+def _still_old(machine: object, path: str, why: str, steps: Steps) -> TypeError:
+    line = f"...  # replace self{path}, and all values like it"
+    if hasattr(machine, "upgrade_items"):
+        line += ". For the items of a recipe: self.upgrade_items(lambda item: ...)"
+    return TypeError(
+        _refusal(type(machine), steps, {line: f"{type(machine).__name__}{path} is still an old value, and {why}"})
+    )
 
 
 # -- new objects of a frozen class

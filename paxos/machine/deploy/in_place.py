@@ -21,9 +21,11 @@ from paxos.codec.classes import FIELDS_SET, describe, type_name
 from paxos.codec.errors import Malformed, Unstorable
 from paxos.machine.deploy.conversion import surprise
 from paxos.machine.deploy.old_state import OldReader, can_hold, fill
+from paxos.machine.deploy.old_tables import stays
 from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
 from paxos.machine.deploy.schema_changes import Changes
 from paxos.machine.state import State
+from paxos.machine.tables.stored import pinned, tables_in
 
 #: The places of a schema that describe a state begin with these words.
 _TYPES: Final = ("attribute ", "class ", "subclass ", "alias ", "note/", STORAGE)
@@ -40,6 +42,11 @@ def plan(
     changes, initial = Changes(schema, after), attributes(machine)
     if not _keeps_types(schema, after) or changes.changed or changes.left or changes.items:
         return None
+    tables = pinned(old)
+    if not all(stays(name, each, machine, changes) for name, each in tables.items()) or (
+        tables_in(machine) and not tables
+    ):
+        return None  # beside a first table, a commit must check the other attributes
     nested = [each for each in after.stored.classes if each is not type(machine) and not issubclass(each, enum.Enum)]
     if any(describe(each).transient for each in nested):
         return None  # their after_restore methods must run in the order of a restore
@@ -62,6 +69,8 @@ def plan(
     def move() -> None:
         owned.change(new)
         fill(machine, {name: new.get(id(value), value) for name, value in data.items() if name in carried})
+        for name, each in tables.items():
+            each.give_to(tables_in(machine)[name])
         before.clear(old)
 
     return move

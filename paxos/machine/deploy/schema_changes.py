@@ -18,7 +18,7 @@ from typing_extensions import is_typeddict
 
 from paxos.codec.annotations import Place
 from paxos.codec.caching import cached
-from paxos.codec.classes import FIELDS_SET, describe, is_foreign, is_immutable, type_name, written_defaults
+from paxos.codec.classes import FIELDS_SET, TABLE, describe, is_foreign, is_immutable, type_name, written_defaults
 from paxos.codec.containers import CONTAINERS
 from paxos.codec.errors import Unstorable
 from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
@@ -198,6 +198,7 @@ class Changes:
         self._aliases: dict[str, str] = {}
         for place in sorted(schema):
             self._read(place, schema[place])
+        self.old_tables = {name for name, text in self.old[""].fields.items() if text.startswith(f"{TABLE}[")}
         #: The type of each attribute of the new state machine.
         self.attributes = dict.fromkeys(after.unannotated, ANY) | {
             name: each.text for name, each in after.rules.attributes.items()
@@ -221,6 +222,8 @@ class Changes:
         owner = after.rules.owner.__name__
         for name, text in self.old[""].fields.items():
             why = self._why_left(f"{owner}.{name}", text, self.attributes.get(name))
+            if name in describe(after.rules.owner).tables and name not in self.old_tables:
+                why = why or f"{owner}.{name} is a table now"
             if why and not name.startswith("__pydantic_"):
                 self.left[name] = why
 

@@ -17,6 +17,7 @@ from paxos.hints import signature_of
 from paxos.machine.deploy.schema import Schema
 from paxos.machine.replicated import new_object, serving
 from paxos.machine.statemachine import StateMachine
+from paxos.machine.tables.stored import checksums_in
 from paxos.system.records import Initial
 
 
@@ -35,7 +36,7 @@ def initial_checksums(id_: int, root: StateMachine, old: Schema, new: Schema) ->
         for name in names:
             walk = Walk(machine, sys.maxsize, exact=False)
             walk.enter(machine)  # a reference to the state machine must not bring in the other attributes
-            total = walk.whole(attributes(machine).get(name))
+            total = walk.whole((attributes(machine) | checksums_in(machine)).get(name))
             yield f"self.{name}" + (f" of state machine {id_}" if id_ else ""), total & 0xFFFF_FFFF
 
 

@@ -1,0 +1,24 @@
+cimport cython
+from cpython.object cimport PyObject
+
+# The stub _values.pyi explains the classes.
+@cython.final
+cdef class Layout:
+    cdef object kind, container, adapt, blank
+    cdef bytes text
+    cdef tuple names, setters, defaults, resets, places, tags
+    cdef Py_ssize_t fields_set
+    cdef bint rebuilds, is_struct, is_value
+
+cdef class Codec:
+    cdef dict _written, _read
+
+    cdef Layout written(self, object value, tuple names)
+    cdef Layout read(self, bytes text)
+    cdef bytes write_row(self, PyObject *row, list shared)
+    cdef object read_row(self, bytes data)
+    cdef list mutable_parts(self, object value)
+
+cdef inline bint is_scalar(object value) noexcept:
+    kind = type(value)
+    return kind is str or kind is int or kind is bytes or kind is float or kind is bool or value is None

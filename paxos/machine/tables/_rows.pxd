@@ -1,0 +1,24 @@
+cimport cython
+from libc.stdint cimport uint8_t, uint64_t
+
+cdef struct Entry:
+    const uint8_t *start
+    const uint8_t *key
+    const uint8_t *row
+    const uint8_t *end
+
+# The stub _rows.pyi explains the class.
+@cython.final
+cdef class Rows:
+    cdef list blocks
+    cdef readonly Py_ssize_t count
+    cdef readonly uint64_t checksum
+    cdef bytes last_key                     # that `after` has returned since the last change
+    cdef Py_ssize_t last_block, last_end    # its place
+
+    cdef Py_ssize_t block_for(self, bytes key, bint inclusive) except -1
+    cdef int split(self, Py_ssize_t index) except -1
+    cpdef bytes get(self, bytes key)
+    cpdef bytes swap(self, bytes key, bytes row)
+    cpdef tuple after(self, bytes key, bint inclusive)
+    cpdef tuple before(self, bytes key)

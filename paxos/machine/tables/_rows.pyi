@@ -1,0 +1,32 @@
+from collections.abc import Iterable, Iterator
+from typing import final
+
+@final
+class Rows:
+    """Encoded rows in the order of their encoded keys. One thread may change them while others read.
+
+    ``pieces`` has the bytes from :meth:`pieces`, cut at any places. Raises ValueError if they are not valid.
+    """
+
+    def __init__(self, pieces: Iterable[bytes] = ()) -> None: ...
+    @property
+    def count(self) -> int: ...
+    @property
+    def checksum(self) -> int:
+        """The sum of the checksums of all keys with their rows, of 64 bits. Each change updates it."""
+
+    def get(self, key: bytes) -> bytes | None: ...
+    def swap(self, key: bytes, row: bytes | None) -> bytes | None:
+        """Stores a row, and returns the one before it. None stands for no row."""
+
+    def after(self, key: bytes, inclusive: bool) -> tuple[bytes, bytes] | None:
+        """Returns the next key with its row, or None."""
+
+    def before(self, key: bytes | None) -> tuple[bytes, bytes] | None:
+        """Returns the previous key with its row, or None. The key None comes after all keys."""
+
+    def copy(self) -> Rows:
+        """Returns a copy at once. Both objects share each block until one of them changes it."""
+
+    def pieces(self) -> Iterator[bytes]:
+        """Yields all bytes. Raises ValueError, at the latest after the last piece, if they do not have ``checksum``."""

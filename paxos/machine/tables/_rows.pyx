@@ -1,0 +1,246 @@
+# cython: language_level=3, overflowcheck=False
+"""Encoded rows in the order of their encoded keys. See the stub _rows.pyi.
+
+An *entry* has the length of a key, that of its row, the key and the row. A *block* is a bytes object with one or more entries.
+So the garbage collector sees no row, and no step of the growth moves all rows. Sums wrap around on purpose.
+"""
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.object cimport PyObject
+from libc.stdint cimport uint8_t, uint64_t
+from libc.string cimport memcmp, memcpy
+from paxos.machine._checksums cimport checksum_of_bytes
+
+cdef extern from "Python.h":
+    Py_ssize_t references "Py_REFCNT"(PyObject *value)
+
+cdef enum:
+    BLOCK = 2048        # bytes; a larger block is split
+    PIECE = 0x40000     # bytes that are verified at once, while this thread has the GIL
+
+
+cdef inline const uint8_t *_start(bytes data) noexcept:
+    return <const uint8_t *>PyBytes_AS_STRING(data)
+
+
+cdef inline const uint8_t *_end(bytes data) noexcept:
+    return _start(data) + PyBytes_GET_SIZE(data)
+
+
+cdef inline bytes _between(const uint8_t *start, const uint8_t *end):
+    return PyBytes_FromStringAndSize(<const char *>start, end - start)
+
+
+cdef inline Py_ssize_t _read_length(const uint8_t **at, const uint8_t *end) noexcept:
+    cdef Py_ssize_t length = 0
+    cdef int shift = 0
+    while at[0] < end and shift < 42:
+        length |= <Py_ssize_t>(at[0][0] & 0x7F) << shift
+        at[0] += 1
+        if (at[0] - 1)[0] < 0x80:
+            return length
+        shift += 7
+    return -1
+
+
+cdef inline uint8_t *_write_length(uint8_t *at, Py_ssize_t length) noexcept:
+    while length >= 0x80:
+        at[0] = <uint8_t>length | 0x80
+        at, length = at + 1, length >> 7
+    at[0] = <uint8_t>length
+    return at + 1
+
+
+cdef inline uint8_t *_write(uint8_t *at, const uint8_t *start, const uint8_t *end) noexcept:
+    memcpy(at, start, <size_t>(end - start))
+    return at + (end - start)
+
+
+cdef inline bint _parse(Entry *entry, const uint8_t *start, const uint8_t *end) noexcept:
+    """Reads the entry at `start`. If no whole entry is there, it returns False, and `entry` is empty."""
+    cdef const uint8_t *at = start
+    cdef Py_ssize_t key_size = _read_length(&at, end)
+    cdef Py_ssize_t row_size = _read_length(&at, end)
+    if key_size < 0 or row_size < 0 or key_size + row_size > end - at:
+        entry[0] = Entry(start, start, start, start)
+        return False
+    entry[0] = Entry(start, at, at + key_size, at + key_size + row_size)
+    return True
+
+
+cdef inline Py_ssize_t _compare(const Entry *entry, const uint8_t *key, const uint8_t *end) noexcept:
+    cdef Py_ssize_t size = entry.row - entry.key, other = end - key
+    cdef int order = memcmp(entry.key, key, <size_t>min(size, other))
+    return order if order else size - other
+
+
+cdef inline uint64_t _checksum(const uint8_t *start, const uint8_t *end) noexcept:
+    return checksum_of_bytes(start, <size_t>(end - start)) if start < end else 0
+
+
+cdef bint _find(bytes block, bytes key, Entry *entry) noexcept:
+    """Returns whether a block has a key. If not, `entry` is empty, and lies where the key belongs."""
+    cdef Py_ssize_t order
+    entry.end = _start(block)
+    while _parse(entry, entry.end, _end(block)):
+        order = _compare(entry, _start(key), _end(key))
+        if order == 0:
+            return True
+        if order > 0:
+            entry.end = entry.start
+            break
+    return False
+
+
+@cython.final
+cdef class Rows:
+    """See the stub _rows.pyi."""
+
+    def __init__(self, pieces=()):
+        cdef bytearray waiting = bytearray()
+        cdef const uint8_t *start
+        cdef const uint8_t *at
+        cdef Entry entry
+        self.blocks = []
+        for piece in pieces:
+            waiting += piece
+            start = at = entry.end = waiting
+            while _parse(&entry, entry.end, start + len(waiting)):
+                self.count += 1
+                self.checksum += _checksum(entry.start, entry.end)
+                if entry.end - at > BLOCK and entry.start > at:
+                    self.blocks.append(_between(at, entry.start))
+                    at = entry.start
+            if entry.end > at:
+                self.blocks.append(_between(at, entry.end))
+            del waiting[:entry.end - start]
+        if waiting:
+            raise ValueError("the last row ends early")
+
+    def copy(self):
+        cdef Rows other = Rows()
+        other.blocks, other.count, other.checksum = self.blocks, self.count, self.checksum
+        return other
+
+    def pieces(self):
+        cdef uint64_t total = 0, expected = self.checksum
+        cdef Py_ssize_t size = 0
+        cdef Entry entry
+        cdef list waiting = []
+        for block in self.blocks:
+            entry.end = _start(block)
+            while _parse(&entry, entry.end, _end(block)):
+                total += _checksum(entry.start, entry.end)
+            waiting.append(block)
+            size += len(block)
+            if size >= PIECE:
+                yield b"".join(waiting)
+                waiting, size = [], 0
+        if total != expected:
+            raise ValueError("the rows do not have their checksum")
+        yield b"".join(waiting)
+
+    cdef Py_ssize_t block_for(self, bytes key, bint inclusive) except -1:
+        """Returns the index of the last block that begins before a key, or with it. Returns 0 if there is none."""
+        cdef Py_ssize_t low = 0, high = len(self.blocks), middle
+        cdef Entry first
+        while high - low > 1:
+            middle = (low + high) // 2
+            block = <bytes>self.blocks[middle]
+            _parse(&first, _start(block), _end(block))
+            if _compare(&first, _start(key), _end(key)) < (1 if inclusive else 0):
+                low = middle
+            else:
+                high = middle
+        return low
+
+    cpdef bytes get(self, bytes key):
+        cdef Entry entry
+        if self.blocks and _find(<bytes>self.blocks[self.block_for(key, True)], key, &entry):
+            return _between(entry.row, entry.end)
+        return None
+
+    cpdef bytes swap(self, bytes key, bytes row):
+        cdef Entry entry
+        cdef uint8_t head[20]
+        cdef uint8_t *head_end = head
+        cdef uint8_t *at
+        if references(<PyObject *>self.blocks) > 1:
+            self.blocks = self.blocks.copy()
+        cdef Py_ssize_t index = self.block_for(key, True), size = 0
+        cdef bytes block = self.blocks[index] if self.blocks else b""
+        cdef bytes old = _between(entry.row, entry.end) if _find(block, key, &entry) else None
+        if old == row:
+            return old
+        if row is not None:
+            head_end = _write_length(_write_length(head, len(key)), len(row))
+            size = head_end - head + len(key) + len(row)
+        cdef Py_ssize_t offset = entry.start - _start(block), growth = size - (entry.end - entry.start)
+        cdef bytes changed = block
+        if growth or references(<PyObject *>block) > 3:     # more than the list and two variables: a copy has the block, too
+            changed = PyBytes_FromStringAndSize(NULL, len(block) + growth)
+            at = _write(<uint8_t *>_start(changed), _start(block), entry.start)
+            _write(at + size, entry.end, _end(block))
+        self.checksum -= _checksum(entry.start, entry.end)
+        if row is not None:
+            at = <uint8_t *>_start(changed) + offset
+            _write(_write(_write(at, head, head_end), _start(key), _end(key)), _start(row), _end(row))
+            self.checksum += _checksum(at, at + size)
+        self.count += <int>(old is None) - <int>(row is None)
+        self.last_key = None
+        if not block:
+            self.blocks.append(changed)
+        elif not changed:
+            del self.blocks[index]
+        elif changed is not block:
+            self.blocks[index] = changed
+            self.split(index)
+        return old
+
+    cdef int split(self, Py_ssize_t index) except -1:
+        """Halves a block that is too large. A large row ends up alone, so a change of its neighbour does not copy it."""
+        cdef bytes block = self.blocks[index]
+        cdef Entry entry
+        if len(block) <= BLOCK:
+            return 0
+        entry.end = _start(block)
+        while _parse(&entry, entry.end, _end(block)):
+            if entry.end - _start(block) > len(block) // 2:
+                break
+        cdef const uint8_t *cut = entry.start if entry.start > _start(block) else entry.end
+        if _start(block) < cut < _end(block):
+            self.blocks[index:index + 1] = _between(_start(block), cut), _between(cut, _end(block))
+            self.last_key = None
+            self.split(index + 1)
+            self.split(index)
+        return 0
+
+    cpdef tuple after(self, bytes key, bint inclusive):
+        cdef Entry entry
+        cdef Py_ssize_t index = self.last_block, offset = self.last_end
+        cdef bytes block
+        if not self.blocks:
+            return None
+        if inclusive or key is not self.last_key:
+            index = self.block_for(key, True)
+            block = self.blocks[index]
+            _find(block, key, &entry)
+            offset = (entry.start if inclusive else entry.end) - _start(block)
+        while index < len(self.blocks):
+            block = self.blocks[index]
+            if _parse(&entry, _start(block) + offset, _end(block)):
+                key = _between(entry.key, entry.row)
+                self.last_key, self.last_block, self.last_end = key, index, entry.end - _start(block)
+                return key, _between(entry.row, entry.end)
+            index, offset = index + 1, 0
+        return None
+
+    cpdef tuple before(self, bytes key):
+        cdef Entry entry, last
+        if not self.blocks:
+            return None
+        cdef bytes block = self.blocks[len(self.blocks) - 1 if key is None else self.block_for(key, False)]
+        last.key = last.row = last.end = _start(block)
+        while _parse(&entry, last.end, _end(block)) and (key is None or _compare(&entry, _start(key), _end(key)) < 0):
+            last = entry
+        return None if last.end == _start(block) else (_between(last.key, last.row), _between(last.row, last.end))

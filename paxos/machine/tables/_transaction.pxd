@@ -1,0 +1,41 @@
+cimport cython
+from libc.stdint cimport uint64_t
+from paxos.codec._values cimport Codec
+
+# The stub _transaction.pyi explains the class.
+@cython.final
+cdef class Transaction:
+    cdef readonly dict tables
+    cdef public bint has_node
+    cdef public uint64_t written
+    cdef Codec codec
+    cdef frozenset exempt
+    cdef dict attributes        # as they were at the last commit
+    cdef int queries            # that run now
+
+    # Of the open transaction:
+    cdef unsigned long thread   # 0: none is open
+    cdef list held              # all rows that it has used
+    cdef list recent            # the mutable ones that it has used since the last nested command began
+    cdef dict reachable         # the mutable ones to which its code may still refer, as keys
+    cdef list deferred          # None: actions run at once
+    cdef Py_ssize_t changes
+    cdef uint64_t checksum_before
+    cdef object half_done       # the name and the exception of a nested command that has raised after a change
+
+    cdef bint is_open(self) noexcept
+    cpdef uint64_t checksum(self) except? 0
+    cpdef int begin(self, machine, bint defers=*) except -1
+    cpdef int commit(self, machine) except -1
+    cpdef int undo(self, machine) except -1
+    cdef int end(self) except -1
+    cdef int note_changes(self, list rows) except -1
+    cdef object nested(self, function, machine, tuple args, dict kwargs)
+    cdef dict attributes_of(self, machine)
+    cdef bint has_attributes(self, machine, dict attributes) except -1
+    cdef bint differs(self, machine, dict attributes) except -1
+    cpdef int accept_attributes(self, machine) except -1
+    cdef int reset_attributes(self, machine) except -1
+    cdef int begin_query(self, machine) except -1
+    cdef int check_query(self, machine, name) except -1
+    cdef int end_query(self, machine) except -1

@@ -1,0 +1,461 @@
+# cython: language_level=3, overflowcheck=False
+"""Makes each command of a class with a table all or nothing (rule 77). See the stub _transaction.pyi.
+
+A transaction holds each row that its command uses, as an object and with its earlier bytes. Keys come and go at once, so that
+ranges and lengths are right. A mutable row is encoded at the commit. The other attributes are immutable, so a copy of their dict
+undoes them. Sums wrap around on purpose.
+"""
+cimport cython
+from cpython.dict cimport PyDict_GetItem
+from cpython.object cimport PyObject
+from libc.stdint cimport uint64_t
+from paxos.codec._values cimport Codec, is_scalar
+from paxos.machine._checksums cimport joined_checksum
+from paxos.machine.tables._keys cimport decode_key, encode_key
+from paxos.machine.tables._rows cimport Rows
+
+import zlib
+from functools import partial
+
+from paxos.codec.errors import Unstorable
+from paxos.codec.texts import brief, path_to
+from paxos.machine.tables._keys import check_zones, encode_bound, has_datetimes
+
+cdef extern from "Python.h":
+    object PyObject_GenericGetDict(object value, void *context)
+    unsigned long PyThread_get_thread_ident()
+
+cdef enum:
+    FEW = 64        # rows; up to this many, each nested command begins with a look at all of them
+
+cdef object MISSING = object()
+#: The bytes of a new mutable row until the commit. No row has them.
+cdef bytes PENDING = b""
+
+TRANSACTIONS = {}
+
+
+@cython.final
+@cython.internal
+@cython.no_gc
+@cython.freelist(16)
+cdef class Held:
+    """A row that the open transaction has used. In place of bytes, None means that there is no row."""
+
+    cdef BaseTable table
+    cdef bytes key
+    cdef object row             # or MISSING
+    cdef bytes before, stored   # in the table before the transaction, and now
+    cdef bytes seen             # at the last search for changes
+    cdef Py_ssize_t added       # of a new key: the number of the addition
+    cdef bint is_mutable, is_recent
+
+    cdef str place(self, part):
+        key = decode_key(self.table._key_type, self.key)
+        return f"{self.table._name}[{key if isinstance(key, tuple) else brief(key)!s:.100}]{path_to(part, self.row)}"
+
+    cdef bytes encoded(self, list shared):
+        try:
+            return self.table._codec.write_row(<PyObject *>self.row, shared)
+        except Unstorable as error:
+            raise TypeError(f"{self.place(error.value)} {error}") from None
+
+
+cdef class BaseTable:
+    """See the stub _transaction.pyi."""
+
+    cdef public Rows _rows
+    cdef public Codec _codec
+    cdef public object _name, _key_type
+    cdef Transaction transaction
+    cdef str key_text
+    cdef uint64_t weight        # tells its checksum from that of another table with the same rows
+    cdef bint has_datetimes
+    cdef dict held              # by the encoded key
+    cdef Py_ssize_t additions
+
+    def __init__(self, Transaction transaction not None, name, key_type, str key_text, Codec codec not None):
+        self.transaction, self._name, self._key_type, self.key_text, self._codec = transaction, name, key_type, key_text, codec
+        self._rows, self.held, self.has_datetimes = Rows(), {}, has_datetimes(key_type)
+        self.weight = zlib.crc32(name.rpartition(".")[2].encode()) | 1
+
+    def __len__(self):
+        return self._rows.count
+
+    def __contains__(self, key):
+        data = self._rows.get(self.encoded(key))
+        return data is not None and (data != PENDING or self.transaction.is_open())
+
+    def __getitem__(self, key):
+        row = self.fetch(self.encoded(key), None)
+        if row is MISSING:
+            raise KeyError(key)
+        return row
+
+    def __setitem__(self, key, row):
+        self.assign(self.encoded(key), row)
+
+    def __delitem__(self, key):
+        encoded = self.encoded(key)
+        if self._rows.get(encoded) is None:
+            raise KeyError(key)
+        self.assign(encoded, MISSING)
+
+    def get(self, key, default=None):
+        row = self.fetch(self.encoded(key), None)
+        return default if row is MISSING else row
+
+    def setdefault(self, key, default=None):
+        encoded = self.encoded(key)
+        row = self.fetch(encoded, None)
+        if row is not MISSING:
+            return row
+        self.assign(encoded, default)
+        return default
+
+    def _is_used(self):
+        return bool(self.held)
+
+    def _bound(self, key, bint is_prefix):
+        return self.encoded(key, True, is_prefix)
+
+    def _scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows):
+        cdef Py_ssize_t additions = self.additions
+        cdef Held held
+        cdef bytes key, data
+        cdef tuple found = self._rows.before(high) if reverse else self._rows.after(low, True)
+        while found is not None:
+            key, data = found
+            if (key < low) if reverse else (high is not None and key >= high):
+                return
+            # A loop that met the keys which it adds might never end.
+            if self.transaction.is_open():
+                held = self.held.get(key)
+                is_new = held is not None and held.added > additions
+            elif self.additions != additions:
+                raise RuntimeError(f"{self._name} got a new key during a loop outside of a command. Loop over a list")
+            else:
+                is_new = data == PENDING
+            if not is_new:
+                if keys and rows:
+                    yield decode_key(self._key_type, key), self.fetch(key, data)
+                else:
+                    yield self.fetch(key, data) if rows else decode_key(self._key_type, key)
+            found = self._rows.before(key) if reverse else self._rows.after(key, False)
+
+    @cython.final
+    cdef bytes encoded(self, key, bint is_bound=False, bint is_prefix=False):
+        try:
+            data = encode_bound(self._key_type, key, is_prefix) if is_bound else encode_key(self._key_type, key)
+            if self.has_datetimes and (first := self._rows.after(b"", True)) is not None:
+                check_zones(key, decode_key(self._key_type, first[0]))
+        except (TypeError, ValueError) as error:
+            raise type(error)(f"the keys of {self._name} are `{self.key_text}`, but {error}") from None
+        return data
+
+    @cython.final
+    cdef object fetch(self, bytes key, bytes data):
+        """Returns a row, or MISSING. The caller gives its bytes if it has them."""
+        cdef bint is_open = self.transaction.is_open()
+        cdef Held held = self.held.get(key) if is_open else None
+        if held is None:
+            if data is None:
+                data = self._rows.get(key)
+            if not data:
+                return MISSING
+            row = self._codec.read_row(data)
+            if not is_open:
+                return row
+            held = self.hold(key, data)
+            held.row, held.is_mutable = row, not is_scalar(row)
+        self.note_use(held)
+        return held.row
+
+    @cython.final
+    cdef int assign(self, bytes key, row) except -1:
+        cdef bint is_mutable = row is not MISSING and not is_scalar(row)
+        cdef bytes old, data = None
+        if not self.transaction.is_open():
+            return self.assign_alone(key, row)
+        if is_mutable:
+            old = data = self._rows.get(key)
+            if old is None:
+                data = PENDING
+                self._rows.swap(key, data)
+        else:
+            if row is not MISSING:
+                data = self._codec.write_row(<PyObject *>row, None)
+            old = self._rows.swap(key, data)
+        cdef Held held = self.held.get(key)
+        if held is None:
+            held = self.hold(key, old)
+        held.row, held.stored, held.is_mutable = row, data, is_mutable
+        self.transaction.changes += 1
+        return self.note_use(held)
+
+    @cython.final
+    cdef int assign_alone(self, bytes key, row) except -1:
+        """Is for __init__, and for a unit test."""
+        if self.transaction.has_node or self.transaction.queries or self.transaction.thread:
+            raise TypeError(f"{self._name} must be equal on all nodes, so only a command, wake() or a conversion may change it")
+        cdef Held held = Held.__new__(Held)
+        held.table, held.key, held.row = self, key, row
+        if self._rows.swap(key, None if row is MISSING else held.encoded([])) is None:
+            self.additions += 1
+        return 0
+
+    @cython.final
+    cdef Held hold(self, bytes key, bytes data):
+        cdef Held held = Held.__new__(Held)
+        held.table, held.key = self, key
+        held.before = held.stored = held.seen = data
+        if data is None:
+            self.additions += 1
+            held.added = self.additions
+        self.transaction.held.append(held)
+        self.held[key] = held
+        return held
+
+    @cython.final
+    cdef int note_use(self, Held held) except -1:
+        if held.is_mutable and not held.is_recent:
+            held.is_recent = True
+            self.transaction.recent.append(held)
+        return 0
+
+
+cdef int _store_rows(list rows) except -1:
+    cdef Held held, other
+    cdef dict holders = None    # by address: a mutable object with several references, and its row
+    for held in rows:
+        if not held.is_mutable:
+            continue
+        shared = []
+        data = held.encoded(shared)
+        for part in shared:
+            holders = holders or {}
+            _, other = holders.setdefault(<size_t><PyObject *>part, (part, held))
+            if other is not held:
+                raise TypeError(f"{other.place(part)} and {held.place(part)} are one {type(part).__name__} object, but rows "
+                                "are stored apart. Store the key of the other row, or a copy from copy.deepcopy()")
+        if data != held.stored:
+            held.table._rows.swap(held.key, data)
+            held.stored = data
+    return 0
+
+
+@cython.final
+cdef class Transaction:
+    """See the stub _transaction.pyi."""
+
+    def __init__(self, Codec codec not None, frozenset exempt not None):
+        self.codec, self.exempt, self.tables, self.attributes = codec, exempt, {}, {}
+        self.held, self.recent, self.reachable = [], [], {}
+
+    def close(self):
+        self.tables, self.attributes = {}, {}
+
+    cdef bint is_open(self) noexcept:
+        """Other threads, such as one in `validate`, are no part of the transaction."""
+        return self.thread != 0 and self.thread == PyThread_get_thread_ident()
+
+    cpdef uint64_t checksum(self) except? 0:
+        cdef uint64_t total = 0
+        for table in self.tables.values():
+            total += (<BaseTable>table)._rows.checksum * (<BaseTable>table).weight
+        return total
+
+    cpdef int begin(self, machine, bint defers=True) except -1:
+        if self.thread:
+            raise RuntimeError(f"two commands of one {type(machine).__name__} object run at once. Use it on one thread")
+        self.accept_attributes(machine)
+        self.deferred = [] if defers else None
+        self.checksum_before, self.thread = self.checksum(), PyThread_get_thread_ident()
+        return 0
+
+    cpdef int commit(self, machine) except -1:
+        if self.half_done is not None:
+            name, error = self.half_done
+            raise RuntimeError(
+                f"{name} has raised {type(error).__name__} after a change, and its caller went on. A nested command is not "
+                f"undone by itself: check before any change, or let the exception pass" + (len(self.held) > FEW) *
+                ". The change may also be the caller's, to a row that it got before an earlier nested command"
+            ) from error
+        _store_rows(self.held)
+        self.accept_attributes(machine)
+        cdef list actions = self.deferred
+        cdef uint64_t change = self.checksum() - self.checksum_before
+        self.end()
+        if actions is not None:
+            if change:
+                self.written = joined_checksum(self.written, change)
+            for action in actions:
+                action()
+        return 0
+
+    cpdef int undo(self, machine) except -1:
+        cdef Held held
+        if not self.is_open():
+            return 0
+        for held in self.held:
+            if held.stored is not held.before:
+                held.table._rows.swap(held.key, held.before)
+        self.reset_attributes(machine)
+        return self.end()
+
+    cdef int end(self) except -1:
+        self.thread, self.deferred, self.half_done = 0, None, None
+        for held in self.held:
+            (<Held>held).table.held.clear()
+        self.reachable.clear()
+        del self.recent[:]
+        del self.held[:]
+        return 0
+
+    def run(self, machine, call):
+        self.begin(machine)
+        try:
+            result = call()
+            self.commit(machine)
+        except BaseException:
+            self.undo(machine)
+            raise
+        return result
+
+    def defer(self, action):
+        if self.is_open() and self.deferred is not None:
+            self.deferred.append(action)
+            self.changes += 1
+        else:
+            action()
+
+    # -- commands and queries that are called as methods
+
+    def call(self, function, machine, tuple args, dict kwargs):
+        if self.is_open():
+            return self.nested(function, machine, args, kwargs)
+        if self.has_node or self.queries:
+            raise TypeError(f"{function.__qualname__} would change the state on one node only. Call it in a command, or give "
+                            "it to execute()")
+        return self.run(machine, partial(function, machine, *args, **kwargs))
+
+    def ask(self, function, machine, tuple args, dict kwargs):
+        if self.thread or self.has_node or self.queries:
+            return function(machine, *args, **kwargs)
+        self.begin_query(machine)
+        try:
+            result = function(machine, *args, **kwargs)
+            self.check_query(machine, function.__qualname__)
+        finally:
+            self.end_query(machine)
+        return result
+
+    cdef int begin_query(self, machine) except -1:
+        self.accept_attributes(machine)
+        self.queries += 1
+        return 0
+
+    cdef int end_query(self, machine) except -1:
+        self.queries -= 1
+        return self.reset_attributes(machine)
+
+    cdef int check_query(self, machine, name) except -1:
+        if not self.has_attributes(machine, self.attributes):
+            raise TypeError(f"the query {name} assigns an attribute. A query runs on one node only, so make it a command")
+        return 0
+
+    cdef object nested(self, function, machine, tuple args, dict kwargs):
+        """There is no savepoint, because the caller may hold the same objects. So this only finds out who has changed them."""
+        self.note_changes([*self.reachable] if len(self.held) <= FEW else [])   # a long loop must not take quadratic time
+        cdef Py_ssize_t changes = self.changes
+        cdef dict attributes = self.attributes_of(machine)
+        try:
+            return function(machine, *args, **kwargs)
+        except BaseException as error:
+            self.note_changes([*self.reachable])
+            if self.half_done is None and (self.changes != changes or self.differs(machine, attributes)):
+                self.half_done = function.__qualname__, error
+            raise
+
+    cdef int note_changes(self, list rows) except -1:
+        """Counts the changes in place, in these rows and in the recent ones."""
+        cdef Held held
+        rows, self.recent = rows + self.recent, []
+        for held in rows:
+            held.is_recent = False
+            if not held.is_mutable:
+                continue
+            shared = []
+            try:
+                data = held.encoded(shared)
+            except TypeError:       # the command may still mend the row
+                data, shared = None, [held.row]
+            if data is None or data != held.seen:
+                held.seen = data
+                self.changes += 1
+            if shared:
+                self.reachable[held] = None
+            else:
+                self.reachable.pop(held, None)
+        return 0
+
+    # -- the other attributes
+
+    cdef dict attributes_of(self, machine):
+        cdef dict own = PyObject_GenericGetDict(machine, NULL)
+        return {name: value for name, value in own.items() if name not in self.exempt}
+
+    cdef bint has_attributes(self, machine, dict attributes) except -1:
+        cdef Py_ssize_t count = 0
+        for name, value in (<dict>PyObject_GenericGetDict(machine, NULL)).items():
+            if PyDict_GetItem(attributes, name) == <PyObject *>value:
+                count += 1
+            elif name not in self.exempt:
+                return False
+        return count == len(attributes)
+
+    cdef bint differs(self, machine, dict attributes) except -1:
+        """Compares bytes, because equal values may be one object on this node, and two on another."""
+        cdef dict now = self.attributes_of(machine)
+        if now.keys() != attributes.keys():
+            return True
+        encode = self.codec.encode_row
+        try:
+            return any([value is not now[name] and encode(value) != encode(now[name]) for name, value in attributes.items()])
+        except Unstorable:
+            return True
+
+    cpdef int accept_attributes(self, machine) except -1:
+        if self.has_attributes(machine, self.attributes):
+            return 0
+        cdef dict attributes = self.attributes_of(machine)
+        for name, table in self.tables.items():
+            if attributes.get(name) is not table:
+                raise TypeError(f"{(<BaseTable>table)._name} is a table, so it cannot be replaced. It begins empty by itself. "
+                                f"Use self.{name}.clear() and self.{name}.update(...)")
+        for name, value in attributes.items():
+            if not (is_scalar(value) or name in self.tables or self.attributes.get(name) is value):
+                _check_immutable(self.codec, type(machine).__name__, name, value)
+        self.attributes = attributes
+        return 0
+
+    cdef int reset_attributes(self, machine) except -1:
+        cdef dict own = PyObject_GenericGetDict(machine, NULL)
+        if not self.has_attributes(machine, self.attributes):
+            for name in self.attributes_of(machine):
+                del own[name]
+            own.update(self.attributes)
+        return 0
+
+
+cdef int _check_immutable(Codec codec, owner, name, value) except -1:
+    try:
+        mutable = codec.mutable_parts(value)
+    except Unstorable as error:
+        raise TypeError(f"{owner}.{name}{path_to(error.value, value)} {error}") from None
+    for part in mutable:
+        raise TypeError(
+            f"{owner}.{name}{path_to(part, value)} is a {type(part).__name__}, whose changes could not be undone. Beside a "
+            f"table, use a tuple or a frozen class, or write `{name}: paxos.Table[KEY, ROW]` in the body of {owner}"
+        )
+    return 0

@@ -1,0 +1,163 @@
+"""Finds the tables of a class, and refuses a class that a transaction could not undo as a whole (rule 77)."""
+
+from __future__ import annotations
+
+import collections.abc as abc
+import contextlib
+import enum
+import re
+import typing
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Any, Final, Literal, get_args, get_origin
+
+from paxos.codec._shapes import Shape
+from paxos.codec.annotations import Annotations, Place
+from paxos.codec.classes import MISPLACED_TABLE, TABLE, describe, is_table, is_transient, is_value, object_annotations
+from paxos.hints import alias_value, annotated_names, choices_of, is_alias
+from paxos.machine.inspection import of_library
+from paxos.machine.statemachine import StateMachine
+from paxos.machine.tables._keys import CODES, DOTS
+
+_OWN_STORAGE: Final = "snapshot", "restore", "open_files", "last_applied"
+
+
+def _bare(hint: Any) -> Any:
+    """Returns an annotation without the marks that say nothing about its class."""
+    if get_origin(hint) in (Annotated, Final):
+        return _bare(get_args(hint)[0])
+    if is_alias(hint):
+        return _bare(alias_value(hint))
+    return _bare(hint.__supertype__) if isinstance(hint, typing.NewType) else hint
+
+
+def text_of(hint: Any) -> str:
+    """Returns an annotation as its author might write it."""
+    return re.sub(r"[\w<>]+\.(?=[\w<])", "", hint.__name__ if isinstance(hint, type) else str(hint))
+
+
+def key_hint(table: Any) -> Any:
+    """Returns the annotation of the keys in that of a table."""
+    parts = get_args(_bare(table))
+    return parts[0] if len(parts) == 2 else Any
+
+
+def key_type(hint: Any) -> Any:
+    """Returns the key type for an annotation, or None if a table cannot have such keys."""
+    hint = _bare(hint)
+    if get_origin(hint) is tuple:
+        parts = [DOTS if each is ... else key_type(each) for each in get_args(hint)]
+        return parts if parts and None not in parts else None
+    classes = {*map(type, get_args(hint))} if get_origin(hint) is Literal else {hint}
+    return CODES.get(classes.pop()) if len(classes) == 1 else None
+
+
+def of_recipes(owner: type) -> frozenset[str]:
+    """Returns the attributes that the bases from the library have."""
+    return frozenset(name for base in _recipes(owner) for name in annotated_names(base))
+
+
+def _recipes(owner: type) -> list[type]:
+    return [base for base in owner.__mro__ if base.__module__.startswith(("paxos.recipes.", "paxos.sql."))]
+
+
+def table_shape(annotations: Annotations, hint: Any, place: Place) -> Shape:
+    """Is :meth:`Annotations.shape` for an attribute that is a table."""
+    return Shape(f"{TABLE}[{', '.join(annotations.shape(each, place).text for each in get_args(_bare(hint)))}]")
+
+
+def check_tables(owner: type) -> None:
+    """Raises TypeError if a class cannot have its tables."""
+    mistake = None
+    # An annotation may name a class that comes later. The first use of the class checks again, and reports what it cannot read.
+    with contextlib.suppress(TypeError):
+        mistake = next(_mistakes_in(owner), None)
+    if mistake is not None:
+        raise TypeError(mistake)
+
+
+def _mistakes_in(owner: type) -> Iterator[str]:
+    hints = object_annotations(owner)
+    tables = [name for name, hint in hints.items() if is_table(hint)]
+    if not tables:
+        return
+    title = f"{owner.__name__} has the table {tables[0]}"
+    for base in _recipes(owner):
+        if base.__name__ not in ("Outbox", "JobMachine", "Recipe"):
+            yield (
+                f"{title}, but the changes of its base {base.__name__} could not be undone. Remove this base, and give the "
+                f"group two state machines: `state_machine={{0: {owner.__name__}, 1: {base.__name__}}}`"
+            )
+    for base in [each for each in owner.__mro__ if not of_library(each)]:
+        for name in [each for each in _OWN_STORAGE if each in vars(base)]:
+            yield f"{title}, so the library stores its state. Remove {base.__name__}.{name}(), or use no table"
+        if vars(base).get("__slots__"):
+            yield f"{title}, so it must be an ordinary class: no pydantic model, and no class with slots"
+    for name, hint in hints.items():
+        if name not in of_recipes(owner) and not hasattr(StateMachine, name):
+            yield from _mistakes_of_attribute(owner, name, hint)
+
+
+def _mistakes_of_attribute(owner: type, name: str, hint: Any) -> Iterator[str]:
+    place = f"{owner.__name__}.{name}"
+    if is_transient(hint):
+        if not _is_callback(hint):
+            yield (
+                f"{place} is Transient, so a command that raises would leave it changed. Beside a table, only a callback may be "
+                f"Transient. For an index, write `{name}: paxos.Table[KEY, ROW]`"
+            )
+    elif is_table(hint):
+        if key_type(key_hint(hint)) is None:
+            yield (
+                f"{place} cannot have the keys `{text_of(key_hint(hint))}`. Write `paxos.Table[KEY, ROW]`, where KEY is one of "
+                f"{', '.join(each.__name__ for each in CODES)}, or a tuple such as tuple[str, int]"
+            )
+        if _names_table(get_args(_bare(hint))):
+            yield f"a row of {place} {MISPLACED_TABLE}"
+        if isinstance(getattr(owner, name, None), Mapping):
+            yield f"{place} is a table, which begins empty. Remove its value, and add any first rows in __init__"
+    elif _is_mutable(hint, []):
+        yield (
+            f"{place} is `{text_of(hint)}`, which can change in place. So a command that raises could not be undone. Beside a "
+            f"table, {_instead(name, _bare(choices_of(hint)[0]))}"
+        )
+
+
+def _names_table(hints: tuple[Any, ...]) -> bool:
+    return any(is_table(each) or _names_table(get_args(each)) for each in hints)
+
+
+def _is_callback(hint: Any) -> bool:
+    if len(choices := choices_of(hint := _bare(hint))) > 1:
+        return all(each is type(None) or _is_callback(each) for each in choices)
+    return isinstance(kind := get_origin(hint) or hint, type) and "__call__" in dir(kind)
+
+
+def _is_mutable(hint: Any, seen: list[Any]) -> bool:
+    """Whether an annotation names a mutable class. The commit checks each value, so this may miss one, such as for ``Any``."""
+    if hint in seen or get_origin(hint) in (Literal, type):
+        return False
+    seen.append(hint)
+    hint = _bare(hint)
+    kind, parts = get_origin(hint) or hint, [*get_args(hint)]
+    if isinstance(kind, type) and len(choices_of(hint)) == 1 and not issubclass(kind, enum.Enum):
+        if issubclass(kind, abc.Mapping | abc.MutableSequence | abc.MutableSet):
+            return True
+        (known := Annotations()).shape(kind, Place(kind.__name__, False))
+        if kind in known.classes and not known.abstract:
+            parts += describe(kind).fields.values()
+            if not is_value(kind):
+                return True
+    return any(_is_mutable(each, seen) for each in parts)
+
+
+def _instead(name: str, hint: Any) -> str:
+    kind, parts = get_origin(hint), [*map(text_of, get_args(hint))]
+    if isinstance(kind, type) and issubclass(kind, abc.Mapping):
+        return f"write `{name}: paxos.Table[{', '.join([*parts, 'int'][:2])}]`"  # a Counter names only its keys
+    if isinstance(kind, type) and issubclass(kind, abc.Set):
+        return f"write `{name}: paxos.Table[{parts[0]}, None]`"
+    if isinstance(kind, type) and issubclass(kind, abc.Sequence):
+        return f"write `{name}: paxos.Table[int, {parts[0]}]`, or use a tuple of immutable values"
+    return (
+        f"use a frozen class with immutable fields, or store it as a row: `{name}: paxos.Table[str, {text_of(hint)}]`"
+    )

@@ -1,0 +1,111 @@
+"""The tables of a state machine in a checkpoint, and on their way to the object of another version."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from paxos.codec.class_codec import ClassCodec
+from paxos.codec.row_codec import Form, RowCodec
+from paxos.machine.tables._keys import decode_key
+from paxos.machine.tables._rows import Rows
+from paxos.machine.tables._transaction import TRANSACTIONS, BaseTable
+from paxos.machine.tables.table import Table
+
+
+class _Head(msgspec.Struct, array_like=True):
+    key_type: int | list[Any]
+    forms: dict[str, Form]
+    checksum: int
+
+
+class Stored(NamedTuple):
+    """The content of a table at one moment. Code that lacks the classes of its rows can read it, too."""
+
+    key_type: Any
+    forms: dict[str, Form]
+    rows: Rows
+
+    def fits(self, table: BaseTable) -> bool:
+        """Whether a table would write the same bytes for these keys and rows."""
+        return self.key_type == table._key_type and table._codec.continues(self.forms)
+
+    def give_to(self, table: BaseTable) -> None:
+        """Replaces the content of a table that :meth:`fits`. It reads no row."""
+        table._codec.adopt(self.forms)
+        table._rows = self.rows.copy()
+
+    def encoded(self) -> Iterator[tuple[bytes, bytes]]:
+        found = self.rows.after(b"", True)
+        while found is not None:
+            yield found
+            found = self.rows.after(found[0], False)
+
+    def decoded(self, classes: ClassCodec) -> dict[Any, Any]:
+        """Returns all rows as objects of these classes. Raises Malformed."""
+        decode = RowCodec(classes, self.forms).decode_row
+        return {decode_key(self.key_type, key): decode(row) for key, row in self.encoded()}
+
+
+def tables_in(machine: object) -> Mapping[str, Table[Any, Any]]:
+    """Returns the tables of a state machine by name."""
+    return TRANSACTIONS[id(machine)].tables if id(machine) in TRANSACTIONS else {}
+
+
+def checksums_in(machine: object) -> dict[str, int]:
+    """Returns the checksum of each table that has a row. It reads no row."""
+    return {name: table._rows.checksum for name, table in tables_in(machine).items() if table}
+
+
+def pinned(machine: object) -> dict[str, Stored]:
+    """Returns the present content of the tables at once. Later commands do not change it."""
+    tables = tables_in(machine).items()
+    return {name: Stored(each._key_type, each._codec.forms.copy(), each._rows.copy()) for name, each in tables}
+
+
+def write_tables(tables: Mapping[str, Stored], write: Callable[[Iterable[bytes]], object]) -> None:
+    """Gives some streams of bytes to ``write``, on any thread. Raises ValueError if the memory is damaged."""
+    heads = {name: _Head(each.key_type, each.forms, each.rows.checksum) for name, each in tables.items()}
+    write([msgspec.msgpack.encode(heads)])
+    for name, each in tables.items():
+        write(_verified(name, each.rows))
+
+
+def _verified(name: str, rows: Rows) -> Iterator[bytes]:
+    try:
+        yield from rows.pieces()
+    except ValueError as error:
+        raise ValueError(
+            f"the table {name} is damaged in the memory of this process: {error}. Restart this node, which builds the table "
+            "again from its disk"
+        ) from None
+
+
+def read_tables(more: Callable[[], bytes]) -> dict[str, Stored]:
+    """Reverses :func:`write_tables`. ``more`` returns no bytes at the end of each stream. Raises ValueError."""
+    tables = {}
+    for name, head in msgspec.msgpack.decode(b"".join(iter(more, b"")), type=dict[str, _Head]).items():
+        rows = Rows(iter(more, b""))
+        if rows.checksum != head.checksum:
+            raise ValueError(f"the rows of the table {name} in the checkpoint do not have their checksum")
+        tables[name] = Stored(head.key_type, head.forms, rows)
+    return tables
+
+
+def restore_tables(machine: object, stored: Mapping[str, Stored]) -> None:
+    """Replaces the content of the tables with that from the same version. Raises ValueError."""
+    tables = tables_in(machine)
+    if {name: each.key_type for name, each in stored.items()} != {
+        name: each._key_type for name, each in tables.items()
+    }:
+        raise ValueError(f"the tables in the checkpoint do not fit {type(machine).__name__}: {', '.join(stored)}")
+    for name, table in tables.items():
+        if stored[name].fits(table):
+            stored[name].give_to(table)
+            continue
+        # A subclass that no annotation names may go without a new version. That is harmless if no row has it any more.
+        table._rows, old = Rows(), RowCodec(table._codec.classes, stored[name].forms)
+        for key, row in stored[name].encoded():
+            table._rows.swap(key, table._codec.encode_row(old.decode_row(row)))

@@ -1,0 +1,159 @@
+"""The public class of tables."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import ItemsView, Iterator, KeysView, MutableMapping, ValuesView
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
+
+from paxos.machine.tables._transaction import BaseTable
+
+K = TypeVar("K")
+V = TypeVar("V")
+T = TypeVar("T")
+
+_SHOWN: Final = 10  # rows in the text of a table
+
+
+class Table(BaseTable, MutableMapping[K, V]):
+    """A mapping in the order of its keys, for the state of a :class:`Replicated`. Annotate it; it begins empty.
+
+    >>> import paxos
+    >>> class Bank(paxos.Replicated):
+    ...     accounts: paxos.Table[str, int]
+    ...
+    ...     @paxos.command(raises=KeyError)
+    ...     def transfer(self, source: str, target: str, amount: int) -> None:
+    ...         self.accounts[source] -= amount
+    ...         self.accounts[target] += amount
+    >>> bank = Bank()
+    >>> bank.accounts["alice"] = 10
+    >>> bank.transfer("alice", "nobody", 3)
+    Traceback (most recent call last):
+    KeyError: 'nobody'
+    >>> bank.accounts
+    Table({'alice': 10})
+
+    **Transactions.** In a class with a table, a command that raises has changed nothing, and has emitted nothing. The other
+    attributes of the class hold immutable values.
+
+    **Keys** are ``str``, ``bytes``, ``int``, ``float``, ``date``, ``datetime``, ``time``, ``UUID``, or tuples of these. A key of
+    another type than the annotated one raises TypeError, and NaN raises ValueError. A datetime with a zone comes back in UTC.
+
+    **Rows** are stored as bytes. A command changes them in place, and its end stores them again. It fails with TypeError if a
+    row cannot be stored, or if two rows share a mutable object. Anywhere else, also in a query, a row is a copy.
+
+    **Loops** may delete rows. In a command they may also add rows, and do not meet those. ``popitem`` takes the first row.
+
+    Any thread may read a table. With a node, only commands, ``wake`` and conversions may change it; others get TypeError.
+    """
+
+    __slots__ = ()
+
+    def __init__(self) -> None:
+        raise TypeError("a table needs no value: write only `name: paxos.Table[KEY, ROW]` in the body of your class")
+
+    if TYPE_CHECKING:
+
+        def __getitem__(self, key: K, /) -> V: ...
+        def __setitem__(self, key: K, row: V, /) -> None: ...
+        def __delitem__(self, key: K, /) -> None: ...
+
+    def __iter__(self) -> Iterator[K]:
+        return self._scan(b"", None, False, True, False)
+
+    def __reversed__(self) -> Iterator[K]:
+        return self._scan(b"", None, True, True, False)
+
+    def __repr__(self) -> str:
+        rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _SHOWN)]
+        return f"Table({{{', '.join(rows + ['...'] * (len(self) > _SHOWN))}}})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        raise TypeError(f"{self._name} is a table, which belongs to its object. Copy its rows with dict(...)")
+
+    def keys(self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False) -> KeysView[K]:
+        """Returns a view of the keys from ``start`` on and before ``stop``. It decodes no row.
+
+        :param start, stop: keys. For keys that are tuples, their first parts are enough, as in ``stop=(deadline,)``.
+        :param prefix: the beginning of a ``str`` or of ``bytes``, or the first parts of a tuple, as in ``prefix=("alice",)``.
+        :param reverse: gives the same keys, the last one first.
+        """
+        return _Keys(self, start, stop, prefix, reverse)
+
+    def values(
+        self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False
+    ) -> ValuesView[V]:
+        """Returns a view of the rows of :meth:`keys`. It decodes each row when a loop reaches it."""
+        return _Values(self, start, stop, prefix, reverse)
+
+    def items(
+        self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False
+    ) -> ItemsView[K, V]:
+        """Returns a view of the pairs of :meth:`keys` and :meth:`values`."""
+        return _Items(self, start, stop, prefix, reverse)
+
+    def clear(self) -> None:
+        """Deletes all rows."""
+        for key in self:
+            del self[key]
+
+
+class _Range(Generic[T]):
+    """The common part of the views. ``_yields`` says whether a view has keys, and whether it has rows."""
+
+    _yields: ClassVar[tuple[bool, bool]]
+
+    def __init__(self, table: Table[Any, Any], start: object, stop: object, prefix: object, reverse: bool) -> None:
+        self._mapping, self._reverse = table, reverse
+        self._low = b"" if start is None else table._bound(start, False)
+        self._high = None if stop is None else table._bound(stop, False)
+        if prefix is not None:
+            first = table._bound(prefix, True)
+            self._low = max(self._low, first)
+            if stem := first.rstrip(b"\xff"):
+                end = stem[:-1] + bytes([stem[-1] + 1])
+                self._high = end if self._high is None else min(self._high, end)
+
+    def __iter__(self) -> Iterator[T]:
+        return self._mapping._scan(self._low, self._high, self._reverse, *self._yields)
+
+    def __reversed__(self) -> Iterator[T]:
+        return self._mapping._scan(self._low, self._high, not self._reverse, *self._yields)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self._keys()) if self._low or self._high is not None else len(self._mapping)
+
+    def __bool__(self) -> bool:
+        return any(True for _ in self._keys())
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__[1:].lower()} of {self._mapping._name}>"
+
+    def _keys(self) -> Iterator[object]:
+        return self._mapping._scan(self._low, self._high, False, True, False)
+
+    def _has(self, key: object) -> bool:
+        data = self._mapping._bound(key, False)
+        return key in self._mapping and self._low <= data and (self._high is None or data < self._high)
+
+
+class _Keys(_Range[K], KeysView[K]):
+    _yields = True, False
+
+    def __contains__(self, key: object) -> bool:
+        return self._has(key)
+
+
+class _Values(_Range[V], ValuesView[V]):
+    _yields = False, True
+
+    def __contains__(self, row: object) -> bool:
+        return any(each is row or each == row for each in self)
+
+
+class _Items(_Range[tuple[K, V]], ItemsView[K, V]):
+    _yields = True, True
+
+    def __contains__(self, item: Any) -> bool:
+        return self._has(item[0]) and super().__contains__(item)
