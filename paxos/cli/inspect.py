@@ -88,6 +88,7 @@ Examples:
 @before_option
 @click.option("--depth", type=click.IntRange(0, DEEPEST), default=DEEPEST, show_default=True,
               help="Print this many levels, and only count the items below them.")  # fmt: skip
+@click.option("--rows", type=click.IntRange(min=0), help="Print only this many rows of each table.")
 @archive_options
 @revision_option
 @_group_option
@@ -97,6 +98,7 @@ def state(
     app: Any,
     before: Moment | None,
     depth: int,
+    rows: int | None,
     results_revision: int | None,
     group: str,
     **places: Any,
@@ -109,7 +111,7 @@ def state(
     report, results_revision = Rehearsal(group), revision_of(results_revision)
     try:
         with redirect_stdout(sys.stderr):  # the user's code may print
-            shown, position = _read(app, results_revision, report, places, before, part, depth)
+            shown, position = _read(app, results_revision, report, places, before, part, depth, rows)
     except OtherResults as error:
         raise ConfigError(
             f"with this code, {error.what} differ from those at the nodes. Use the code that the nodes run. If they "
@@ -141,6 +143,7 @@ def _read(
     before: Moment | None,
     part: tuple[str, ...],
     depth: int,
+    rows: int | None,
 ) -> tuple[object, str]:
     """Returns the part of the state, and a text with its instance and its time."""
     if app is not None:
@@ -160,7 +163,8 @@ def _read(
                 for id_, each in copy.machines.items()
             }
             position = position_text(copy.next, copy.state.agreed.times.wall)
-            return to_json(part_of(states if len(states) > 1 else next(iter(states.values())), part), depth), position
+            whole = states if len(states) > 1 else next(iter(states.values()))
+            return to_json(part_of(whole, part), depth, rows), position
 
 
 # -- history

@@ -7,9 +7,11 @@ import enum
 import inspect
 import json
 import math
+import re
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence, Set
 from contextlib import suppress
+from itertools import islice
 from typing import Any, TypeAlias
 
 from paxos.codec._objects import attributes
@@ -20,6 +22,9 @@ from paxos.errors import ConfigError, listed
 from paxos.machine.declarations import rules_of
 from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import StateMachine
+from paxos.machine.tables._keys import CODES, DOTS
+from paxos.machine.tables.stored import tables_in
+from paxos.machine.tables.table import Table
 
 #: Python's stack has room for this many levels.
 DEEPEST = 100
@@ -63,7 +68,7 @@ def _level(value: object) -> object:
 
 def _attributes(value: object) -> dict[str, object]:
     """An attribute such as ``sold: int = 0`` is only in the class until a command assigns it, but it is a part of the state."""
-    found: dict[str, Any] = attributes(value)
+    found: dict[str, Any] = {**attributes(value), **tables_in(value)}
     for name in "__pydantic_extra__", "__pydantic_private__":
         found |= found.get(name) or {}
     kind = type(value)
@@ -83,28 +88,36 @@ def _key(key: object) -> str:
 _Place: TypeAlias = "tuple[_Place, object] | None"
 
 
-def to_json(value: object, depth: int = DEEPEST) -> object:
+def to_json(value: object, depth: int = DEEPEST, rows: int | None = None) -> object:
     """Returns a value as dicts, lists, texts and numbers. Parts below ``depth`` levels are only counted.
 
     An object that is in several places appears at the highest one, and the others name that place. Objects that refer to each
-    other may have more paths than any machine can print.
+    other may have more paths than any machine can print. Of each table, only the first ``rows`` are decoded and shown.
     """
     top = [value]
     seen: dict[int, tuple[object, _Place]] = {}  # it holds the objects, so that their ids stay theirs
     waiting: deque[tuple[Any, Any, _Place, int]] = deque([(top, 0, None, depth)])
     while waiting:
         parent, step, place, left = waiting.popleft()
-        parent[step] = level = _level(part := parent[step])
+        if isinstance(part := parent[step], Table) and part:
+            first = dict(islice(part.items(), rows if left > 0 else 0))
+            rest = _counted(len(part) - len(first))
+            part = first | {"<further rows>": rest} if 0 < len(first) < len(part) else first or rest
+        parent[step] = level = _level(part)
         if not isinstance(level, dict | list) or not level:
             continue
         if id(part) in seen and (len(level) > _REPEATED or any(_has_parts(each) for _, each in _items(level))):
             parent[step] = f"<same as {_place_text(seen[id(part)][1])}>"
         elif left <= 0:
-            parent[step] = f"<{len(level)} item{'s' * (len(level) > 1)}>"
+            parent[step] = _counted(len(level))
         else:
             seen.setdefault(id(part), (part, place))
             waiting.extend((level, at, (place, at), left - 1) for at, each in _items(level) if not _is_plain(each))
     return top[0]
+
+
+def _counted(count: int) -> str:
+    return f"<{count} item{'s' * (count > 1)}>"
 
 
 def _items(level: dict[Any, object] | list[object]) -> Iterable[tuple[Any, object]]:
@@ -126,8 +139,10 @@ def _place_text(place: _Place) -> str:
 def part_of(value: object, path: Sequence[str]) -> object:
     """Follows names of attributes, keys and indexes, as :func:`to_json` shows them. Raises ConfigError."""
     for done, step in enumerate(path):
-        level = _level(value)
-        if isinstance(level, dict) and step in level:
+        problem = f"{' '.join(['the state', *path[:done]])} has no {step!r}"
+        if isinstance(value, Table) and value:
+            value = _row(value, step, problem)
+        elif isinstance(level := _level(value), dict) and step in level:
             value = level[step]
         elif isinstance(level, list) and step.isdecimal() and int(step) < len(level):
             value = level[int(step)]
@@ -135,5 +150,26 @@ def part_of(value: object, path: Sequence[str]) -> object:
             has = f"the length {len(level)}, and counts from 0" if isinstance(level, list) else "no parts"
             if isinstance(level, dict) and level:
                 has = listed([f"{name!r:.80}" for name in level])
-            raise ConfigError(f"{' '.join(['the state', *path[:done]])} has no {step!r}. It has {has}")
+            raise ConfigError(f"{problem}. It has {has}")
     return value
+
+
+def _row(table: Table[Any, Any], step: str, problem: str) -> object:
+    found = False
+    with suppress(TypeError, ValueError):  # the text is no key of this type
+        found = (key := _parsed_key(table._key_type, step)) in table
+    if not found:
+        raise ConfigError(f"{problem}. Its keys begin with {listed([repr(_key(each)) for each in islice(table, 3)])}")
+    return table[key]
+
+
+def _parsed_key(key_type: Any, text: str) -> object:
+    """Reverses :func:`_key`. A search among millions of keys would take long."""
+    if not isinstance(key_type, int):
+        parts = json.loads(text)
+        types = key_type[:1] * len(parts) if key_type[-1] == DOTS else key_type
+        return tuple(_parsed_key(each, _key(part)) for each, part in zip(types, parts, strict=True))
+    kind = next(each for each, code in CODES.items() if code == key_type)
+    if kind is bytes:
+        return re.sub(rb"\\x([0-9a-f]{2})", lambda found: bytes([int(found[1], 16)]), text.encode())
+    return int(text, 0) if kind is int else getattr(kind, "fromisoformat", kind)(text)

@@ -1,0 +1,136 @@
+"""The tools that look at a state, with tables."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+import os
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time
+from pathlib import Path
+from typing import Any
+from uuid import UUID, uuid4
+
+import pytest
+
+import paxos
+from nodes import book, cluster
+from paxos.cli import main
+from paxos.offline import part_of, state_of, to_json
+from releases import follows
+
+KEYS: list[tuple[Any, list[Any]]] = [
+    (str, ["", "1", '["a"]', "ä \\x41"]),
+    (bytes, [b"", b"\0a", "ä\\".encode(), b"\xff\xfe"]),
+    (int, [-3, 0, 10**30, 1 << 20_000]),
+    (float, [-math.inf, 0.0, 0.1, 1e300]),
+    (date, [date.min, date(2026, 12, 27)]),
+    (datetime, [datetime.min, datetime.max]),
+    (datetime, [datetime(2026, 12, 27, 9, tzinfo=UTC)]),
+    (time, [time(9), time.max]),
+    (UUID, [UUID(int=7)]),
+    (tuple[str, int, float], [("1", 1, math.inf), ('a"', -1, 2.0)]),
+    (tuple[tuple[date, bytes], UUID], [((date.min, b"\xff"), UUID(int=1))]),
+    (tuple[str, ...], [(), ("a",), ("a", "b", "c")]),
+]
+
+
+@pytest.mark.parametrize(("hint", "keys"), KEYS, ids=[str(hint) for hint, _ in KEYS])
+def test_each_printed_key_selects_its_row(hint: Any, keys: list[Any]) -> None:
+    machine = type("Keyed", (paxos.Replicated,), {"__annotations__": {"rows": paxos.Table[hint, int]}})()
+    assert to_json(state_of(machine)) == {"rows": {}}
+    machine.rows.update({key: place for place, key in enumerate(keys)})
+    shown: Any = to_json(state := state_of(machine))
+    assert [part_of(state, ["rows", text]) for text in shown["rows"]] == [*range(len(keys))]
+    for text in "nothing", "77", "[1]", "null":
+        with pytest.raises(paxos.ConfigError, match=r"the state rows has no .* Its keys begin with '"):
+            part_of(state, ["rows", text])
+
+
+@dataclass
+class Product:
+    stock: int
+
+
+class Shop(paxos.Replicated):
+    products: paxos.Table[str, Product]
+    deliveries: int = 0
+
+    @paxos.command(raises=ValueError)
+    def deliver(self, name: str, count: int) -> None:
+        self.products.setdefault(name, Product(0)).stock += count + ("FAULT" in os.environ)  # paxos: allow
+        self.deliveries += 1
+        if count < 0:
+            raise ValueError(count)
+
+
+@follows(Shop)
+class Doubled(Shop):
+    def upgrade_from(self, old: Any) -> None:
+        for product in self.products.values():
+            product.stock *= 2
+
+
+@follows(Shop)
+class ByChance(Shop):
+    def upgrade_from(self, old: Any) -> None:
+        for product in self.products.values():
+            product.stock = uuid4().int  # paxos: allow
+
+
+def test_only_the_printed_rows_are_decoded() -> None:
+    (shop := Shop()).deliver("a", 1)
+    for key in b"b", b"c":
+        shop.products._rows.swap(key, b"\xff")  # no codec can read this
+    state = state_of(shop)
+    assert part_of(state, ["products", "a", "stock"]) == 1
+    assert to_json(state, depth=1) == to_json(state, rows=0) == {"deliveries": 1, "products": "<3 items>"}
+    assert to_json(shop.products, rows=1) == {"a": {"stock": 1}, "<further rows>": "<2 items>"}
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("name", ["", "europe"])
+@pytest.mark.usefixtures("replay_after_close")
+def test_the_tools_see_the_rows(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    at, data, backup = book(1)[1], tmp_path / "1", tmp_path / "backup"
+    named = ["--group", name] if name else []
+
+    def run(*words: object, status: int = 0) -> str:
+        capsys.readouterr()
+        found, (out, err) = main([*map(str, words)]), capsys.readouterr()
+        assert found == status, out + err
+        return out + err if status else out
+
+    def inspect(what: str, code: type, *words: object, status: int = 0) -> str:
+        return run("inspect", what, "--app", f"{__name__}:{code.__name__}", *named, *words, status=status)
+
+    def look(*place: object) -> None:
+        for code in Shop, Doubled:  # the second one has the state in its frozen copy
+            state = json.loads(inspect("state", code, *place, "--rows", 1))
+            assert state == {"deliveries": 2, "products": {"hat": {"stock": 2}, "<further rows>": "<1 item>"}}
+        assert inspect("state", Shop, *place, "products", "tea", "stock") == "1\n"
+        assert "two conversions of the same state differ" in inspect("rehearse", ByChance, *place, status=1)
+
+    async def story() -> None:
+        async with cluster(tmp_path, 1, machine=Shop, kinds={"shop": Shop}, serve=at, mirror=False) as nodes:
+            group = await nodes[1].create_group(name, kind="shop") if name else nodes[1]
+            await group.execute(Shop.deliver("tea", 1))
+            await group.admin.checkpoint()
+            await group.execute(Shop.deliver("hat", 2))
+            with pytest.raises(ValueError, match="-5"):
+                await group.execute(Shop.deliver("tea", -5))
+            await asyncio.to_thread(look, "--at", at)
+            await asyncio.to_thread(run, "backup", "create", "--at", at, backup)
+
+    asyncio.run(story())
+    look("--path", data)
+    look("--backup", backup)
+    run("backup", "restore", backup, "--copy", "--cluster", f"1={at}", "--to", tmp_path / "new")
+    look("--path", tmp_path / "new" / "1")
+    inspect("rehearse", Doubled, "--path", data)
+    run("inspect", "verify", data)
+    monkeypatch.setenv("FAULT", "only a row differs")
+    assert "differ" in inspect("rehearse", Shop, "--path", data, status=1)
