@@ -161,7 +161,8 @@ cdef class Callers:
             self.meter.values += <uint64_t>values
             histogram_add(&self.meter.apply, now - begun)
         if now - begun >= self.meter.notable:
-            self.slow_apply(begun, now, *((command_timer.name, command_timer.calls, command_timer.longest) if command_timer.longest else ()))
+            run = command_timer.name, command_timer.calls, command_timer.longest, command_timer.row
+            self.slow_apply(begun, now, *(run if command_timer.longest else ()))
         return 0
 
     # The results come from Python code. If they do not fit `settled`, that must be an exception and not a crash.

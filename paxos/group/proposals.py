@@ -479,11 +479,13 @@ class Proposals(Callers):
     def _own_thread(self) -> bool:
         return any(machine.own_thread for machine in self.machines.values())
 
-    def slow_apply(self, begun: int, ended: int, name: str = "", calls: int = 0, time: int = 0) -> None:
+    def slow_apply(
+        self, begun: int, ended: int, name: str = "", calls: int = 0, time: int = 0, row: tuple[int, str] | None = None
+    ) -> None:
         if 2 * time < ended - begun:  # for example the commit of a state on disk, or many different commands
             has_converted = self._agreed.typed.converted_at == self._agreed.context.instance
-            name, calls, time = CONVERSION if has_converted else "apply", 1, ended - begun
-        self.slow.ran(SlowCommand(self._state.name, name, calls, time / 1e9), ended, apart=self._own_thread())
+            name, calls, time, row = CONVERSION if has_converted else "apply", 1, ended - begun, None
+        self.slow.ran(SlowCommand(self._state.name, name, calls, time / 1e9, row), ended, apart=self._own_thread())
 
     def slow_write(
         self, caller: object, called: int, moment: int, taken: int, begun: int, ended: int, now: int

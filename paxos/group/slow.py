@@ -32,6 +32,7 @@ PARTS: Final = {
 CONVERSION: Final = "the conversion of the state"
 #: The advice for each cause of a delay.
 CAUSES: Final = PARTS | {CONVERSION: "Nothing: an upgrade converts the state only once"}
+_LARGE_ROW: Final = ", and used a row of {:,} bytes in {} (split such a row: give the table a key of two parts)"
 
 
 class SlowCommand(Struct, frozen=True):
@@ -42,10 +43,13 @@ class SlowCommand(Struct, frozen=True):
     name: str
     calls: int
     seconds: float
+    #: The bytes and the table of the largest row that the commands have used, if it is very large.
+    row: tuple[int, str] | None = None
 
     def __str__(self) -> str:
         calls = f" for {self.calls} calls" if self.calls > 1 else ""
-        return f"{self.name} in {group_title(self.group)} took {self.seconds:.3f} s{calls}"
+        row = _LARGE_ROW.format(*self.row) if self.row else ""
+        return f"{self.name} in {group_title(self.group)} took {self.seconds:.3f} s{calls}{row}"
 
 
 class SlowCall(Struct, frozen=True):

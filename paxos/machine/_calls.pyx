@@ -179,6 +179,8 @@ cdef class Decoder:
         cdef Plan plan, timed = None
         cdef CommandTimer command_timer = command_timer_used()
         cdef int64_t begun = 0 if command_timer is None else command_timer.now(command_timer.context), count = 0
+        if command_timer is not None:
+            command_timer.present_row = None    # `wake` or a conversion may have used it
         for call in calls:
             try:
                 plan = self.plan_for(<bytes?>call)

@@ -29,7 +29,8 @@ cdef class CommandTimer:
         self.last_cost.calls += calls
         self.last_cost.time += now - begun
         if now - begun > self.longest:
-            self.name, self.calls, self.longest = name, calls, now - begun
+            self.name, self.calls, self.longest, self.row = name, calls, now - begun, self.present_row
+        self.present_row = None
         return now
 
 

@@ -265,3 +265,50 @@ def test_a_slow_conversion_is_no_slow_command() -> None:
     with SimCluster(Bank, nodes=1, slow_call=0.2) as sim:
         STALL[:] = [lambda machine: sim.cluster.world.clock(0, jump=NS)]
         sim.run(story())
+
+
+class ChatBank(Bank):
+    chats: paxos.Table[str, list[bytes]]
+    due: float | None = None
+
+    @paxos.command
+    def post(self, chat: str, size: int, stall: bool) -> None:
+        self.chats.setdefault(chat, []).append(bytes(size))
+        if stall:
+            STALL[0](self)
+
+    @paxos.command
+    def remind(self) -> None:
+        self.due = self.paxos.steady
+
+    def wake_at(self) -> float | None:
+        return self.due
+
+    def wake(self) -> None:
+        self.due = None
+        self.chats["hidden"].append(b"")
+
+
+class ThreadChatBank(ChatBank):
+    own_thread = True
+
+
+@pytest.mark.parametrize(("bank", "way"), [(ChatBank, "leader"), (ThreadChatBank, "named")])
+def test_the_line_names_the_table_of_a_very_large_row(bank: type[ChatBank], way: str) -> None:
+    async def story(s: Scene) -> None:
+        await s.group.execute_many([bank.post("hidden", 200_000, False), bank.audit("")])
+        assert " row " not in str(s.blames("apply")), "only another command has used it"
+        await s.rest()
+        await s.group.execute(bank.remind())
+        await s.sim.sleep(1)
+        await s.group.execute(bank.post("small", 90_000, True))
+        assert " row " not in str(s.blames("apply")), "only wake() has used it"
+        await s.rest()
+        await s.group.execute_many([bank.post("hidden", 1, True), bank.post("small", 20_000, False), bank.deposit(1)])
+        line = str(s.blames("apply"))
+        assert "used a row of 200,0" in line
+        assert f"bytes in {bank.__name__}.chats (split such a row: give the table a key of two parts)" in line
+        assert "hidden" not in line
+        assert msgspec.json.decode(msgspec.json.encode(s.recent()), type=Slowness) == s.recent()
+
+    play(story, bank, way)

@@ -11,6 +11,7 @@ from cpython.object cimport PyObject
 from libc.stdint cimport uint64_t
 from paxos.codec._values cimport Codec, is_scalar
 from paxos.machine._checksums cimport joined_checksum
+from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.machine.tables._keys cimport decode_key, encode_key
 from paxos.machine.tables._rows cimport Rows
 
@@ -27,6 +28,7 @@ cdef extern from "Python.h":
 
 cdef enum:
     FEW = 64        # rows; up to this many, each nested command begins with a look at all of them
+    LARGE = 100_000 # bytes of a row; the line for a slow call names its table
 
 cdef object MISSING = object()
 #: The bytes of a new mutable row until the commit. No row has them.
@@ -53,6 +55,12 @@ cdef class Held:
     cdef str place(self, part):
         key = decode_key(self.table._key_type, self.key)
         return f"{self.table._name}[{key if isinstance(key, tuple) else brief(key)!s:.100}]{path_to(part, self.row)}"
+
+    cdef note_size(self):
+        cdef Py_ssize_t size = len(self.stored or self.before or b"")
+        cdef CommandTimer timer = command_timer_used() if size >= LARGE else None
+        if timer is not None:
+            timer.present_row = max(timer.present_row or (), (size, self.table._name))
 
     cdef bytes encoded(self, list shared):
         try:
@@ -307,6 +315,7 @@ cdef class Transaction:
         self.thread, self.deferred, self.half_done = 0, None, None
         for held in self.held:
             (<Held>held).table.held.clear()
+            (<Held>held).note_size()
         self.reachable.clear()
         del self.recent[:]
         del self.held[:]
