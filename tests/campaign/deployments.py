@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from campaign.ledgers import Entry, Release
+from campaign.table_ledgers import ADDED
 from paxos.errors import NotAvailable, OutcomeUnknown, Refused, UnknownVersion, VersionRefused
 from paxos.testing.cluster import Replica, Violation
 
@@ -71,8 +72,10 @@ class Deployments:
         self._dice = dice = random.Random(f"deployments {sim.seed}")
         #: Whether the run has more than the plain deployment. Each kind in use must then always have a group. Otherwise its
         #: next group would put the deployed code in force, and end the way back.
-        self.varied = dice.random() < 0.5
+        self.varied = dice.random() < (0.8 if sim.tables else 0.5)
         self._plan = dice.choice([[2], [3], [2, 3], [3, 2], [2, 3, 2]]) if self.varied else [2]
+        if sim.tables:  # only a rollback may give up the field that release 3 adds
+            self._plan = sorted({*self._plan})
         self._seen = {1}  # the releases that any node has had
         self.versions = [Version(1)]
         self.done = False
@@ -108,8 +111,9 @@ class Deployments:
         """Takes the last release back, and starts the previous build, which has no copy of it."""
         await self._pause()
         self.versions.append(Version(previous, self._now()))
+        drop = ADDED if self._sim.tables else ["page_size"]
         versions = await self._repeat(
-            "rollback()", lambda: self._sim.node(self._shuffled()[0].id).admin.rollback(drop=["page_size"], timeout=3)
+            "rollback()", lambda: self._sim.node(self._shuffled()[0].id).admin.rollback(drop=drop, timeout=3)
         )
         if versions[""] != len(self.versions):
             raise Violation(f"rollback() has returned {versions}, but the versions are {self.versions}")

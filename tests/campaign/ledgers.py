@@ -88,7 +88,7 @@ class AnyLedger(Replicated):
 
     @command
     def stumble(self, request: str, payload: bytes) -> None:
-        """Fails its call on every node. Its entry stays."""
+        """Fails its call on every node. Its entry stays, unless the ledger has tables."""
         raise Stumble(self.announce(self.note(request, payload)))
 
     @query

@@ -37,6 +37,7 @@ from campaign.reused_names import WITNESS, ReusedNames, Witness
 from campaign.settings import TILL, TenantWithSettings, till_of
 from campaign.state_faults import StateFaults
 from campaign.stumbling_calls import DIARY, Stumble, StumblingTenant, diary_of
+from campaign.table_ledgers import WITH_TABLES, AnyTableLedger
 from paxos import Tuning
 from paxos.alarm import Alarm
 from paxos.api.client import Client
@@ -174,7 +175,9 @@ class ServiceCluster(SimCluster):
         self.on_disk = on_disk
         #: Whether a node may get an older state of its disk.
         self.disks_go_back = any(fault.kind == "rollback" for fault in schedule)
-        self.releases = ON_DISK if on_disk else IN_MEMORY
+        #: Whether the ledgers have tables from release 2 on.
+        self.tables = not on_disk and seed % 11 in (2, 3, 6, 9)
+        self.releases = ON_DISK if on_disk else WITH_TABLES if self.tables else IN_MEMORY
         self._companions = on_disk and random.Random(f"companions {seed}").random() < 0.3
         plain, with_thread = self._machines_of(code)
         self._disks = disks
@@ -279,7 +282,9 @@ class Service:
         #: The dice for the calls that go through a client. None: in this run, all calls are made at nodes.
         self._remote = random.Random(f"clients of the service {sim.seed}") if sim.seed % 7 in (0, 3) else None
         #: The subscriber of each group. None: in this run, the ledgers emit nothing.
-        self.subscribers: dict[str, LedgerReader] | None = {} if sim.on_disk or sim.seed % 8 in (4, 5, 6) else None
+        self.subscribers: dict[str, LedgerReader] | None = (
+            {} if sim.on_disk or sim.tables or sim.seed % 8 in (4, 5, 6) else None
+        )
         self.state_faults = StateFaults(sim, self.hits, damage_ledger)
         self.deployments = Deployments(sim, partial(self._repeat, FIRST), self.real_time, self.hits, changing=changing)
         self._connected: Client | None = None
@@ -501,25 +506,38 @@ class Service:
                 self.hits["answered in batches"] += 1
 
     async def _stumble(self) -> None:
-        """In a third of the runs, makes calls that raise an undeclared exception on all nodes."""
+        """With tables, and in a third of the other runs, makes calls that raise on all nodes after their changes."""
         sim, dice = self._sim, random.Random(f"stumble {self._sim.seed}")
-        if dice.random() >= 1 / 3:
+        if dice.random() >= 1 / 3 and not sim.tables:
             return
-        while sim.now + (pause := dice.expovariate(20 / sim.seconds)) < sim.seconds:
+        while sim.now + (pause := dice.expovariate(20 / sim.seconds)) < sim.seconds or (
+            sim.tables and not self.deployments.done
+        ):
             await asyncio.sleep(pause)
-            group, (request, payload) = dice.choice(self.groups), self._new_request()
-            try:
-                handle, code = await self._caller(self._any_node(), group)
-                await handle.execute(code.stumble(request, payload), key=dice.choice([None, request]), timeout=1)
-            except CommandFailed as error:
-                self._note(group, request, payload, cast("Stumble", error.__cause__).args[0])
-                self.hits["failed calls"] += 1
-            except Refused:
+            await self._raise(dice.choice(self.groups), dice)
+
+    async def _raise(self, group: str, dice: random.Random) -> None:
+        """Makes one such call. With tables it must leave no entry, as if it was refused."""
+        request, payload = self._new_request()
+        declared = self._sim.tables and dice.random() < 0.5
+        try:
+            handle, code = await self._caller(self._any_node(), group)
+            call = AnyTableLedger.decline(request, payload) if declared else code.stumble(request, payload)
+            await handle.execute(call, key=dice.choice([None, request]), timeout=1)
+        except (Stumble, CommandFailed) as error:
+            entry = cast("Stumble", error if declared else error.__cause__).args[0]
+            if self._sim.tables and entry.release > 1:
                 self.answers[group].refused.append(request)
-            except OutcomeUnknown:
-                self.hits["unknown"] += 1
+                self.hits["declined calls undone" if declared else "failed calls undone"] += 1
             else:
-                raise Violation(f"request {request} in group {group!r} has raised, but its caller got a result")
+                self._note(group, request, payload, entry)
+                self.hits["failed calls"] += 1
+        except Refused:
+            self.answers[group].refused.append(request)
+        except OutcomeUnknown:
+            self.hits["unknown"] += 1
+        else:
+            raise Violation(f"request {request} in group {group!r} has raised, but its caller got a result")
 
     async def _new_command(self, group: str) -> None:
         """Calls the command of release 2. Before the upgrade, the command must be refused and have no effect."""
@@ -816,6 +834,8 @@ class Service:
         if group != FIRST:
             await self._repeat(group, "the check of the voters", lambda: self._check_voters(group))
         await self._repeat(group, "a command of release 2", execute_everywhere)
+        for _ in range(2 * self._sim.tables):  # the last release may have come after all other calls
+            await self._raise(group, self._dice)
         states = await self._repeat(group, "the last read", read_everywhere)
         assert states
         (first, entries), *others = states.items()

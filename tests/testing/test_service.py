@@ -28,7 +28,7 @@ RARE_FEATURES = (
     "late replacements", "forced removals held up", "backups", "restores", "keys repeated after a restore",
     "late additions after a restore", "late replacements after a restore", "calls through a client", "connections broken",
     "ways back", "deployments replaced", "further upgrades", "upgrades to earlier code", "upgrades without copies",
-    "copies added", "rollbacks", "rollbacks across a conversion",
+    "copies added", "rollbacks", "rollbacks across a conversion", "declined calls undone", "failed calls undone",
 )  # fmt: skip
 
 
@@ -68,6 +68,16 @@ def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: p
     assert outcome.operations["values copied out of a log"]
     monkeypatch.setattr("paxos.checkpoints.unapplied.Unapplied.begin", lambda *arguments: None)
     assert "needs its oldest part" in str(run(plan, seed, schedule=[]).violation)
+
+
+@pytest.mark.proof
+def test_the_model_of_the_tables_finds_an_effect_that_was_not_undone(monkeypatch: pytest.MonkeyPatch) -> None:
+    plan, seed = Plan(seconds=1, rate=10, groups=1, workload="service"), 17
+    outcome = run(plan, seed, schedule=[])
+    assert outcome.violation is None
+    assert all(outcome.operations[name] for name in ("declined calls undone", "failed calls undone", "rollbacks"))
+    monkeypatch.setattr("paxos.Replicated._paxos_defer", lambda machine, action: action())
+    assert "a ledger has the effects" in str(run(plan, seed, schedule=[]).violation)
 
 
 @pytest.mark.proof
