@@ -54,8 +54,8 @@ export PAXOS_PROOF = 1
 unexport PYTHONDONTWRITEBYTECODE
 
 # Every compiled module that Python sees something of has a stub.
-STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(wildcard paxos/_*.pyi paxos/*/_*.pyi)))
-SOURCES := $(wildcard paxos/*.pyx paxos/*.pxd paxos/*/*.pyx paxos/*/*.pxd tests/proof/*.pyx tests/proof/*.pxd) setup.py
+STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(shell find paxos -name "_*.pyi")))
+SOURCES := $(shell find paxos tests/proof -name "*.pyx" -o -name "*.pxd") setup.py
 
 .PHONY: build demo quick test check nightly programs proofs mutants mutant-sample campaign explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint site format hints cross \
         debug-test newest sim-coverage bench bench-once peers wheel failover fuzz instructions django-suite clean
@@ -241,4 +241,4 @@ failover: build
 	print('pauses', pauses, 'median', round(statistics.median(pauses), 3), 'longest', max(pauses))"
 
 clean:
-	rm -rf build dist wheelhouse *.egg-info paxos/*.so paxos/*/*.so tests/proof/*.so
+	rm -rf build dist wheelhouse *.egg-info $(shell find paxos tests/proof -name "*.so")

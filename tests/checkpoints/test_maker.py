@@ -147,6 +147,25 @@ def checkpoints(path: Path, sizes: list[int], kind: type[Shelf] = Shelf, **optio
     asyncio.run(story())
 
 
+class WithTable(paxos.Replicated):
+    rows: paxos.Table[int, bytes]
+
+    @paxos.command
+    def put(self, key: int, size: int) -> None:
+        self.rows[key] = bytes(size)
+
+    @paxos.query
+    def sizes(self) -> list[int]:
+        return [*map(len, self.rows.values())]
+
+
+def test_tables_of_any_size_need_no_mirror(tmp_path: Path, makers: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(maker_module, "LONG_LOG", 1 << 30)
+    monkeypatch.setattr(maker_module, "MOST_HELD", 1 << 20)
+    checkpoints(tmp_path, [9 << 20, 100], WithTable)
+    assert makers == ["memory", "memory"]
+
+
 @pytest.mark.parametrize("kind", [Shelf, OwnThread])
 def test_a_long_log_needs_no_mirror_if_the_snapshot_is_quick(
     tmp_path: Path, makers: list[str], kind: type[Shelf]

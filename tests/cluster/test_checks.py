@@ -183,6 +183,61 @@ def test_samples_of_a_typed_state_stop_only_the_node_that_differs(group: str, si
     c.play(story)
 
 
+class Prices(paxos.Replicated):
+    rows: paxos.Table[int, int]
+    due: float | None = None
+    price: paxos.Transient[Callable[[], int]] = int
+
+    @paxos.command
+    def fill(self, count: int) -> None:
+        self.rows.update(dict.fromkeys(range(count), 0))
+
+    @paxos.command
+    def change(self, later: bool) -> None:
+        if later:
+            self.due = self.paxos.steady
+        else:
+            self.wake()
+
+    def wake_at(self) -> float | None:
+        return self.due
+
+    def wake(self) -> None:
+        self.rows[0], self.due = self.price(), None
+
+
+def other_prices(place: str) -> Prices:
+    prices = Prices()
+    if place == "start":
+        prices.rows[-1] = 1
+    else:
+        prices.price = lambda: 1
+    return prices
+
+
+@pytest.mark.parametrize(
+    ("place", "group", "count"),
+    [("command", "", 100), ("wake", "a", 100), ("start", "", 100), ("replay", "", 100),
+     pytest.param("command", "a", 1_000_000, marks=pytest.mark.proof)],
+)  # fmt: skip
+def test_one_different_row_stops_its_node(place: str, group: str, count: int) -> None:
+    c = Checked(Prices, group=group)
+
+    async def story() -> None:
+        await c.code(Prices if place == "replay" else partial(other_prices, place), 3)
+        await c.at(1).execute(Prices.fill(count), timeout=20)
+        await c.at(1).execute(Prices.change(place == "wake"), timeout=20)
+        await c.sleep(10)
+        if place == "replay":
+            assert not c.stopped()
+            await c.code(partial(other_prices, place), 3)
+            await c.sleep(5)
+        assert list(c.stopped()) == [3]
+        assert ("the state after instances" if place == "start" else "the results of instances") in c.stopped()[3]
+
+    c.play(story)
+
+
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_without_a_majority_all_nodes_stop(nodes: int) -> None:
     c = Checked()

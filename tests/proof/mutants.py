@@ -33,6 +33,7 @@ from proof.mutants_seeds import SEEDS
 from proof.mutants_segments import SEGMENTS
 from proof.mutants_skips import SKIPS
 from proof.mutants_state import STATE
+from proof.mutants_tables import TABLES
 from proof.mutants_tls import TLS
 from proof.mutants_verdicts import VERDICTS
 from proof.mutants_vfs import VFS
@@ -710,6 +711,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *AGREED,
     *CLIENTS,
     *DEPLOYMENTS,
+    *TABLES,
     *DICT,
     *QUEUE,
     *EVENTS,

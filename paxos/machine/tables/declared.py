@@ -115,6 +115,8 @@ def _mistakes_of_attribute(owner: type, name: str, hint: Any) -> Iterator[str]:
             yield f"a row of {place} {MISPLACED_TABLE}"
         if isinstance(getattr(owner, name, None), Mapping):
             yield f"{place} is a table, which begins empty. Remove its value, and add any first rows in __init__"
+    elif _names_table(get_args(hint)):
+        yield f"{place} {MISPLACED_TABLE}"
     elif _is_mutable(hint, []):
         yield (
             f"{place} is `{text_of(hint)}`, which can change in place. So a command that raises could not be undone. Beside a "

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import copy
 import itertools
 from collections.abc import ItemsView, Iterator, KeysView, MutableMapping, ValuesView
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
 
-from paxos.machine.tables._transaction import BaseTable
+from paxos.machine.tables._transaction import TRANSACTIONS, BaseTable
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -71,6 +72,15 @@ class Table(BaseTable, MutableMapping[K, V]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         raise TypeError(f"{self._name} is a table, which belongs to its object. Copy its rows with dict(...)")
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Any:
+        """Within a copy of its state machine, it is the table of that copy. Otherwise it is a dict."""
+        rows = copy.deepcopy(dict(self.items()), memo)
+        for id_ in memo.keys() & TRANSACTIONS.keys():
+            if TRANSACTIONS[id_].tables.get(name := self._name.rpartition(".")[2]) is self:
+                (table := getattr(memo[id_], name)).update(rows)
+                return table
+        return rows
 
     def keys(self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False) -> KeysView[K]:
         """Returns a view of the keys from ``start`` on and before ``stop``. It decodes no row.
