@@ -13,9 +13,10 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias, cast
+from weakref import WeakValueDictionary
 
 from paxos.alarm import Alarm, Alarms
 from paxos.archive.archive_format import Archive
@@ -50,6 +51,7 @@ from paxos.system.group_table import GroupRow
 from paxos.tasks.background import Background
 from paxos.tasks.completion import Completion
 from paxos.testing._sim import SimEngine, Violation, World
+from paxos.testing.half_done import HalfDone
 from paxos.testing.simarchive import REQUEST_TAKES, SimStore
 from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import Folder, TemporaryFolder, image_of
@@ -105,6 +107,7 @@ class Watched(StateMachine):
         self.node = replica.id
         self.key = key  # the ids of the group and of its state machine
         self.inner = self.__wrapped__ = inner
+        replica.cluster.watchers[id(inner)] = self
         self.applied = -1
         self.directory: Path | None = None  # the folder of the state machine, while it is open
         self.pins = 0  # the functions of its snapshots that the node has not called yet
@@ -115,11 +118,18 @@ class Watched(StateMachine):
         if instance != self.applied + 1:
             raise Violation(f"node {self.node} applied instance {instance} after instance {self.applied}")
         self.applied = instance
-        results = self.inner.apply_batch(instance, values)
+        results = self.checked(partial(self.inner.apply_batch, instance), values)
         self._changed()
         if not self.replica.copy:
             self.replica.cluster.compare(self, instance, values, results)
         return results
+
+    def checked(self, call: Callable[[Any], Sequence[object]], values: Sequence[bytes | None]) -> Sequence[object]:
+        check, group = self.replica.cluster.half_done, self.replica.side(self.key[0])
+        if check is None or group is None:
+            return call(values)
+        key = self.key if len(group.members.now.members) > 1 else None
+        return check.run(self.inner, key, call, values, lambda: group.applier.machines.system.events.end)
 
     def restored(self, instance: int) -> None:
         """Notes that the state machine has restored a checkpoint that ends with this instance."""
@@ -474,11 +484,14 @@ class Cluster:
         parts: tuple[int, int] | None = None,
         disks: Mapping[int, Disk] | None = None,
         links: Links | None = None,
+        allow_half_done: bool = True,
         **options: Any,
     ) -> None:
         self.factory = factory
         self.parts = parts
         self.may_raise = may_raise
+        self.half_done = None if allow_half_done else HalfDone()
+        self.watchers = WeakValueDictionary[int, Watched]()  # by the id of their state machine
         self.kinds = kinds or {}
         self.node_options = node_options or Options(tuning=Tuning(scrub_rate=0))
         self.policy = policy or CheckpointPolicy(budget=options.get("log_budget", 1 << 22))

@@ -18,6 +18,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -27,6 +28,7 @@ from paxos.errors import ConfigError, StateMachineFailed, error_parts
 from paxos.machine.commands import Command
 from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import StateMachine, has_marks, has_snapshot
+from paxos.testing.half_done import HalfDone
 from paxos.testing.simfolders import TemporaryFolder, put_image
 
 #: Processes that were started to replay a history have this environment variable. They must not start such processes
@@ -93,7 +95,7 @@ def canonical(value: object) -> str:
 
 
 def _replay(
-    machine: StateMachine, instances: Sequence[Sequence[bytes]], fresh: Factory | None = None
+    machine: StateMachine, instances: Sequence[Sequence[bytes]], check: HalfDone | None, fresh: Factory | None = None
 ) -> Iterable[tuple[list[str], str]]:
     """Yields (results, digest) for each instance, as texts. The digest is "" if the state machine has no ``digest()``.
 
@@ -107,7 +109,7 @@ def _replay(
                 replica.hand_over(fresh(), instance - 1)
             digest = getattr(replica.machine, "digest", None)
             try:
-                results = replica.apply(instance, values)
+                results = replica.apply(instance, values, check)
                 state = "" if digest is None else canonical(digest())
             except UnsupportedResult:
                 raise
@@ -132,9 +134,10 @@ class _Replica:
         put_image(self._folder, {})
         return self._folder
 
-    def apply(self, instance: int, values: Sequence[bytes]) -> list[object]:
+    def apply(self, instance: int, values: Sequence[bytes], check: HalfDone | None) -> list[object]:
         self.machine.paxos.instance = instance
-        results = list(self.machine.apply_batch(instance, values))
+        call, events = partial(self.machine.apply_batch, instance), self.machine.paxos.emitted.__len__
+        results = list(check.run(self.machine, "replay", call, values, events) if check else call(values))
         self._commit(instance)
         return results
 
@@ -188,6 +191,7 @@ def check_determinism(
     history: Iterable[bytes | Command[Any] | Sequence[bytes | Command[Any]]],
     *,
     hash_seeds: Sequence[int] = (0, 1, 42),
+    allow_half_done: bool = False,
 ) -> None:
     """Replays ``history`` on new replicas, and compares their results and digests after each instance.
 
@@ -199,7 +203,7 @@ def check_determinism(
         started.
     :raises Nondeterministic: two replicas differ. The error names the state machine and the first instance with a
         difference.
-    :raises StateMachineFailed: all replicas raise the same exception.
+    :raises StateMachineFailed: all replicas raise the same exception, or a command raises after a change (``allow_half_done``).
     :raises UnsupportedResult: a result or digest cannot be compared.
     :raises ConfigError: other processes cannot import the factory, or a parameter is invalid.
     """
@@ -229,12 +233,11 @@ def check_determinism(
                 f"the factory must make a state machine that has applied nothing, not {made.last_applied()}"
             )
     name = type(replicas[0]).__name__
-    first = list(_replay(replicas[0], instances))
-    _compare(
-        name, first, list(_replay(replicas[1], instances)), "a replica in this process", "another one in this process"
-    )
+    check = HalfDone()
+    first, second = [list(_replay(each, instances, None if allow_half_done else check)) for each in replicas]
+    _compare(name, first, second, "a replica in this process", "another one in this process")
     if has_snapshot(replicas[0]) or has_marks(replicas[0]):
-        restored = list(_replay(machine(), instances, fresh=machine))
+        restored = list(_replay(machine(), instances, None, fresh=machine))
         how = "restored from snapshots" + (", and opened again" if has_marks(replicas[0]) else "")
         _compare(name, first, restored, "a replica in this process", f"one that was {how}")
     for seed in hash_seeds:
@@ -242,7 +245,9 @@ def check_determinism(
         _compare(name, first, other, "a replica in this process", f"one with PYTHONHASHSEED={seed}")
     results, _ = first[-1]
     if results and results[0].startswith("raised "):
-        raise StateMachineFailed(f"{name} {results[0]} (at instance {len(first) - 1}, on all replicas alike)")
+        check.found.append(f"{name} {results[0]} (at instance {len(first) - 1}, on all replicas alike)")
+    if check.found:
+        raise StateMachineFailed("\n".join(check.found))
 
 
 def _compare(
@@ -335,7 +340,7 @@ def _load(name: str, file: str) -> ModuleType:
 def _main(name: str, file: str, qualified: str) -> None:
     factory: Any = _find(_load(name, file), qualified)
     instances = [[base64.b64decode(value) for value in json.loads(line)] for line in sys.stdin]
-    for results, state in _replay(factory(), instances):
+    for results, state in _replay(factory(), instances, None):
         print("\n" + CHILD + json.dumps([results, state]))  # start a new line: the last printed line may be unfinished
 
 

@@ -18,6 +18,7 @@ from dataclasses import replace
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
+from unittest.mock import patch
 
 from paxos.alarm import Alarm
 from paxos.api.client import Client
@@ -42,7 +43,7 @@ from paxos.errors import (
 from paxos.machine.commands import Command
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.machine.inspection import known_versions
-from paxos.machine.replicated import Replicated, serving
+from paxos.machine.replicated import Replicated, serving, wake
 from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machines, Replica, Violation, quiet
 from paxos.testing.connections import Connections
@@ -234,6 +235,7 @@ class SimCluster:
     :param links: a :class:`Link` for all pairs of nodes, or links by pairs of ids, such as ``{(1, 3): Link(rate=250_000)}``.
         A pair holds for both directions, unless the reverse pair is there, too. Other pairs get ``Link()``. Without
         ``links``, bytes cost no time, and faults lose, duplicate and reorder single frames.
+    :param allow_half_done: lets a command or ``wake`` raise an exception after a change or an event.
     :param options: as for :meth:`paxos.Node.open`, except ``require_mount``, ``tuning.spin`` and those for ports and TLS.
         If ``tuning`` does not name ``window``, ``batch_bytes`` or ``direct_io``, the seed decides them. By default, values
         and the log are small, and ``tuning.log_hold``, ``tuning.scrub_rate`` and ``max_wait`` are 0.
@@ -253,6 +255,7 @@ class SimCluster:
         limit: float | None = None,
         schedule: Sequence[Fault] | None = None,
         links: Links | None = None,
+        allow_half_done: bool = False,
         **options: Unpack[NodeOptions],
     ) -> None:
         if not isinstance(seed, int) or isinstance(seed, bool) or seed < 0:
@@ -277,6 +280,7 @@ class SimCluster:
         self._releases: dict[tuple[str, int], list[type]] = {}  # by kind and state machine: the classes so far
         self._with_copies: list[type] = []  # the classes that this cluster has given copies
         direct, drifts, below = self._below(nodes, options)
+        below["allow_half_done"] = allow_half_done
         self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, links=links, **below)
         self.loop = SimLoop(self.cluster.world)
         self.loop.on_iteration(self._raise_failure)
@@ -364,7 +368,7 @@ class SimCluster:
         state = random.getstate()
         random.setstate(self._global_random)
         try:
-            with quiet():
+            with quiet(), patch("paxos.system.timers.wake", self._wake):  # a node wakes the bare state machine
                 yield
         finally:
             self._global_random = random.getstate()
@@ -427,6 +431,9 @@ class SimCluster:
         if self._invariant is not None and self._invariant(self, node) is False:
             raise AssertionError(f"the invariant does not hold on node {node}")
 
+    def _wake(self, root: StateMachine, call: Callable[[], object] | None) -> None:
+        self.cluster.watchers[id(root)].checked(lambda once: [wake(root, call) for _ in once], [None])
+
     def _note_failure(self, replicas: Sequence[Replica]) -> None:
         """Remembers the first error of a state machine. Each turn of the event loop runs this twice, so it avoids calls."""
         listens = self.cluster.on_alarm is not None
@@ -449,6 +456,8 @@ class SimCluster:
 
     def _raise_failure(self) -> None:
         self._note_failure(self.cluster.replicas)
+        if (check := self.cluster.half_done) and check.found:
+            raise Violation(*check.found) from self._failure
         error = self._failure or self.loop.failure
         if error is not None:
             raise error

@@ -193,6 +193,7 @@ class ServiceCluster(SimCluster):
             with_thread if self._first_has_thread else plain,
             kinds={KIND: plain, THREAD_KIND: with_thread, WITNESS: Witness},
             nodes=nodes,
+            allow_half_done=True,
             seed=seed,
             seconds=seconds,
             schedule=schedule,

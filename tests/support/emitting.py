@@ -77,7 +77,7 @@ def simulated(story: Callable[[SimCluster], Awaitable[object]], machine: Any = B
     async def run() -> None:
         await story(sim)
 
-    with SimCluster(machine, kinds={"board": machine}, **options) as sim:
+    with SimCluster(machine, kinds={"board": machine}, allow_half_done=True, **options) as sim:
         sim.run(run())
 
 

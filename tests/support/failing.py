@@ -79,7 +79,13 @@ class Failing(SimCluster):
             "tuning": paxos.Tuning(segment_bytes=1 << 17, batch_bytes=1 << 15),
             "max_value": 1 << 15,
         }
-        super().__init__(code, kinds={"shop": code, "sum": Sum}, on_alarm=self.alarms.append, **merged(small, options))
+        super().__init__(
+            code,
+            kinds={"shop": code, "sum": Sum},
+            allow_half_done=True,
+            on_alarm=self.alarms.append,
+            **merged(small, options),
+        )
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
         direct, drifts, below = super()._below(nodes, options)
