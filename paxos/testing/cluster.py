@@ -118,13 +118,13 @@ class Watched(StateMachine):
         if instance != self.applied + 1:
             raise Violation(f"node {self.node} applied instance {instance} after instance {self.applied}")
         self.applied = instance
-        results = self.checked(partial(self.inner.apply_batch, instance), values)
+        results: Sequence[object] = self.checked(partial(self.inner.apply_batch, instance), values)
         self._changed()
         if not self.replica.copy:
             self.replica.cluster.compare(self, instance, values, results)
         return results
 
-    def checked(self, call: Callable[[Any], Sequence[object]], values: Sequence[bytes | None]) -> Sequence[object]:
+    def checked(self, call: Callable[[Any], Sequence[object]], values: Sequence[bytes | None]) -> Any:
         check, group = self.replica.cluster.half_done, self.replica.side(self.key[0])
         if check is None or group is None:
             return call(values)

@@ -10,33 +10,29 @@ from paxos.codec._values import SUMMED
 from paxos.codec.classes import FIELDS_SET, describe
 from paxos.machine.commands import Command
 from paxos.machine.replicated import Replicated, serving
-from paxos.machine.statemachine import stores_state
 
 
 class HalfDone:
     """Watches the replicas of a test. A walk of the state is slow, so the first replica only shows which calls raise."""
 
-    def __init__(self) -> None:
+    def __init__(self, steps: int = 300_000) -> None:
+        self._steps = steps  # for walks. Each call earns more, so a large state gets samples
         self.found: list[str] = []
         self._raised: dict[object, list[int]] = {}  # by place in the log: the indexes of these calls
 
     def run(self, root: Any, key: object, call: Any, values: Sequence[Any], events: Callable[[], int]) -> Any:
         """Returns ``call(values)``. The value None is ``wake``. Replicas share a ``key``. Without one, it checks each call."""
         kind = type(machine := serving(root))
-        if (
-            not values
-            or kind.snapshot is not Replicated.snapshot
-            or stores_state(machine)
-            or getattr(describe(kind), "tables", ())
-        ):
+        self._steps += 200 * len(values)
+        if not values or kind.snapshot is not Replicated.snapshot or getattr(describe(kind), "tables", False):
             return call(values)
         place = key, root.paxos.instance, root.paxos.steady, None in values
-        wanted = self._raised.get(place, []) if key else range(len(values))
+        wanted = [] if self._steps < 0 else self._raised.get(place, []) if key else range(len(values))
         states: list[set[tuple[str, int]]] = []  # before each call
 
         def each_value() -> Iterator[Any]:
             for index, value in enumerate(values):
-                states.append(_checksums(machine, events()) if index in wanted or index - 1 in wanted else set())
+                states.append(self._sums(machine, events()) if index in wanted or index - 1 in wanted else set())
                 yield value
 
         try:
@@ -49,7 +45,7 @@ class HalfDone:
         finally:
             self._raised[place] = [] if place in self._raised else raised
             for index in filter(wanted.__contains__, raised):
-                after = states[index + 1] if index + 1 < len(states) else _checksums(machine, events())
+                after = states[index + 1] if index + 1 < len(states) else self._sums(machine, events())
                 if changed := sorted({name for name, _ in states[index] ^ after}):
                     what = Command.decode(kind, values[index]) if values[index] else f"{kind.__name__}.wake()"
                     self.found = self.found or [
@@ -57,10 +53,10 @@ class HalfDone:
                         "a paxos.Table, which undoes such a call. If you intend this, give the test allow_half_done=True"
                     ]
 
-
-def _checksums(machine: object, events: int) -> set[tuple[str, int]]:
-    walk = Walk(machine, sys.maxsize, exact=False)  # defaults do not count, of a defaultdict or of the class
-    walk.enter(machine)
-    own = {name: each for name, each in attributes(machine).items() if each is not getattr(type(machine), name, walk)}
-    found = {(f"changed self.{name}", walk.whole(own[name])) for name in sorted(own) if name != FIELDS_SET}
-    return found | {("emitted an event", events)}
+    def _sums(self, machine: object, events: int) -> set[tuple[str, int]]:
+        walk = Walk(machine, sys.maxsize, exact=False)  # defaults do not count, of a defaultdict or of the class
+        walk.enter(machine)
+        own = {name: it for name, it in attributes(machine).items() if it is not getattr(type(machine), name, walk)}
+        found = {(f"changed self.{name}", walk.whole(own[name])) for name in sorted(own) if name != FIELDS_SET}
+        self._steps -= sys.maxsize - walk.left
+        return found | {("emitted an event", events)}

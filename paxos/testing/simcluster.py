@@ -432,7 +432,7 @@ class SimCluster:
             raise AssertionError(f"the invariant does not hold on node {node}")
 
     def _wake(self, root: StateMachine, call: Callable[[], object] | None) -> None:
-        self.cluster.watchers[id(root)].checked(lambda once: [wake(root, call) for _ in once], [None])
+        self.cluster.watchers[id(root)].checked(lambda once: [wake(root, call) for _ in once], [None])  # type: ignore[func-returns-value]
 
     def _note_failure(self, replicas: Sequence[Replica]) -> None:
         """Remembers the first error of a state machine. Each turn of the event loop runs this twice, so it avoids calls."""

@@ -32,7 +32,8 @@ class Shop(paxos.Replicated):
     @paxos.command(raises=ValueError)
     def order(self, how: str) -> None:
         self.tries += 1 + len(self.notes[how])
-        self.depth += 0
+        if how == "refuse":
+            self.depth += 0
         if how in ("well", "change", "bug"):
             self.stock["tea"] -= 1
         if how in ("well", "emit"):
@@ -94,13 +95,23 @@ def test_a_clean_refusal_passes_with_the_same_history(tool: Callable[..., object
 def test_only_one_node_reads_the_state_and_only_for_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
     walks: list[int] = []
 
-    def checksums(machine: object, events: int) -> set[object]:
+    def checksums(check: object, machine: object, events: int) -> set[object]:
         walks.append(events)
         return set()
 
-    monkeypatch.setattr(half_done, "_checksums", checksums)
+    monkeypatch.setattr(half_done.HalfDone, "_sums", checksums)
     simulated("well")
     assert len(walks) == 2
+
+
+def test_a_large_state_is_checked_again_when_calls_have_paid_for_the_last_walk() -> None:
+    shop, check = Shop(), half_done.HalfDone(0)
+    shop.stock |= dict.fromkeys(map(str, range(1000)), 0)
+    found = []
+    for how in ["well"] + ["change"] * 50:
+        check.run(shop, None, partial(shop.apply_batch, 0), [Shop.order(how).data], int)
+        found.append(bool(check.found))
+    assert found.index(True) > 5
 
 
 def test_a_timer_in_a_named_group_is_checked() -> None:
