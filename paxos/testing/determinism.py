@@ -18,6 +18,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -135,7 +136,7 @@ class _Replica:
 
     def apply(self, instance: int, values: Sequence[bytes], check: HalfDone | None) -> list[object]:
         self.machine.paxos.instance = instance
-        call, events = lambda batch: self.machine.apply_batch(instance, batch), self.machine.paxos.emitted.__len__
+        call, events = partial(self.machine.apply_batch, instance), self.machine.paxos.emitted.__len__
         results = list(check.run(self.machine, "replay", call, values, events) if check else call(values))
         self._commit(instance)
         return results
@@ -232,7 +233,7 @@ def check_determinism(
                 f"the factory must make a state machine that has applied nothing, not {made.last_applied()}"
             )
     name = type(replicas[0]).__name__
-    check = HalfDone(sys.maxsize)
+    check = HalfDone(sys.maxsize)  # digest() walks the whole state after each instance anyway
     first, second = [list(_replay(each, instances, None if allow_half_done else check)) for each in replicas]
     _compare(name, first, second, "a replica in this process", "another one in this process")
     if has_snapshot(replicas[0]) or has_marks(replicas[0]):

@@ -24,7 +24,7 @@ class HalfDone:
         """Returns ``call(values)``. The value None is ``wake``. Replicas share a ``key``. Without one, it checks each call."""
         kind = type(machine := serving(root))
         self._steps += 200 * len(values)
-        if not values or kind.snapshot is not Replicated.snapshot or getattr(describe(kind), "tables", False):
+        if not values or kind.snapshot is not Replicated.snapshot or describe(kind).tables:
             return call(values)
         place = key, root.paxos.instance, root.paxos.steady, None in values
         wanted = [] if self._steps < 0 else self._raised.get(place, []) if key else range(len(values))
@@ -55,7 +55,6 @@ class HalfDone:
 
     def _sums(self, machine: object, events: int) -> set[tuple[str, int]]:
         walk = Walk(machine, sys.maxsize, exact=False)  # defaults do not count, of a defaultdict or of the class
-        walk.enter(machine)
         own = {name: it for name, it in attributes(machine).items() if it is not getattr(type(machine), name, walk)}
         found = {(f"changed self.{name}", walk.whole(own[name])) for name in sorted(own) if name != FIELDS_SET}
         self._steps -= sys.maxsize - walk.left

@@ -14,7 +14,15 @@ from typing_extensions import override
 import paxos
 from paxos.errors import StateMachineFailed
 from paxos.recipes import Counter
-from paxos.testing import SimCluster, SimulationFailed, Violation, check_determinism, half_done, simulate
+from paxos.testing import (
+    Nondeterministic,
+    SimCluster,
+    SimulationFailed,
+    Violation,
+    check_determinism,
+    half_done,
+    simulate,
+)
 
 
 class Shop(paxos.Replicated):
@@ -144,3 +152,41 @@ class OwnSnapshots(Shop):
 
 def test_the_attributes_of_a_class_with_its_own_snapshots_may_be_no_state() -> None:
     check_determinism(OwnSnapshots, [OwnSnapshots.order("change")], hash_seeds=())
+
+
+class Store(paxos.Replicated):
+    emits = str
+    stock: paxos.Table[str, list[int]]
+
+    @paxos.command(raises=ValueError)
+    def order(self, count: int) -> None:
+        self.stock.setdefault("tea", []).append(count)
+        self.emit("sold", "tea")
+        if count % 2:
+            raise ValueError(count)
+
+    @paxos.command
+    def differ(self) -> None:
+        self.stock["tea"] = [id(self)]  # paxos: allow
+
+
+def test_a_table_is_the_way_out() -> None:
+    @simulate(Store, seeds=1, faults="none")
+    async def story(cluster: SimCluster) -> None:
+        await asyncio.gather(*[cluster.node(1).execute(Store.order(n)) for n in range(4)], return_exceptions=True)
+        await cluster.settle()
+        assert cluster.machine(2).stock["tea"] == [0, 2]
+        check_determinism(Store, cluster.history, hash_seeds=())
+
+    story()
+
+
+def test_a_row_that_differs_is_reported() -> None:
+    @simulate(Store, seeds=1, faults="none")
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(Store.differ())
+
+    with pytest.raises(SimulationFailed, match="Diverged"):
+        story()
+    with pytest.raises(Nondeterministic, match="at instance 1"):
+        check_determinism(Store, [Store.order(0), Store.differ()], hash_seeds=())
