@@ -53,6 +53,11 @@ def compared(outcome: Any) -> Any:
     return outcome[: _HEAD - 1] if outcome[:1] == SUMMED else outcome
 
 
+def is_exception(outcome: bytes) -> bool:
+    """Whether a command has raised an exception, declared or not."""
+    return outcome[:1] == SUMMED and outcome[_HEAD - 1 : _HEAD] in (_RAISED, _FAILED, _UNDONE)
+
+
 def refused(why: str) -> bytes:
     """Returns the outcome of a command that does not fit the version in force."""
     return _outcome(_REFUSED, "", why.encode("utf-8", "replace"))
@@ -209,7 +214,7 @@ def _decoded(
         return (each for each in _value(data, _HEAD, codecs))
     if letter in _VIEWS:
         return _VIEWS[letter][2](_value(data, _HEAD, codecs))
-    if letter in (_RAISED, _FAILED, _UNDONE):
+    if is_exception(data):
         parts = _value(data, _HEAD, codecs)
         if not _are_parts(parts, _GROUPS, set()):
             raise _NoResult("this process cannot read its exception")

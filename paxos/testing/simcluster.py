@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import random
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -432,7 +432,12 @@ class SimCluster:
             raise AssertionError(f"the invariant does not hold on node {node}")
 
     def _wake(self, root: StateMachine, call: Callable[[], object] | None) -> None:
-        self.cluster.watchers[id(root)].checked(lambda once: [wake(root, call) for _ in once], [None])  # type: ignore[func-returns-value]
+        def wake_for(values: Iterable[None]) -> list[object]:
+            for _ in values:
+                wake(root, call)
+            return []
+
+        self.cluster.watchers[id(root)].checked(wake_for, [None])
 
     def _note_failure(self, replicas: Sequence[Replica]) -> None:
         """Remembers the first error of a state machine. Each turn of the event loop runs this twice, so it avoids calls."""
