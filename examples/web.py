@@ -10,7 +10,7 @@ Each venue is a tenant with a group of its own. A browser follows the seats of a
 breaks, it continues at any worker of any machine, and misses nothing. Each booking gets an e-mail, even if its worker dies.
 
 The first process of a machine opens the node. The workers are processes of their own, and connect to this node. The same
-pydantic model is the body of a request, the argument of a command, and a part of the state.
+pydantic model is the body of a request, the argument of a command, and a row of a table.
 """
 
 from __future__ import annotations
@@ -63,25 +63,20 @@ class SeatTaken(Exception):
 
 class Venue(Outbox[Mail]):
     emits = Booked
-    shows: dict[str, dict[str, Booking]]
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.shows = {}
+    bookings: paxos.Table[tuple[str, str], Booking]  # by show and seat
 
     @paxos.command(raises=SeatTaken)
     def book(self, show: str, booking: Booking) -> None:
-        """The booking, its event and its e-mail are in one instance. So there are all three, or none."""
-        seats = self.shows.setdefault(show, {})
-        if booking.seat in seats:
+        """The booking, its event and its e-mail are one transaction. So there are all three, or none."""
+        if (show, booking.seat) in self.bookings:
             raise SeatTaken(f"the seat {booking.seat} is taken")
-        seats[booking.seat] = booking
+        self.bookings[show, booking.seat] = booking
         self.emit(f"shows/{show}/", Booked(booking.seat))
         self.add_effect(Mail(booking.email, f"You have the seat {booking.seat} for {show}."))
 
     @paxos.query
     def taken(self, show: str) -> list[str]:
-        return list(self.shows.get(show, ()))
+        return [seat for _, seat in self.bookings.keys(prefix=(show,))]
 
 
 # -- a worker

@@ -34,19 +34,16 @@ client: paxos.SyncClient  # in each worker
 
 
 class GuestBook(paxos.Replicated):
-    lines: list[str]
-
-    def __init__(self) -> None:
-        self.lines = []
+    lines: paxos.Table[int, str]
 
     @paxos.command
     def sign(self, line: str) -> int:
-        self.lines.append(line)
+        self.lines[len(self.lines)] = line
         return len(self.lines)
 
     @paxos.query
     def read_all(self) -> list[str]:
-        return self.lines
+        return list(self.lines.values())
 
 
 def app(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:

@@ -6,10 +6,7 @@ import paxos
 class Shop(paxos.Replicated):
     """Counts how often each order was placed."""
 
-    orders: dict[str, int]
-
-    def __init__(self) -> None:
-        self.orders = {}
+    orders: paxos.Table[str, int]
 
     @paxos.command
     def order(self, name: str) -> None:
