@@ -248,5 +248,6 @@ def test_the_examples_in_docstrings_work() -> None:
     paths = [path.relative_to(TOP).with_suffix("") for path in sources() if ">>> " in path.read_text()]
     assert paths
     for path in paths:
-        failed, tried = doctest.testmod(importlib.import_module(".".join(path.parts)), verbose=False)
+        prompt = {"__name__": "__main__", "annotations": None}  # a reader's class is not in the module of the docstring
+        failed, tried = doctest.testmod(importlib.import_module(".".join(path.parts)), verbose=False, extraglobs=prompt)
         assert (failed, tried > 0) == (0, True), path

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import zlib
+from collections import Counter, OrderedDict, deque
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -18,10 +19,13 @@ from msgspec.structs import replace
 from paxos.codec._values import FIELD_TAG, Codec, Layout
 from paxos.codec.caching import cached
 from paxos.codec.class_codec import ClassCodec
-from paxos.codec.classes import FIELDS_SET, describe
+from paxos.codec.classes import FIELDS_SET, describe, written_defaults
 from paxos.codec.errors import Malformed, Unknown, Unstorable
+from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 
 _OF_MODELS: Final = "__pydantic_extra__", "__pydantic_private__"
+#: These factories give a constant default, like list and dict.
+_EMPTY: Final = OrderedSet, FrozenOrderedSet, deque, Counter, OrderedDict
 _ID: Final = 4  # bytes
 
 
@@ -65,6 +69,7 @@ def _forms_for(classes: ClassCodec, kind: Any) -> dict[str, Form]:
     if issubclass(kind, tuple):
         return {name: Form(types=classes.types_of(kind), traits=(description.style,))}
     names, defaults, traits = [*description.fields], dict(description.defaults), [description.style]
+    defaults |= {field: make for field, _, make, _ in written_defaults(kind, description.fields) if make in _EMPTY}
     if hasattr(kind, FIELDS_SET):
         names += [*_OF_MODELS, FIELDS_SET]
         defaults |= dict.fromkeys([each for each in _OF_MODELS if getattr(kind, each) is not None], lambda: None)

@@ -106,6 +106,7 @@ def test_a_new_field_touches_no_row_and_keeps_its_first_default(shop: Make, orde
         ({}, {"sizes": "TINY = 1; SMALL = 1"}),
         ({}, {"orders": "paxos.Table[float, Order]"}),
         ({}, {"order": ORDERS[3]}),
+        ({}, {"fields": "name: str = ''; tags: list = dataclasses.field(default_factory=lambda: [1])"}),
         (
             {},
             {"fields": "name: str = ''; tags: paxos.OrderedSet = dataclasses.field(default_factory=paxos.OrderedSet)"},

@@ -85,7 +85,8 @@ class Table(BaseTable, MutableMapping[K, V]):
     def keys(self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False) -> KeysView[K]:
         """Returns a view of the keys from ``start`` on and before ``stop``. It decodes no row.
 
-        :param start, stop: keys. For keys that are tuples, their first parts are enough, as in ``stop=(deadline,)``.
+        :param start: a key, which need not be in the table. Of a tuple, the first parts are enough.
+        :param stop: the same, as in ``stop=(deadline,)``.
         :param prefix: the beginning of a ``str`` or of ``bytes``, or the first parts of a tuple, as in ``prefix=("alice",)``.
         :param reverse: gives the same keys, the last one first.
         """
