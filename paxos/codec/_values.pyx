@@ -300,6 +300,7 @@ cdef class Writer:
     cdef bint second_pass, has_nan
     cdef bint at_once           # whether it writes the items of an immutable container
     cdef Py_ssize_t mutables    # how often a value was visited that could be repeated
+    cdef tuple around           # in a row: the frozen objects around the present value, as a chain of pairs
     cdef dict layouts
     cdef object waiting
 
@@ -309,7 +310,7 @@ cdef class Writer:
 
     cdef int again(self) except -1:
         self.size, self.second_pass = 0, True
-        self.numbers = self.layouts = None
+        self.numbers = self.layouts = self.around = None
         return 0
 
     cdef bytes taken(self):
@@ -393,7 +394,7 @@ cdef class Writer:
 
     cdef int finish(self) except -1:
         while self.waiting:
-            content, count, layout = self.waiting.popleft()
+            content, count, layout, self.around = self.waiting.popleft()
             self.content(content, count, layout, 0)
         return 0
 
@@ -487,8 +488,9 @@ cdef class Writer:
             self.put_sized(self.codec.name_of(type(value), value))
             return self.put_sized(self.codec.member_name(value))
         self.mutables += 1
-        # Two equal constants are one object before a restart, and two after it.
-        if may_repeat and not (access.is_value and self.mode == ROW) and self.refers(value):
+        if may_repeat and access.is_value and self.mode == ROW:
+            return self.repeated_value(value, access, depth)
+        if may_repeat and self.refers(value):
             return 0
         if access.is_set and (self.mode == STATE or self.mode == ROW):
             raise Unstorable(value, "is a built-in set, whose order differs between the nodes. Use paxos.OrderedSet, or "
@@ -497,6 +499,18 @@ cdef class Writer:
             value = OrderedSet(value) if type(value) is set else FrozenOrderedSet(value)
             access = access_of(value)
         return self.instance(value, access, depth)
+
+    cdef int repeated_value(self, object value, Access access, int depth) except -1:
+        """A row has a frozen object at each of its places. Two equal constants may be one object only until a restart."""
+        cdef tuple outer = self.around, link = outer
+        while link is not None:
+            each, link = link
+            if each is value:
+                raise Unstorable(value, "is frozen and contains itself. Store a key instead, or use a class that is not frozen")
+        self.around = value, outer
+        self.instance(value, access, depth)
+        self.around = outer
+        return 0
 
     cdef int instance(self, object value, Access access, int depth) except -1:
         cdef list parts = []
@@ -562,7 +576,7 @@ cdef class Writer:
                     and memcmp(self.data + start + TAG, <char *>default, len(default)) == 0):
                 self.size = start
             elif written is not None:
-                written.add(layout.names[index])
+                _note_field(written, layout.names[index])
         return self.put_byte(END)
 
     cdef int frozen_items(self, dict items, int depth) except -1:
@@ -581,7 +595,7 @@ cdef class Writer:
                 raise Unstorable(None, TOO_DEEP)
             if self.waiting is None:
                 self.waiting = deque()
-            self.waiting.append((content, count, layout))
+            self.waiting.append((content, count, layout, self.around))
         elif layout is not None and self.mode == ROW:
             self.parts_in_row(content, layout, depth + 1)
         elif layout is not None:
@@ -613,6 +627,12 @@ cdef class Writer:
                 for each in <dict>content:
                     _check_key(content, each)
         return 0
+
+
+cdef inline int _note_field(set fields, str name) except -1:
+    if not name.startswith("__pydantic_"):
+        fields.add(name)
+    return 0
 
 
 cdef bytes _names_text(set names):
@@ -1041,7 +1061,7 @@ cdef class Reader:
             text = self.sized()
             return written.symmetric_difference(json.loads(text) if text else ())
         if written is not None:
-            written.add(layout.names[index])
+            _note_field(written, layout.names[index])
         return self.value(depth + 1)
 
     cdef int attributes(self, object target, Layout layout, int depth) except -1:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
+import inspect
 import zlib
 from collections import Counter, OrderedDict, deque
 from collections.abc import Mapping
@@ -127,7 +128,7 @@ class RowCodec(Codec):
         self.classes.layout_to_write(value, names)  # refuses bad names
         text = self.name_of(type(value), value)
         form = self.forms[self._names[text]]
-        lacking = [each for each, default in form.fields.items() if each not in names and default is None]
+        lacking = [each for each in form.fields if each not in names and not self._has_default(type(value), each, form)]
         further = [each for each in names if each not in form.fields]
         if lacking or further:
             self.forms[self._names[text]] = replace(form, irregular=True)
@@ -135,6 +136,13 @@ class RowCodec(Codec):
         order = tuple(each for each in _attributes(form, text) if each in names)
         places = None if order == names else tuple(map(names.index, order))
         return _for_row(Layout(type(value), None, text, order, order, None, (), False, None, places), form, order)
+
+    def _has_default(self, kind: type, field: str, form: Form) -> bool:
+        """Whether an object without an attribute gets the default from its class. A subclass may have another value there."""
+        try:
+            return self.encode_row(inspect.getattr_static(kind, field)) == form.fields[field]
+        except (AttributeError, Unstorable):
+            return False
 
     # -- the compiled reader calls these methods
 

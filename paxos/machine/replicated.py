@@ -51,7 +51,7 @@ from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, Transaction
 from paxos.machine.tables.binding import give_tables
 from paxos.machine.tables.declared import check_tables
-from paxos.machine.tables.stored import pinned, read_tables, restore_tables, tables_in, write_tables
+from paxos.machine.tables.stored import pinned, read_tables, restore_tables, stores_in, tables_in, write_tables
 
 M = TypeVar("M", bound=StateMachine)
 T = TypeVar("T")
@@ -168,12 +168,12 @@ class Replicated(StateMachine):
         else:
             running.transaction.defer(partial(running.record, name, data))
 
-    def _paxos_defer(self, action: Callable[[], object]) -> None:
-        """Calls a function when the present command can no longer be undone."""
+    def _paxos_defer(self, action: Callable[[], object], effect: object = None) -> None:
+        """Calls a function when the present command can no longer be undone. The function may store ``effect``."""
         if (transaction := TRANSACTIONS.get(id(self))) is None:
             action()
         else:
-            transaction.defer(action)
+            transaction.defer(action, effect)
 
     def after_restore(self) -> None:
         """Sets the :data:`Transient` attributes again, for example an index. Override it if you have such attributes.
@@ -318,10 +318,8 @@ class _Running:
         self.replayed = 0
 
     def report_writes(self, instance: int) -> None:
-        transaction = self.transaction
-        if transaction is not None and transaction.written and self.report is not None:
-            self.report(instance, transaction.written)
-            transaction.written = 0
+        if self.transaction is not None and self.report is not None and (written := self.transaction.take_written()):
+            self.report(instance, written)
 
 
 _running: Final[dict[int, _Running]] = {}  # by the id of the object
@@ -408,7 +406,7 @@ def report_writes_to(machine: StateMachine, report: Callable[[int, int], object]
         running = _running_of(machine)
         running.report = report
         if running.transaction is not None:
-            running.transaction.has_node, running.transaction.written = True, 0
+            running.transaction.join_node()
         if running.server is not None:
             report_writes_to(running.server, report)
 
@@ -627,8 +625,8 @@ def convert_state(root: StateMachine, kind: type, schema: Schema, steps: Steps, 
     else:
         _fill(machine, old, schema, steps)
     if not trial:
-        for table in tables_in(serving(root)).values():  # the program may hold the old object for ever
-            table._rows = Rows()
+        for table in stores_in(serving(root)).values():  # the program may hold the old object for ever
+            table.load(Rows())
         _running_of(root).server = None if machine is root else machine
 
 

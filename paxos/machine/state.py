@@ -268,6 +268,12 @@ def _check_constructors(state: State) -> None:
 
     Python drops such an annotation, and a new state machine may have no object of the class yet. Only the source shows it.
     """
+    owner = state.rules.owner
+    for name, text in [each for base in own_classes(owner) for each in _dropped_annotations(base)]:
+        if text.removeprefix("paxos.").startswith("Table[") and name not in describe(owner).fields:
+            raise TypeError(
+                f"{owner.__name__}.{name} is no table. Write `{name}: {text}`, without a value, {IN_THE_BODY}"
+            )
     for kind in state.stored.in_state:
         for base in () if issubclass(kind, enum.Enum) else own_classes(kind):
             for name, text in _dropped_annotations(base):

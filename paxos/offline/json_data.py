@@ -23,6 +23,7 @@ from paxos.machine.declarations import rules_of
 from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables._keys import CODES, DOTS
+from paxos.machine.tables._transaction import store_of
 from paxos.machine.tables.stored import tables_in
 from paxos.machine.tables.table import Table
 
@@ -157,7 +158,7 @@ def part_of(value: object, path: Sequence[str]) -> object:
 def _row(table: Table[Any, Any], step: str, problem: str) -> object:
     found = False
     with suppress(TypeError, ValueError):  # the text is no key of this type
-        found = (key := _parsed_key(table._key_type, step)) in table
+        found = (key := _parsed_key(store_of(table).key_type, step)) in table
     if not found:
         raise ConfigError(f"{problem}. Its keys begin with {listed([repr(_key(each)) for each in islice(table, 3)])}")
     return table[key]

@@ -101,7 +101,7 @@ class Outbox(JobMachine[T]):
         """Is a command, so that a query cannot call it. The effect would exist on one node only."""
         if any(type(item) in choices_of(vars(base).get("emits", ())) for base in type(self).__mro__):
             # Nothing may fail after a commit. So a delay that is no number must fail here.
-            self._paxos_defer(partial(self._add_job, _NAME, copy.deepcopy(item), max(min(delay, 1e9), 0) + 0.0))
+            self._paxos_defer(partial(self._add_job, _NAME, copy.deepcopy(item), max(min(delay, 1e9), 0) + 0.0), item)
         else:
             self.emit(_TOPIC, item)  # an exception would leave half a change, and the item would break each checkpoint
 

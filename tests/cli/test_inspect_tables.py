@@ -17,6 +17,7 @@ import pytest
 import paxos
 from nodes import book, cluster
 from paxos.cli import main
+from paxos.machine.tables._transaction import store_of
 from paxos.offline import part_of, state_of, to_json
 from releases import follows
 
@@ -82,7 +83,7 @@ class ByChance(Shop):
 def test_only_the_printed_rows_are_decoded() -> None:
     (shop := Shop()).deliver("a", 1)
     for key in b"b", b"c":
-        shop.products._rows.swap(key, b"\xff")  # no codec can read this
+        store_of(shop.products).rows.swap(key, b"\xff")  # no codec can read this
     state = state_of(shop)
     assert part_of(state, ["products", "a", "stock"]) == 1
     assert to_json(state, depth=1) == to_json(state, rows=0) == {"deliveries": 1, "products": "<3 items>"}

@@ -17,7 +17,7 @@ from paxos.machine.tables.stored import Stored, checksums_in
 from projects import project_in
 
 SHOP = """
-import dataclasses, enum, msgspec, paxos, pydantic, typing
+import collections, dataclasses, enum, msgspec, paxos, pydantic, typing
 
 class Size(enum.{enum}):
     {sizes}
@@ -140,6 +140,32 @@ def test_a_dict_becomes_a_table_by_the_printed_line_and_goes_back(shop: Make) ->
         moved(sharing, new)
 
 
+def test_a_reverse_fills_its_attribute_or_fails(shop: Make) -> None:
+    old = shop(
+        "def __init__(self): self.orders = collections.OrderedDict()", orders="collections.OrderedDict[int, Order]"
+    )
+    text = "def upgrade_from_1(self, old): self.orders = old.orders\ndef downgrade_to_1(self, old): old.orders = {}"
+    assert repr(moved(filled(shop(text.format("self.orders"))), old).orders.popitem(last=False)[0]) == "1"
+    with pytest.raises(TypeError, match="does not bring the state back"):
+        moved(filled(shop(text.format("[*self.orders]"))), old)
+
+
+@pytest.mark.parametrize(
+    ("fields", "line", "refusal"),
+    [
+        ("name: str = ''", "self.orders.clear(); self.orders.update(old.orders)", "which are one table"),
+        (
+            "title: str",
+            "[setattr(row, 'title', old.orders[key].name) for key, row in self.orders.items()]",
+            "has not read",
+        ),
+    ],
+)
+def test_a_conversion_that_would_lose_the_rows_fails(shop: Make, fields: str, line: str, refusal: str) -> None:
+    with pytest.raises(TypeError, match=refusal):
+        moved(filled(shop()), shop(f"def upgrade_from_1(self, old): {line}", fields=fields))
+
+
 def test_conversions_and_reverses_change_rows_in_place(shop: Make) -> None:
     old, new = (
         shop(),
@@ -180,6 +206,6 @@ def test_a_rollback_drops_only_what_has_its_default(shop: Make, used: str) -> No
 
 
 def test_the_first_object_does_not_change_the_checksum_of_wake(shop: Make) -> None:
-    timer = "def wake_at(self): return 1\ndef wake(self): self.orders.pop({})"
+    timer = "def wake_at(self): return 1\ndef wake(self): self.orders.pop({})\ndef __init__(self): self.add(1, dict())"
     unused, used, other = shop(timer.format(1)), type(shop(timer.format(1))()), type(shop(timer.format(2))())
     assert source_of(unused).checksum == source_of(used).checksum != source_of(other).checksum

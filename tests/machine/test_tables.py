@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import collections
-import contextlib
 import copy
 import ctypes
 import enum
@@ -31,6 +30,7 @@ from typing_extensions import override
 
 import paxos
 from paxos.machine.replicated import report_writes_to
+from paxos.machine.tables._transaction import store_of
 from paxos.machine.tables.stored import checksums_in
 from paxos.recipes import Outbox, Queue
 
@@ -70,9 +70,18 @@ class Packed(msgspec.Struct):
     size: int = 1
 
 
+@dataclass
+class Entry:
+    kind: str = field(default="sale", init=False)
+
+
+class Refund(Entry):
+    kind = "refund"
+
+
 class Shop(paxos.Replicated):
     emits = int
-    rows: paxos.Table[str, Item | Person | Point | Packed | Color | Any]
+    rows: paxos.Table[str, Item | Person | Point | Packed | Color | Entry | Any]
     sold: Any = 0
     action: paxos.Transient[Callable[[Any], Any] | None] = None
 
@@ -89,6 +98,10 @@ class Shop(paxos.Replicated):
     @paxos.query
     def look(self) -> Any:
         return self.action(self)
+
+    @paxos.query
+    def hide(self, name: str) -> None:
+        self.rows[name].stock = None
 
     def wake_at(self) -> None:
         return None
@@ -210,6 +223,7 @@ def irregular() -> Item:
         Item(),
         Item(False, [Item(0.0)], Money()),
         irregular(),
+        Refund(),
         Person(name="a"),
         Person(name="a", age=0, more=1),
         Person.model_construct(set(), age=2),
@@ -253,14 +267,15 @@ def test_equal_rows_have_equal_checksums() -> None:
 def test_the_bytes_and_the_checksums_of_rows_stay() -> None:
     """Logs and checkpoints depend on them; see docs/internals/value-format.md."""
     shop = shop_with(a=Item(tags=[Color.RED]), b=Person(name="x", age=0))
-    assert (b"".join(shop.rows._rows.pieces()).hex(), shop.digest()) == (
-        "0116618b04208a29bf92269489018d04ed6797a703524544930157628b0440d4703386017892fb768a009291488a0186055f6e6f746586046e6f6e65355b225f5f707964616e7469635f65787472615f5f222c20225f5f707964616e7469635f707269766174655f5f222c2022616765225d93",
-        "ab1cb5db10548bd3",
+    assert (b"".join(store_of(shop.rows).rows.pieces()).hex(), shop.digest()) == (
+        "0116618b04208a29bf92269489018d04ed6797a70352454493"
+        "0129628b0440d4703386017892fb768a009291488a0186055f6e6f746586046e6f6e65075b22616765225d93",
+        "895afcfaf9a96f6c",
     )
     table = keyed(tuple[str, int, int, float, date, time, datetime, tuple[bytes, ...]])().rows
     key = "\0", -300, 2**64, 1.5, date(2030, 1, 2), time(3), datetime(2030, 1, 2, tzinfo=UTC), (b"a",)
     assert (
-        table._bound(key, False).hex()
+        store_of(table).bound(key, False).hex()
         == "000100007dfed4ff8109010000000000000000bff8000000000000830b4ed780850283baec0081018706ba2ab21e80000161000000"
     )
 
@@ -269,7 +284,7 @@ def test_a_checkpoint_and_a_restore_find_a_damaged_row() -> None:
     shop = shop_with(a="precious")
     with pytest.raises(ValueError, match="table rows in the checkpoint do not have their checksum"):
         Shop().restore(io.BytesIO(saved(shop).replace(b"precious", b"previous")))
-    (block,) = shop.rows._rows.pieces()
+    (block,) = store_of(shop.rows).rows.pieces()
     ctypes.memmove(block, block.replace(b"precious", b"previous"), len(block))
     with pytest.raises(ValueError, match="table rows is damaged in the memory"):
         saved(shop)
@@ -278,7 +293,7 @@ def test_a_checkpoint_and_a_restore_find_a_damaged_row() -> None:
 def test_a_dropped_state_needs_no_garbage_collector() -> None:
     shop = shop_with(lambda self: self.rows["a"], a=Item())
     applied(shop)
-    codec = weakref.ref(shop.rows._codec)
+    codec = weakref.ref(store_of(shop.rows).codec)
     gc.disable()
     try:
         del shop
@@ -296,7 +311,16 @@ def test_a_deep_copy_of_an_object_has_its_own_tables() -> None:
 
 # -- transactions
 
+
+def ring(length: int) -> Money:
+    first = Money()
+    vars(first)["cents"] = functools.reduce(lambda inner, _: Money(inner), range(length), first)
+    return first
+
+
 MISTAKES = {
+    "is frozen and contains itself": lambda self: self.rows.update(z=ring(150)),
+    "the query Shop.hide changes the state": lambda self: self.hide("c"),
     "division by zero": lambda self: 1 / 0,
     r"Shop.rows\['z'\].tags\[0\] is a built-in set": lambda self: self.rows.update(z=Item(tags=[{1}])),
     "has a table, which can only be an attribute": lambda self: self.rows.update(z=self.rows),
@@ -318,12 +342,12 @@ def test_a_call_that_fails_has_changed_nothing(call: Any) -> None:
         self.emit("topic", 1)
         return mistake(self)
 
-    shop = shop_with(action, a=Item(), b=Item())
+    shop = shop_with(action, a=Item(), b=Item(), c=Item())
     result = {"its result is a function": lambda self: len} if call is applied else {}
     for text, mistake in (MISTAKES | result).items():  # noqa: B007
         with pytest.raises((TypeError, ZeroDivisionError), match=text):
             call(shop)
-        assert (shop.rows, shop.sold, shop.paxos.emitted) == ({"a": Item(), "b": Item()}, 0, [])
+        assert (shop.rows, shop.sold, shop.paxos.emitted) == (dict.fromkeys("abc", Item()), 0, [])
 
 
 def test_rows_may_share_what_cannot_change() -> None:
@@ -337,13 +361,14 @@ def test_a_long_loop_catches_refusals_and_still_changes_its_first_row() -> None:
     def action(self: Shop) -> None:
         first = self.rows["0"]
         for name in self.rows:
-            with contextlib.suppress(ValueError):
+            try:
                 self.sell(name)
-        first.stock = 7
+            except ValueError:
+                first.stock += 1
 
     shop = shop_with(action, **{str(number): Item(number % 2) for number in range(2000)})
     shop.do()
-    assert sum(item.stock for item in shop.rows.values()) == 7
+    assert sum(item.stock for item in shop.rows.values()) == 1000
 
 
 @pytest.mark.parametrize("ask", [lambda shop: shop.look(), lambda shop: shop.read(Shop.look())])
@@ -383,19 +408,19 @@ def test_another_thread_gets_no_row_of_an_open_transaction() -> None:
     assert seen == {"a": Item()}
 
 
-class Mailing(Outbox[str]):
+class Mailing(Outbox[Money]):
     rows: paxos.Table[str, int]
 
     @paxos.command
-    def send(self, divisor: int, delay: Any = 0) -> None:
-        self.add_effect("mail", delay=delay)
+    def send(self, divisor: int, delay: Any = 0, cents: Any = 0) -> None:
+        self.add_effect(Money(cents), delay=delay)
         self.rows["a"] = 6 // divisor
 
 
 def test_an_effect_waits_for_the_commit() -> None:
     mailing = Mailing()
     mailing.send(1)
-    for arguments in (0,), (2, "soon"):
+    for arguments in (0,), (2, "soon"), (3, 0, {1}):
         with pytest.raises((ZeroDivisionError, TypeError)):
             mailing.send(*arguments)
     assert (len(mailing._jobs.jobs), mailing.rows) == (1, {"a": 6})
@@ -435,6 +460,18 @@ def test_the_definition_refuses_other_storage() -> None:
     defined({"other": tuple[Money | Point | Color | Decimal | None, ...], "tags": paxos.FrozenOrderedSet[str]})()
 
 
-def test_a_node_refuses_a_mutable_attribute_without_an_annotation() -> None:
-    with pytest.raises(paxos.ConfigError, match=r"Mine\.log is a list"):
-        defined({}, __init__=lambda self: setattr(self, "log", []))()._paxos_check()
+def test_init_is_a_transaction() -> None:
+    assert defined({}, __init__=lambda self: self.rows.setdefault("a", []).append(1))().rows == {"a": [1]}
+    with pytest.raises(TypeError, match=r"Mine\.log is a list"):
+        defined({}, __init__=lambda self: setattr(self, "log", []))()
+
+
+class InInit(paxos.Replicated):
+    def __init__(self) -> None:
+        self.rows: paxos.Table[str, int] = {}
+
+
+def test_a_table_comes_only_from_the_body_of_its_class() -> None:
+    for make in InInit()._paxos_check, paxos.Table:
+        with pytest.raises((TypeError, paxos.ConfigError), match="in the body of"):
+            make()

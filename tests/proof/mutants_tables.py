@@ -45,7 +45,7 @@ TABLES = (
         "writes-are-not-compared",
         "77: a wrong row goes unnoticed if a later command overwrites it",
         "machine/replicated.py:report_writes",
-        "self.report(instance, transaction.written)",
+        "self.report(instance, written)",
         "pass",
         hunt=_CHECK,
     ),

@@ -12,6 +12,7 @@ import enum
 import inspect
 import io
 import re
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Container, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
@@ -35,7 +36,7 @@ from paxos.machine.deploy.schema_changes import ANY, Changes, defaults_of, undec
 from paxos.machine.deploy.steps import Steps, next_name
 from paxos.machine.state import State, next_piece
 from paxos.machine.statemachine import SnapshotReader
-from paxos.machine.tables._transaction import TRANSACTIONS
+from paxos.machine.tables._transaction import TRANSACTIONS, store_of
 from paxos.machine.tables.stored import Stored, pinned, read_tables, tables_in
 
 
@@ -82,7 +83,8 @@ def needed_drops(schema: Mapping[str, str], after: State, steps: Steps, before: 
     return tuple(name for name in sorted(gone) if not passes(gone - {name}))
 
 
-def _check(changes: Changes, owner: type, steps: Steps, before: type) -> None:
+def _check(changes: Changes, owner: type, steps: Steps, before: type, *, is_reversed: bool = False) -> None:
+    """``is_reversed``: the reverses have run. So nothing will fill an attribute that still does not convert."""
     uses = [_uses(owner, name, 1) for name in steps.up] + [_uses(before, name, 0) for name in steps.down]
     reads, others = {name for each in uses for name in each.reads}, {name for each in uses for name in each.others}
     if len(steps.up) > 1:
@@ -96,7 +98,7 @@ def _check(changes: Changes, owner: type, steps: Steps, before: type) -> None:
         if name not in changes.attributes:
             if not has(reads, name):
                 lines[f"self.NEW_NAME = old.{name}  # or give it up: _ = old.{name}"] = why
-        elif not (has(reads, name) and has(others, name)):
+        elif not (has(reads, name) and has(others, name) and not is_reversed):
             lines[_line_for(name, changes, owner)] = why
     if changes.items and hasattr(owner, "upgrade_items") and "upgrade_items" not in reads | others:
         lines["self.upgrade_items(lambda item: ...)  # return the new form of an item"] = changes.items
@@ -110,6 +112,13 @@ def _check(changes: Changes, owner: type, steps: Steps, before: type) -> None:
                 lines[f"# Use .{field} of each old {name}, or give it up: _ = each.{field}"] = f"{name}.{field} is gone"
     if lines:
         raise TypeError(_refusal(owner, steps, lines))
+    for name in sorted((changes.old_tables & describe(owner).tables) - changes.left.keys()):
+        for step, used in zip(steps.up, uses, strict=False):
+            if name in used.reads & used.changes:  # a loop over one would see the changes of the other
+                raise TypeError(
+                    f"{step} uses both old.{name} and self.{name}, which are one table. Use only self.{name}, or assign all "
+                    f"rows at once: `self.{name} = {{key: row for key, row in old.{name}.items()}}`"
+                )
     # A command may have added an attribute that no schema has. The method then reads it, too.
     known = {*changes.attributes, *describe(owner).skipped, *dir(owner), *(reads - changes.gone.keys())}
     for step, used in zip(steps.up + steps.down, uses, strict=True):
@@ -199,6 +208,8 @@ def convert(
         reader.drop("", found)
         data.update(found)
         for name, value in found.items():
+            if steps.down and type(value) is dict and type(initial.get(name)) in (defaultdict, Counter, OrderedDict):
+                data[name] = value = _refilled(initial[name], value)  # a reverse may have got it from a table
             if why := surprise(changes, owner, name, value, initial.get(name)):
                 changes.left.setdefault(name, why)
         names = [each for each in found if each in initial or (each in stored and not each.startswith("__pydantic_"))]
@@ -219,7 +230,7 @@ def convert(
             ) from error.__cause__
         if steps.only_defaults and reader.lost:
             check_conversion(schema, after, steps._replace(drop=(*({*steps.drop} - reader.lost),)), before)
-        _check(changes, owner, steps, before)
+        _check(changes, owner, steps, before, is_reversed=bool(steps.down and not steps.up))
         take_rows(machine)
         for name, table in tables_in(machine).items():
             if name in changes.left:
@@ -231,13 +242,19 @@ def convert(
             _settle(machine, after, reader.stand_ins, steps)
 
 
+def _refilled(mapping: Any, rows: dict[Any, Any]) -> object:
+    mapping.clear()
+    mapping.update(rows)
+    return mapping
+
+
 def _rows_of(name: str, old: Stored | bytes, machine: object, changes: Changes, reader: OldReader) -> object:
     """Returns the new table if it has taken the old bytes. Otherwise it returns a dict, or what a reverse has assigned."""
     if isinstance(old, bytes):
         return reader.decode_result(old)
     if not stays(name, old, machine, changes):
         return old.decoded(reader)
-    old.give_to(table := tables_in(machine)[name])
+    old.give_to(store_of(table := tables_in(machine)[name]))
     return table
 
 
@@ -266,8 +283,15 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
     """Calls the conversions. The first gets the old ``data``, and each further one the result of the one before it."""
     owner, assigned, passed_on = type(machine), set[str](), set[str]()
     known = {*changes.attributes, *attributes(machine), *dir(owner)}
+    unread = {name for name in changes.left.keys() & tables_in(machine).keys() if data.get(name)}
+
+    def read(record: object, name: str) -> object:
+        unread.discard(name)
+        return object.__getattribute__(record, name)
+
+    old_class = type(owner.__name__, (reader.record("", owner.__name__),), {"__getattribute__": read} if unread else {})
     for step in steps.up:
-        record, uses = reader.record("", owner.__name__)(), _uses(owner, step, 1)
+        record, uses = old_class(), _uses(owner, step, 1)
         for name, value in data.items():
             # A loop that appends the new form of each old item to the same list would never end.
             is_carried = reader.stand_ins and type(value) is list and name not in changes.left
@@ -285,6 +309,10 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
         data = data | {
             name: value for name, value in {**attributes(machine), **tables_in(machine)}.items() if name in real
         }
+    for name in sorted(unread) if steps.up else ():
+        raise TypeError(
+            f"{steps.up[0]} has not read old.{name}, so its rows would be lost. self.{name} begins empty there"
+        )
     for name in passed_on - changes.attributes.keys():  # only a release in between has this attribute
         vars(machine).pop(name, None)
     _refuse_unknown(" or ".join(steps.up), attributes(machine).keys() - known)  # a helper may have assigned it

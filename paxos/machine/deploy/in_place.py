@@ -25,7 +25,7 @@ from paxos.machine.deploy.old_tables import stays
 from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
 from paxos.machine.deploy.schema_changes import Changes
 from paxos.machine.state import State
-from paxos.machine.tables.stored import pinned, tables_in
+from paxos.machine.tables.stored import pinned, stores_in, tables_in
 
 #: The places of a schema that describe a state begin with these words.
 _TYPES: Final = ("attribute ", "class ", "subclass ", "alias ", "note/", STORAGE)
@@ -70,7 +70,7 @@ def plan(
         owned.change(new)
         fill(machine, {name: new.get(id(value), value) for name, value in data.items() if name in carried})
         for name, each in tables.items():
-            each.give_to(tables_in(machine)[name])
+            each.give_to(stores_in(machine)[name])
         before.clear(old)
 
     return move

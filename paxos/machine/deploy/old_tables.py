@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from paxos.machine.deploy.schema_changes import Changes
-from paxos.machine.tables._transaction import TRANSACTIONS
+from paxos.machine.tables._transaction import TRANSACTIONS, store_of
 from paxos.machine.tables.stored import Stored, tables_in
 from paxos.machine.tables.table import Table
 
@@ -16,7 +16,7 @@ def stays(name: str, stored: Stored, machine: object, changes: Changes) -> bool:
     """Whether the new ``machine`` takes an old table as it is. A conversion of its rows would give the same bytes."""
     table = tables_in(machine).get(name)
     converts = name not in changes.left and changes.changed.keys().isdisjoint(stored.forms)
-    return table is not None and converts and stored.fits(table)
+    return table is not None and converts and stored.fits(store_of(table))
 
 
 def take_rows(machine: object) -> None:
@@ -25,9 +25,7 @@ def take_rows(machine: object) -> None:
     assigned: dict[str, dict[Any, Any]] = {}
     for name in [each for each in tables if own.get(each) is not tables[each]]:
         if not isinstance(rows := own.get(name), Mapping):
-            raise TypeError(
-                f"{tables[name]._name} is a table, so a conversion must give it a dict, not a {type(rows).__name__}"
-            )
+            raise TypeError(f"self.{name} is a table, so a conversion must give it a dict, not a {type(rows).__name__}")
         assigned[name] = dict(rows.items())
     for name, rows in assigned.items():
         table = own[name] = tables[name]
@@ -35,7 +33,7 @@ def take_rows(machine: object) -> None:
         table.update(rows)
         if len(table) != len(rows):
             raise TypeError(
-                f"two keys for {table._name} are the same moment, so one row would be lost. Give them other keys"
+                f"two keys for self.{name} are the same moment, so one row would be lost. Give them other keys"
             )
 
 
@@ -50,7 +48,7 @@ def reversing(machine: object) -> Iterator[None]:
         yield
         result = vars(machine).copy()
         for name, value in result.items():
-            if isinstance(value, Table) and (value._is_used() or value is not transaction.tables.get(name)):
+            if isinstance(value, Table) and (store_of(value).is_used() or value is not transaction.tables.get(name)):
                 result[name] = dict(value.items())
     finally:
         transaction.undo(machine)

@@ -6,8 +6,8 @@ from paxos.codec._values cimport Codec
 @cython.final
 cdef class Transaction:
     cdef readonly dict tables
-    cdef public bint has_node
-    cdef public uint64_t written
+    cdef bint has_node
+    cdef uint64_t written
     cdef Codec codec
     cdef frozenset exempt
     cdef dict attributes        # as they were at the last commit
@@ -31,6 +31,7 @@ cdef class Transaction:
     cdef int end(self) except -1
     cdef int note_changes(self, list rows) except -1
     cdef object nested(self, function, machine, tuple args, dict kwargs)
+    cdef object nested_query(self, function, machine, tuple args, dict kwargs)
     cdef dict attributes_of(self, machine)
     cdef bint has_attributes(self, machine, dict attributes) except -1
     cdef bint differs(self, machine, dict attributes) except -1

@@ -1,5 +1,5 @@
 from collections.abc import Callable, Iterator
-from typing import Any, Final, TypeVar, final
+from typing import Any, Final, Self, TypeVar, final
 
 from typing_extensions import disjoint_base
 
@@ -11,23 +11,35 @@ _T = TypeVar("_T")
 #: By the id of each state machine that has a table.
 TRANSACTIONS: Final[dict[int, Transaction]]
 
-@disjoint_base
-class BaseTable:
-    """The compiled part of :class:`paxos.Table`. ``name`` is such as ``Shop.products``."""
+@final
+class Store:
+    """The inside of a table. ``name`` is such as ``Shop.products``."""
 
-    _rows: Rows
-    _codec: RowCodec
-    _name: str
-    _key_type: Any
+    rows: Final[Rows]
+    codec: Final[RowCodec]
+    name: Final[str]
+    key_type: Final[Any]
     def __init__(self, transaction: Transaction, name: str, key_type: Any, key_text: str, codec: RowCodec) -> None: ...
-    def __len__(self) -> int: ...
-    def __contains__(self, key: object, /) -> bool: ...
-    def _bound(self, key: object, is_prefix: bool) -> bytes: ...
-    def _scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
+    def load(self, rows: Rows) -> None: ...
+    def bound(self, key: object, is_prefix: bool) -> bytes: ...
+    def scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
         """Yields keys, rows, or pairs of both, from ``low`` on and before ``high``."""
 
-    def _is_used(self) -> bool:
+    def is_used(self) -> bool:
         """Whether the open transaction has used a row."""
+
+@disjoint_base
+class BaseTable:
+    """The compiled methods of :class:`paxos.Table`."""
+
+    def __new__(cls, store: Store) -> Self: ...
+    def __len__(self) -> int: ...
+    def __contains__(self, key: object, /) -> bool: ...
+    def __getitem__(self, key: Any, /) -> Any: ...
+    def __setitem__(self, key: Any, row: Any, /) -> None: ...
+    def __delitem__(self, key: Any, /) -> None: ...
+
+def store_of(table: BaseTable) -> Store: ...
 
 @final
 class Transaction:
@@ -39,10 +51,12 @@ class Transaction:
     def __init__(self, codec: RowCodec, exempt: frozenset[str]) -> None: ...
     @property
     def tables(self) -> dict[str, Any]: ...
-    #: If True, only :meth:`begin` opens a transaction, and no table changes outside of one.
-    has_node: bool
-    #: A checksum of the writes of the commands since it was set to 0.
-    written: int
+    def join_node(self) -> None:
+        """From now on, only :meth:`begin` opens a transaction, and no table changes outside of one."""
+
+    def take_written(self) -> int:
+        """Returns a checksum of the writes of the commands since the last call, or 0."""
+
     def close(self) -> None:
         """Lets go of the tables, so that their memory does not wait for the garbage collector."""
 
@@ -68,5 +82,5 @@ class Transaction:
     def ask(self, function: Callable[..., _T], machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _T:
         """Calls a query as a method."""
 
-    def defer(self, action: Callable[[], object]) -> None:
-        """Calls a function after the commit of the open transaction, or at once if none is open."""
+    def defer(self, action: Callable[[], object], effect: object = None) -> None:
+        """Calls a function after the commit, or at once outside of a command. Raises TypeError if ``effect`` is not storable."""

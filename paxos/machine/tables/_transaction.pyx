@@ -27,7 +27,8 @@ cdef extern from "Python.h":
     unsigned long PyThread_get_thread_ident()
 
 cdef enum:
-    FEW = 64        # rows; up to this many, each nested command begins with a look at all of them
+    FEW = 256       # rows; up to this many, each nested command begins with a look at all of them
+    EDGE = 32       # rows; otherwise it looks at this many first and last ones, and at the recent ones
     LARGE = 100_000 # bytes of a row; the line for a slow call names its table
 
 cdef object MISSING = object()
@@ -44,7 +45,7 @@ TRANSACTIONS = {}
 cdef class Held:
     """A row that the open transaction has used. In place of bytes, None means that there is no row."""
 
-    cdef BaseTable table
+    cdef Store store
     cdef bytes key
     cdef object row             # or MISSING
     cdef bytes before, stored   # in the table before the transaction, and now
@@ -53,28 +54,29 @@ cdef class Held:
     cdef bint is_mutable, is_recent
 
     cdef str place(self, part):
-        key = decode_key(self.table._key_type, self.key)
-        return f"{self.table._name}[{key if isinstance(key, tuple) else brief(key)!s:.100}]{path_to(part, self.row)}"
+        key = decode_key(self.store.key_type, self.key)
+        return f"{self.store.name}[{key if isinstance(key, tuple) else brief(key)!s:.100}]{path_to(part, self.row)}"
 
     cdef note_size(self):
         cdef Py_ssize_t size = len(self.stored or self.before or b"")
         cdef CommandTimer timer = command_timer_used() if size >= LARGE else None
         if timer is not None:
-            timer.present_row = max(timer.present_row or (), (size, self.table._name))
+            timer.present_row = max(timer.present_row or (), (size, self.store.name))
 
     cdef bytes encoded(self, list shared):
         try:
-            return self.table._codec.write_row(<PyObject *>self.row, shared)
+            return self.store.codec.write_row(<PyObject *>self.row, shared)
         except Unstorable as error:
             raise TypeError(f"{self.place(error.value)} {error}") from None
 
 
-cdef class BaseTable:
+@cython.final
+cdef class Store:
     """See the stub _transaction.pyi."""
 
-    cdef public Rows _rows
-    cdef public Codec _codec
-    cdef public object _name, _key_type
+    cdef readonly Rows rows
+    cdef readonly Codec codec
+    cdef readonly object name, key_type
     cdef Transaction transaction
     cdef str key_text
     cdef uint64_t weight        # tells its checksum from that of another table with the same rows
@@ -83,55 +85,24 @@ cdef class BaseTable:
     cdef Py_ssize_t additions
 
     def __init__(self, Transaction transaction not None, name, key_type, str key_text, Codec codec not None):
-        self.transaction, self._name, self._key_type, self.key_text, self._codec = transaction, name, key_type, key_text, codec
-        self._rows, self.held, self.has_datetimes = Rows(), {}, has_datetimes(key_type)
+        self.transaction, self.name, self.key_type, self.key_text, self.codec = transaction, name, key_type, key_text, codec
+        self.rows, self.held, self.has_datetimes = Rows(), {}, has_datetimes(key_type)
         self.weight = zlib.crc32(name.rpartition(".")[2].encode()) | 1
 
-    def __len__(self):
-        return self._rows.count
+    def load(self, Rows rows not None):
+        self.rows = rows
 
-    def __contains__(self, key):
-        data = self._rows.get(self.encoded(key))
-        return data is not None and (data != PENDING or self.transaction.is_open())
-
-    def __getitem__(self, key):
-        row = self.fetch(self.encoded(key), None)
-        if row is MISSING:
-            raise KeyError(key)
-        return row
-
-    def __setitem__(self, key, row):
-        self.assign(self.encoded(key), row)
-
-    def __delitem__(self, key):
-        encoded = self.encoded(key)
-        if self._rows.get(encoded) is None:
-            raise KeyError(key)
-        self.assign(encoded, MISSING)
-
-    def get(self, key, default=None):
-        row = self.fetch(self.encoded(key), None)
-        return default if row is MISSING else row
-
-    def setdefault(self, key, default=None):
-        encoded = self.encoded(key)
-        row = self.fetch(encoded, None)
-        if row is not MISSING:
-            return row
-        self.assign(encoded, default)
-        return default
-
-    def _is_used(self):
+    def is_used(self):
         return bool(self.held)
 
-    def _bound(self, key, bint is_prefix):
+    def bound(self, key, bint is_prefix):
         return self.encoded(key, True, is_prefix)
 
-    def _scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows):
+    def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows):
         cdef Py_ssize_t additions = self.additions
         cdef Held held
         cdef bytes key, data
-        cdef tuple found = self._rows.before(high) if reverse else self._rows.after(low, True)
+        cdef tuple found = self.rows.before(high) if reverse else self.rows.after(low, True)
         while found is not None:
             key, data = found
             if (key < low) if reverse else (high is not None and key >= high):
@@ -141,37 +112,35 @@ cdef class BaseTable:
                 held = self.held.get(key)
                 is_new = held is not None and held.added > additions
             elif self.additions != additions:
-                raise RuntimeError(f"{self._name} got a new key during a loop outside of a command. Loop over a list")
+                raise RuntimeError(f"{self.name} got a new key during a loop outside of a command. Loop over a list")
             else:
                 is_new = data == PENDING
             if not is_new:
                 if keys and rows:
-                    yield decode_key(self._key_type, key), self.fetch(key, data)
+                    yield decode_key(self.key_type, key), self.fetch(key, data)
                 else:
-                    yield self.fetch(key, data) if rows else decode_key(self._key_type, key)
-            found = self._rows.before(key) if reverse else self._rows.after(key, False)
+                    yield self.fetch(key, data) if rows else decode_key(self.key_type, key)
+            found = self.rows.before(key) if reverse else self.rows.after(key, False)
 
-    @cython.final
     cdef bytes encoded(self, key, bint is_bound=False, bint is_prefix=False):
         try:
-            data = encode_bound(self._key_type, key, is_prefix) if is_bound else encode_key(self._key_type, key)
-            if self.has_datetimes and (first := self._rows.after(b"", True)) is not None:
-                check_zones(key, decode_key(self._key_type, first[0]))
+            data = encode_bound(self.key_type, key, is_prefix) if is_bound else encode_key(self.key_type, key)
+            if self.has_datetimes and (first := self.rows.after(b"", True)) is not None:
+                check_zones(key, decode_key(self.key_type, first[0]))
         except (TypeError, ValueError) as error:
-            raise type(error)(f"the keys of {self._name} are `{self.key_text}`, but {error}") from None
+            raise type(error)(f"the keys of {self.name} are `{self.key_text}`, but {error}") from None
         return data
 
-    @cython.final
     cdef object fetch(self, bytes key, bytes data):
         """Returns a row, or MISSING. The caller gives its bytes if it has them."""
         cdef bint is_open = self.transaction.is_open()
         cdef Held held = self.held.get(key) if is_open else None
         if held is None:
             if data is None:
-                data = self._rows.get(key)
+                data = self.rows.get(key)
             if not data:
                 return MISSING
-            row = self._codec.read_row(data)
+            row = self.codec.read_row(data)
             if not is_open:
                 return row
             held = self.hold(key, data)
@@ -179,21 +148,20 @@ cdef class BaseTable:
         self.note_use(held)
         return held.row
 
-    @cython.final
     cdef int assign(self, bytes key, row) except -1:
         cdef bint is_mutable = row is not MISSING and not is_scalar(row)
         cdef bytes old, data = None
         if not self.transaction.is_open():
             return self.assign_alone(key, row)
         if is_mutable:
-            old = data = self._rows.get(key)
+            old = data = self.rows.get(key)
             if old is None:
                 data = PENDING
-                self._rows.swap(key, data)
+                self.rows.swap(key, data)
         else:
             if row is not MISSING:
-                data = self._codec.write_row(<PyObject *>row, None)
-            old = self._rows.swap(key, data)
+                data = self.codec.write_row(<PyObject *>row, None)
+            old = self.rows.swap(key, data)
         cdef Held held = self.held.get(key)
         if held is None:
             held = self.hold(key, old)
@@ -201,21 +169,19 @@ cdef class BaseTable:
         self.transaction.changes += 1
         return self.note_use(held)
 
-    @cython.final
     cdef int assign_alone(self, bytes key, row) except -1:
-        """Is for __init__, and for a unit test."""
+        """Is for a unit test."""
         if self.transaction.has_node or self.transaction.queries or self.transaction.thread:
-            raise TypeError(f"{self._name} must be equal on all nodes, so only a command, wake() or a conversion may change it")
+            raise TypeError(f"{self.name} must be equal on all nodes, so only a command, wake() or a conversion may change it")
         cdef Held held = Held.__new__(Held)
-        held.table, held.key, held.row = self, key, row
-        if self._rows.swap(key, None if row is MISSING else held.encoded([])) is None:
+        held.store, held.key, held.row = self, key, row
+        if self.rows.swap(key, None if row is MISSING else held.encoded([])) is None:
             self.additions += 1
         return 0
 
-    @cython.final
     cdef Held hold(self, bytes key, bytes data):
         cdef Held held = Held.__new__(Held)
-        held.table, held.key = self, key
+        held.store, held.key = self, key
         held.before = held.stored = held.seen = data
         if data is None:
             self.additions += 1
@@ -224,12 +190,60 @@ cdef class BaseTable:
         self.held[key] = held
         return held
 
-    @cython.final
     cdef int note_use(self, Held held) except -1:
         if held.is_mutable and not held.is_recent:
             held.is_recent = True
             self.transaction.recent.append(held)
         return 0
+
+
+cdef class BaseTable:
+    """See the stub _transaction.pyi."""
+
+    cdef Store store
+
+    def __cinit__(self, store=None, *more, **named):
+        if type(store) is not Store:
+            raise TypeError("a table needs no value: write only `name: paxos.Table[KEY, ROW]` in the body of your class")
+        self.store = store
+
+    def __len__(self):
+        return self.store.rows.count
+
+    def __contains__(self, key):
+        data = self.store.rows.get(self.store.encoded(key))
+        return data is not None and (data != PENDING or self.store.transaction.is_open())
+
+    def __getitem__(self, key):
+        row = self.store.fetch(self.store.encoded(key), None)
+        if row is MISSING:
+            raise KeyError(key)
+        return row
+
+    def __setitem__(self, key, row):
+        self.store.assign(self.store.encoded(key), row)
+
+    def __delitem__(self, key):
+        encoded = self.store.encoded(key)
+        if self.store.rows.get(encoded) is None:
+            raise KeyError(key)
+        self.store.assign(encoded, MISSING)
+
+    def get(self, key, default=None):
+        row = self.store.fetch(self.store.encoded(key), None)
+        return default if row is MISSING else row
+
+    def setdefault(self, key, default=None):
+        encoded = self.store.encoded(key)
+        row = self.store.fetch(encoded, None)
+        if row is not MISSING:
+            return row
+        self.store.assign(encoded, default)
+        return default
+
+
+def store_of(BaseTable table not None):
+    return table.store
 
 
 cdef int _store_rows(list rows) except -1:
@@ -247,7 +261,7 @@ cdef int _store_rows(list rows) except -1:
                 raise TypeError(f"{other.place(part)} and {held.place(part)} are one {type(part).__name__} object, but rows "
                                 "are stored apart. Store the key of the other row, or a copy from copy.deepcopy()")
         if data != held.stored:
-            held.table._rows.swap(held.key, data)
+            held.store.rows.swap(held.key, data)
             held.stored = data
     return 0
 
@@ -260,6 +274,13 @@ cdef class Transaction:
         self.codec, self.exempt, self.tables, self.attributes = codec, exempt, {}, {}
         self.held, self.recent, self.reachable = [], [], {}
 
+    def join_node(self):
+        self.has_node, self.written = True, 0
+
+    def take_written(self):
+        written, self.written = self.written, 0
+        return written
+
     def close(self):
         self.tables, self.attributes = {}, {}
 
@@ -270,7 +291,7 @@ cdef class Transaction:
     cpdef uint64_t checksum(self) except? 0:
         cdef uint64_t total = 0
         for table in self.tables.values():
-            total += (<BaseTable>table)._rows.checksum * (<BaseTable>table).weight
+            total += (<BaseTable>table).store.rows.checksum * (<BaseTable>table).store.weight
         return total
 
     cpdef int begin(self, machine, bint defers=True) except -1:
@@ -287,7 +308,7 @@ cdef class Transaction:
             raise RuntimeError(
                 f"{name} has raised {type(error).__name__} after a change, and its caller went on. A nested command is not "
                 f"undone by itself: check before any change, or let the exception pass" + (len(self.held) > FEW) *
-                ". The change may also be the caller's, to a row that it got before an earlier nested command"
+                ". The change may also be the caller's, to a row that it got long before. Take that row from its table again"
             ) from error
         _store_rows(self.held)
         self.accept_attributes(machine)
@@ -307,14 +328,14 @@ cdef class Transaction:
             return 0
         for held in self.held:
             if held.stored is not held.before:
-                held.table._rows.swap(held.key, held.before)
+                held.store.rows.swap(held.key, held.before)
         self.reset_attributes(machine)
         return self.end()
 
     cdef int end(self) except -1:
         self.thread, self.deferred, self.half_done = 0, None, None
         for held in self.held:
-            (<Held>held).table.held.clear()
+            (<Held>held).store.held.clear()
             (<Held>held).note_size()
         self.reachable.clear()
         del self.recent[:]
@@ -331,8 +352,12 @@ cdef class Transaction:
             raise
         return result
 
-    def defer(self, action):
+    def defer(self, action, effect=None):
         if self.is_open() and self.deferred is not None:
+            try:
+                self.codec.write_row(<PyObject *>effect, None)
+            except Unstorable as error:
+                raise TypeError(f"the effect {type(effect).__name__}{path_to(error.value, effect)} {error}") from None
             self.deferred.append(action)
             self.changes += 1
         else:
@@ -349,6 +374,8 @@ cdef class Transaction:
         return self.run(machine, partial(function, machine, *args, **kwargs))
 
     def ask(self, function, machine, tuple args, dict kwargs):
+        if self.is_open():
+            return self.nested_query(function, machine, args, kwargs)
         if self.thread or self.has_node or self.queries:
             return function(machine, *args, **kwargs)
         self.begin_query(machine)
@@ -375,7 +402,11 @@ cdef class Transaction:
 
     cdef object nested(self, function, machine, tuple args, dict kwargs):
         """There is no savepoint, because the caller may hold the same objects. So this only finds out who has changed them."""
-        self.note_changes([*self.reachable] if len(self.held) <= FEW else [])   # a long loop must not take quadratic time
+        if len(self.held) <= FEW:
+            self.note_changes([*self.reachable])
+        else:       # a caller that holds many rows must not take quadratic time
+            edges = self.held[:EDGE] + self.held[len(self.held) - EDGE:]
+            self.note_changes([each for each in edges if each in self.reachable])
         cdef Py_ssize_t changes = self.changes
         cdef dict attributes = self.attributes_of(machine)
         try:
@@ -385,6 +416,20 @@ cdef class Transaction:
             if self.half_done is None and (self.changes != changes or self.differs(machine, attributes)):
                 self.half_done = function.__qualname__, error
             raise
+
+    cdef object nested_query(self, function, machine, tuple args, dict kwargs):
+        """Elsewhere a query gets copies, so it may have changed them for its answer. Here it has the rows of its caller."""
+        cdef Py_ssize_t changes = self.changes, first = len(self.held)
+        cdef Held held
+        result = function(machine, *args, **kwargs)
+        cdef bint has_changed = self.changes != changes
+        for held in self.held[first:]:
+            has_changed = has_changed or (held.is_mutable and held.encoded(None) != held.before)
+        if has_changed:
+            error = TypeError(f"the query {function.__qualname__} changes the state within a command. Let it change a copy")
+            self.half_done = function.__qualname__, error
+            raise error
+        return result
 
     cdef int note_changes(self, list rows) except -1:
         """Counts the changes in place, in these rows and in the recent ones."""
@@ -440,7 +485,7 @@ cdef class Transaction:
         cdef dict attributes = self.attributes_of(machine)
         for name, table in self.tables.items():
             if attributes.get(name) is not table:
-                raise TypeError(f"{(<BaseTable>table)._name} is a table, so it cannot be replaced. It begins empty by itself. "
+                raise TypeError(f"{(<BaseTable>table).store.name} is a table, so it cannot be replaced. It begins empty by itself. "
                                 f"Use self.{name}.clear() and self.{name}.update(...)")
         for name, value in attributes.items():
             if not (is_scalar(value) or name in self.tables or self.attributes.get(name) is value):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import weakref
-from typing import Any
 
 from paxos.codec.caching import cached
 from paxos.codec.classes import describe, is_table, object_annotations
@@ -12,7 +11,7 @@ from paxos.codec.row_codec import RowCodec
 from paxos.machine.declarations import rules_of
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import in_transaction
-from paxos.machine.tables._transaction import TRANSACTIONS, BaseTable, Transaction
+from paxos.machine.tables._transaction import TRANSACTIONS, Store, Transaction
 from paxos.machine.tables.declared import key_hint, key_type, of_recipes, text_of
 from paxos.machine.tables.table import Table
 
@@ -34,13 +33,13 @@ def give_tables(machine: object) -> None:
     rules, description = rules_of(owner), describe(owner)
     transaction = Transaction(RowCodec(rules.rows), description.transient | of_recipes(owner))
     for name in sorted(description.tables):
-        table, keys = Table.__new__(Table), key_hint(rules.hints[name])
-        title = f"{owner.__name__}.{name}"
-        BaseTable.__init__(table, transaction, title, key_type(keys), text_of(keys), RowCodec(rules.rows))
-        vars(machine)[name] = transaction.tables[name] = table
+        keys = key_hint(rules.hints[name])
+        store = Store(transaction, f"{owner.__name__}.{name}", key_type(keys), text_of(keys), RowCodec(rules.rows))
+        vars(machine)[name] = transaction.tables[name] = Table(store)
     TRANSACTIONS[id(machine)] = transaction
     weakref.finalize(machine, _forget, id(machine)).atexit = False
-    _wrap_wake(next(base for base in owner.__mro__ if "wake" in vars(base)))
+    for name in "__init__", "wake":
+        _wrap(next(base for base in owner.__mro__ if name in vars(base)), name)
 
 
 def _forget(id_: int) -> None:
@@ -48,7 +47,7 @@ def _forget(id_: int) -> None:
 
 
 @cached
-def _wrap_wake(base: Any) -> None:
-    """A unit test calls ``wake`` itself, and no decorator marks this method."""
-    if inspect.isfunction(wake := vars(base)["wake"]) and not of_library(base):
-        base.wake = in_transaction(wake, is_query=False)
+def _wrap(base: type, name: str) -> None:
+    """Lets a method without a decorator change rows in place, also in a unit test."""
+    if inspect.isfunction(method := vars(base)[name]) and not of_library(base):
+        setattr(base, name, in_transaction(method, is_query=False))

@@ -103,7 +103,7 @@ def _mistakes_of_attribute(owner: type, name: str, hint: Any) -> Iterator[str]:
         if not _is_callback(hint):
             yield (
                 f"{place} is Transient, so a command that raises would leave it changed. Beside a table, only a callback may be "
-                f"Transient. For an index, write `{name}: paxos.Table[KEY, ROW]`"
+                f"Transient. For an index, write `{name}: paxos.Table[KEY, ROW]`. A logger belongs into the module"
             )
     elif is_table(hint):
         if key_type(key_hint(hint)) is None:

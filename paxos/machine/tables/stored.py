@@ -11,7 +11,7 @@ from paxos.codec.class_codec import ClassCodec
 from paxos.codec.row_codec import Form, RowCodec
 from paxos.machine.tables._keys import decode_key
 from paxos.machine.tables._rows import Rows
-from paxos.machine.tables._transaction import TRANSACTIONS, BaseTable
+from paxos.machine.tables._transaction import TRANSACTIONS, Store, store_of
 from paxos.machine.tables.table import Table
 
 
@@ -28,14 +28,14 @@ class Stored(NamedTuple):
     forms: dict[str, Form]
     rows: Rows
 
-    def fits(self, table: BaseTable) -> bool:
+    def fits(self, table: Store) -> bool:
         """Whether a table would write the same bytes for these keys and rows."""
-        return self.key_type == table._key_type and table._codec.continues(self.forms)
+        return self.key_type == table.key_type and table.codec.continues(self.forms)
 
-    def give_to(self, table: BaseTable) -> None:
+    def give_to(self, table: Store) -> None:
         """Replaces the content of a table that :meth:`fits`. It reads no row."""
-        table._codec.adopt(self.forms)
-        table._rows = self.rows.copy()
+        table.codec.adopt(self.forms)
+        table.load(self.rows.copy())
 
     def encoded(self) -> Iterator[tuple[bytes, bytes]]:
         found = self.rows.after(b"", True)
@@ -54,15 +54,19 @@ def tables_in(machine: object) -> Mapping[str, Table[Any, Any]]:
     return TRANSACTIONS[id(machine)].tables if id(machine) in TRANSACTIONS else {}
 
 
+def stores_in(machine: object) -> dict[str, Store]:
+    return {name: store_of(table) for name, table in tables_in(machine).items()}
+
+
 def checksums_in(machine: object) -> dict[str, int]:
     """Returns the checksum of each table that has a row. It reads no row."""
-    return {name: table._rows.checksum for name, table in tables_in(machine).items() if table}
+    return {name: table.rows.checksum for name, table in stores_in(machine).items() if table.rows.count}
 
 
 def pinned(machine: object) -> dict[str, Stored]:
     """Returns the present content of the tables at once. Later commands do not change it."""
-    tables = tables_in(machine).items()
-    return {name: Stored(each._key_type, each._codec.forms.copy(), each._rows.copy()) for name, each in tables}
+    tables = stores_in(machine).items()
+    return {name: Stored(each.key_type, each.codec.forms.copy(), each.rows.copy()) for name, each in tables}
 
 
 def write_tables(tables: Mapping[str, Stored], write: Callable[[Iterable[bytes]], object]) -> None:
@@ -96,16 +100,15 @@ def read_tables(more: Callable[[], bytes]) -> dict[str, Stored]:
 
 def restore_tables(machine: object, stored: Mapping[str, Stored]) -> None:
     """Replaces the content of the tables with that from the same version. Raises ValueError."""
-    tables = tables_in(machine)
-    if {name: each.key_type for name, each in stored.items()} != {
-        name: each._key_type for name, each in tables.items()
-    }:
+    tables = stores_in(machine)
+    if {name: each.key_type for name, each in stored.items()} != {name: each.key_type for name, each in tables.items()}:
         raise ValueError(f"the tables in the checkpoint do not fit {type(machine).__name__}: {', '.join(stored)}")
     for name, table in tables.items():
         if stored[name].fits(table):
             stored[name].give_to(table)
             continue
         # A subclass that no annotation names may go without a new version. That is harmless if no row has it any more.
-        table._rows, old = Rows(), RowCodec(table._codec.classes, stored[name].forms)
+        table.load(Rows())
+        old = RowCodec(table.codec.classes, stored[name].forms)
         for key, row in stored[name].encoded():
-            table._rows.swap(key, table._codec.encode_row(old.decode_row(row)))
+            table.rows.swap(key, table.codec.encode_row(old.decode_row(row)))

@@ -7,7 +7,7 @@ import itertools
 from collections.abc import ItemsView, Iterator, KeysView, MutableMapping, ValuesView
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
 
-from paxos.machine.tables._transaction import TRANSACTIONS, BaseTable
+from paxos.machine.tables._transaction import TRANSACTIONS, BaseTable, store_of
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -42,7 +42,7 @@ class Table(BaseTable, MutableMapping[K, V]):
     another type than the annotated one raises TypeError, and NaN raises ValueError. A datetime with a zone comes back in UTC.
 
     **Rows** are stored as bytes. A command changes them in place, and its end stores them again. It fails with TypeError if a
-    row cannot be stored, or if two rows share a mutable object. Anywhere else, also in a query, a row is a copy.
+    row cannot be stored, or if two rows share a mutable object. ``__init__`` counts as a command. Elsewhere, a row is a copy.
 
     **Loops** may delete rows. In a command they may also add rows, and do not meet those. ``popitem`` takes the first row.
 
@@ -51,9 +51,6 @@ class Table(BaseTable, MutableMapping[K, V]):
 
     __slots__ = ()
 
-    def __init__(self) -> None:
-        raise TypeError("a table needs no value: write only `name: paxos.Table[KEY, ROW]` in the body of your class")
-
     if TYPE_CHECKING:
 
         def __getitem__(self, key: K, /) -> V: ...
@@ -61,23 +58,23 @@ class Table(BaseTable, MutableMapping[K, V]):
         def __delitem__(self, key: K, /) -> None: ...
 
     def __iter__(self) -> Iterator[K]:
-        return self._scan(b"", None, False, True, False)
+        return store_of(self).scan(b"", None, False, True, False)
 
     def __reversed__(self) -> Iterator[K]:
-        return self._scan(b"", None, True, True, False)
+        return store_of(self).scan(b"", None, True, True, False)
 
     def __repr__(self) -> str:
         rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _SHOWN)]
         return f"Table({{{', '.join(rows + ['...'] * (len(self) > _SHOWN))}}})"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        raise TypeError(f"{self._name} is a table, which belongs to its object. Copy its rows with dict(...)")
+        raise TypeError(f"{store_of(self).name} is a table, which belongs to its object. Copy its rows with dict(...)")
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Any:
         """Within a copy of its state machine, it is the table of that copy. Otherwise it is a dict."""
         rows = copy.deepcopy(dict(self.items()), memo)
         for id_ in memo.keys() & TRANSACTIONS.keys():
-            if TRANSACTIONS[id_].tables.get(name := self._name.rpartition(".")[2]) is self:
+            if TRANSACTIONS[id_].tables.get(name := store_of(self).name.rpartition(".")[2]) is self:
                 (table := getattr(memo[id_], name)).update(rows)
                 return table
         return rows
@@ -116,21 +113,21 @@ class _Range(Generic[T]):
     _yields: ClassVar[tuple[bool, bool]]
 
     def __init__(self, table: Table[Any, Any], start: object, stop: object, prefix: object, reverse: bool) -> None:
-        self._mapping, self._reverse = table, reverse
-        self._low = b"" if start is None else table._bound(start, False)
-        self._high = None if stop is None else table._bound(stop, False)
+        self._mapping, self._store, self._reverse = table, store_of(table), reverse
+        self._low = b"" if start is None else self._store.bound(start, False)
+        self._high = None if stop is None else self._store.bound(stop, False)
         if prefix is not None:
-            first = table._bound(prefix, True)
+            first = self._store.bound(prefix, True)
             self._low = max(self._low, first)
             if stem := first.rstrip(b"\xff"):
                 end = stem[:-1] + bytes([stem[-1] + 1])
                 self._high = end if self._high is None else min(self._high, end)
 
     def __iter__(self) -> Iterator[T]:
-        return self._mapping._scan(self._low, self._high, self._reverse, *self._yields)
+        return self._store.scan(self._low, self._high, self._reverse, *self._yields)
 
     def __reversed__(self) -> Iterator[T]:
-        return self._mapping._scan(self._low, self._high, not self._reverse, *self._yields)
+        return self._store.scan(self._low, self._high, not self._reverse, *self._yields)
 
     def __len__(self) -> int:
         return sum(1 for _ in self._keys()) if self._low or self._high is not None else len(self._mapping)
@@ -139,13 +136,13 @@ class _Range(Generic[T]):
         return any(True for _ in self._keys())
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__[1:].lower()} of {self._mapping._name}>"
+        return f"<{type(self).__name__[1:].lower()} of {self._store.name}>"
 
     def _keys(self) -> Iterator[object]:
-        return self._mapping._scan(self._low, self._high, False, True, False)
+        return self._store.scan(self._low, self._high, False, True, False)
 
     def _has(self, key: object) -> bool:
-        data = self._mapping._bound(key, False)
+        data = self._store.bound(key, False)
         return key in self._mapping and self._low <= data and (self._high is None or data < self._high)
 
 
