@@ -15,7 +15,16 @@ from paxos.codec._objects import attributes
 from paxos.codec.annotations import MODEL_BASES, Annotations, Place
 from paxos.codec.caching import cached
 from paxos.codec.class_codec import ClassCodec
-from paxos.codec.classes import FIELDS_SET, class_constants, describe, is_foreign, is_immutable, own_classes, type_name
+from paxos.codec.classes import (
+    FIELDS_SET,
+    class_constants,
+    describe,
+    is_foreign,
+    is_immutable,
+    is_table,
+    own_classes,
+    type_name,
+)
 from paxos.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
 from paxos.codec.leaves import LEAVES
 from paxos.codec.texts import exact, holder_of, path_to
@@ -270,7 +279,7 @@ def _check_constructors(state: State) -> None:
     """
     owner = state.rules.owner
     for name, text in [each for base in own_classes(owner) for each in _dropped_annotations(base)]:
-        if text.removeprefix("paxos.").startswith("Table[") and name not in describe(owner).fields:
+        if _names_table(text, owner) and name not in describe(owner).fields:
             raise TypeError(
                 f"{owner.__name__}.{name} is no table. Write `{name}: {text}`, without a value, {IN_THE_BODY}"
             )
@@ -290,6 +299,13 @@ def _check_constructors(state: State) -> None:
                         f"{what} could not hold any {new[0].__name__}: a checkpoint contains only annotated classes. Write "
                         f"`{name}: {text}` {IN_THE_BODY}"
                     )
+
+
+def _names_table(text: str, owner: type) -> bool:
+    try:
+        return "Table[" in text and is_table(resolved(text, owner.__module__, {}, owner.__name__))
+    except TypeError:  # such a name may exist only for type checkers
+        return False
 
 
 def _dropped_annotations(kind: type) -> Iterator[tuple[str, str]]:

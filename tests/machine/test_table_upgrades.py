@@ -157,7 +157,7 @@ def test_a_reverse_fills_its_attribute_or_fails(shop: Make) -> None:
         (
             "title: str",
             "[setattr(row, 'title', old.orders[key].name) for key, row in self.orders.items()]",
-            "has not read",
+            "would lose all rows",
         ),
     ],
 )

@@ -320,6 +320,7 @@ def ring(length: int) -> Money:
 
 MISTAKES = {
     "is frozen and contains itself": lambda self: self.rows.update(z=ring(150)),
+    "Shop.hide changes the state": lambda self: self.hide("a"),
     "the query Shop.hide changes the state": lambda self: self.hide("c"),
     "division by zero": lambda self: 1 / 0,
     r"Shop.rows\['z'\].tags\[0\] is a built-in set": lambda self: self.rows.update(z=Item(tags=[{1}])),

@@ -50,6 +50,8 @@ class _Uses(NamedTuple):
     """The attributes that it assigns in the object that gets the state."""
     changes: set[str]
     """Those that it may use there in another way."""
+    on_both_sides: set[str]
+    """Those that the method itself uses in both objects, and does not assign."""
 
 
 @cached
@@ -60,7 +62,8 @@ def _uses(owner: type, name: str, source: int) -> _Uses:
     helpers = {used for each in named_by(function, owner)[1:] if is_own_function(each) for used in uses_of(each).others}
     others = old.others | helpers
     reads = old.reads | (others if old.passes_on else set())
-    return _Uses(reads, others, new.writes, new.reads | helpers | (new.others if new.passes_on else set()))
+    changes = new.reads | helpers | (new.others if new.passes_on else set())
+    return _Uses(reads, others, new.writes, changes, (old.reads & new.reads) - new.writes)
 
 
 def check_conversion(schema: Mapping[str, str], after: State, steps: Steps, before: type = object) -> None:
@@ -114,7 +117,7 @@ def _check(changes: Changes, owner: type, steps: Steps, before: type, *, is_reve
         raise TypeError(_refusal(owner, steps, lines))
     for name in sorted((changes.old_tables & describe(owner).tables) - changes.left.keys()):
         for step, used in zip(steps.up, uses, strict=False):
-            if name in used.reads & used.changes:  # a loop over one would see the changes of the other
+            if name in used.on_both_sides:  # a loop over one would see the changes of the other
                 raise TypeError(
                     f"{step} uses both old.{name} and self.{name}, which are one table. Use only self.{name}, or assign all "
                     f"rows at once: `self.{name} = {{key: row for key, row in old.{name}.items()}}`"
@@ -208,8 +211,11 @@ def convert(
         reader.drop("", found)
         data.update(found)
         for name, value in found.items():
-            if steps.down and type(value) is dict and type(initial.get(name)) in (defaultdict, Counter, OrderedDict):
-                data[name] = value = _refilled(initial[name], value)  # a reverse may have got it from a table
+            is_assigned = steps.down and name not in changes.old[""].fields
+            if is_assigned and type(value) is dict and type(initial.get(name)) in (defaultdict, Counter, OrderedDict):
+                data[name] = value = _refilled(
+                    copy.copy(initial[name]), value
+                )  # a reverse may have got it from a table
             if why := surprise(changes, owner, name, value, initial.get(name)):
                 changes.left.setdefault(name, why)
         names = [each for each in found if each in initial or (each in stored and not each.startswith("__pydantic_"))]
@@ -283,15 +289,9 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
     """Calls the conversions. The first gets the old ``data``, and each further one the result of the one before it."""
     owner, assigned, passed_on = type(machine), set[str](), set[str]()
     known = {*changes.attributes, *attributes(machine), *dir(owner)}
-    unread = {name for name in changes.left.keys() & tables_in(machine).keys() if data.get(name)}
-
-    def read(record: object, name: str) -> object:
-        unread.discard(name)
-        return object.__getattribute__(record, name)
-
-    old_class = type(owner.__name__, (reader.record("", owner.__name__),), {"__getattribute__": read} if unread else {})
+    had_rows = [name for name in tables_in(machine) if name in changes.left and data.get(name)]
     for step in steps.up:
-        record, uses = old_class(), _uses(owner, step, 1)
+        record, uses = reader.record("", owner.__name__)(), _uses(owner, step, 1)
         for name, value in data.items():
             # A loop that appends the new form of each old item to the same list would never end.
             is_carried = reader.stand_ins and type(value) is list and name not in changes.left
@@ -309,10 +309,12 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
         data = data | {
             name: value for name, value in {**attributes(machine), **tables_in(machine)}.items() if name in real
         }
-    for name in sorted(unread) if steps.up else ():
-        raise TypeError(
-            f"{steps.up[0]} has not read old.{name}, so its rows would be lost. self.{name} begins empty there"
-        )
+    for name in had_rows:
+        if not vars(machine)[name] and not any(name in _uses(owner, step, 1).assigns for step in steps.up):
+            raise TypeError(
+                f"{' and '.join(steps.up)} would lose all rows of old.{name}: self.{name} begins empty there, and has stayed "
+                f"empty. Fill it from old.{name}. If it may end empty, begin with `self.{name} = {{}}`"
+            )
     for name in passed_on - changes.attributes.keys():  # only a release in between has this attribute
         vars(machine).pop(name, None)
     _refuse_unknown(" or ".join(steps.up), attributes(machine).keys() - known)  # a helper may have assigned it

@@ -18,6 +18,7 @@ cdef class Transaction:
     cdef list held              # all rows that it has used
     cdef list recent            # the mutable ones that it has used since the last nested command began
     cdef dict reachable         # the mutable ones to which its code may still refer, as keys
+    cdef dict asked             # the mutable ones that a nested query has used, with their bytes then; or None
     cdef list deferred          # None: actions run at once
     cdef Py_ssize_t changes
     cdef uint64_t checksum_before

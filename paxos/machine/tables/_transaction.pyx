@@ -145,6 +145,8 @@ cdef class Store:
                 return row
             held = self.hold(key, data)
             held.row, held.is_mutable = row, not is_scalar(row)
+        if self.transaction.asked is not None and held.is_mutable and held not in self.transaction.asked:
+            self.transaction.asked[held] = held.encoded(None)
         self.note_use(held)
         return held.row
 
@@ -374,7 +376,7 @@ cdef class Transaction:
         return self.run(machine, partial(function, machine, *args, **kwargs))
 
     def ask(self, function, machine, tuple args, dict kwargs):
-        if self.is_open():
+        if self.is_open() and self.asked is None and self.deferred is not None:
             return self.nested_query(function, machine, args, kwargs)
         if self.thread or self.has_node or self.queries:
             return function(machine, *args, **kwargs)
@@ -419,17 +421,18 @@ cdef class Transaction:
 
     cdef object nested_query(self, function, machine, tuple args, dict kwargs):
         """Elsewhere a query gets copies, so it may have changed them for its answer. Here it has the rows of its caller."""
-        cdef Py_ssize_t changes = self.changes, first = len(self.held)
-        cdef Held held
-        result = function(machine, *args, **kwargs)
-        cdef bint has_changed = self.changes != changes
-        for held in self.held[first:]:
-            has_changed = has_changed or (held.is_mutable and held.encoded(None) != held.before)
-        if has_changed:
-            error = TypeError(f"the query {function.__qualname__} changes the state within a command. Let it change a copy")
-            self.half_done = function.__qualname__, error
-            raise error
-        return result
+        cdef Py_ssize_t changes = self.changes
+        cdef dict attributes = self.attributes_of(machine), asked = {}
+        self.asked = asked
+        try:
+            return function(machine, *args, **kwargs)
+        finally:
+            self.asked = None
+            rows_differ = any([(<Held>held).encoded(None) != data for held, data in asked.items() if (<Held>held).is_mutable])
+            if rows_differ or self.changes != changes or self.differs(machine, attributes):
+                error = TypeError(f"the query {function.__qualname__} changes the state within a command. Let it change a copy")
+                self.half_done = function.__qualname__, error
+                raise error
 
     cdef int note_changes(self, list rows) except -1:
         """Counts the changes in place, in these rows and in the recent ones."""
