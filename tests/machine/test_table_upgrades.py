@@ -10,8 +10,10 @@ from typing import Any
 
 import pytest
 
+from paxos.machine.deploy.conversion import check_conversion
 from paxos.machine.deploy.schema import conversions_in, schema_of
 from paxos.machine.deploy.source import source_of
+from paxos.machine.deploy.steps import Steps
 from paxos.machine.replicated import convert_state, moves_in_place, serve_with, serving, state_in
 from paxos.machine.tables.stored import Stored, checksums_in
 from projects import project_in
@@ -148,6 +150,9 @@ def test_a_reverse_fills_its_attribute_or_fails(shop: Make) -> None:
     assert repr(moved(filled(shop(text.format("self.orders"))), old).orders.popitem(last=False)[0]) == "1"
     with pytest.raises(TypeError, match="does not bring the state back"):
         moved(filled(shop(text.format("[*self.orders]"))), old)
+    reading = shop(text.replace(" = {}", ".update(self.orders)"))
+    with pytest.raises(TypeError, match="begins without data"):  # `paxos freeze` warns of it
+        check_conversion(schema_of(state_in(reading())), state_in(old()), Steps(down=("downgrade_to_1",)), reading)
 
 
 @pytest.mark.parametrize(

@@ -170,6 +170,7 @@ def test_keys_come_back_in_the_order_of_python(kind: Any, keys: Any, data: Any) 
     if isinstance(first, str | bytes | tuple):
         prefix = first[:1]
         assert [*table.keys(prefix=prefix)] == [key for key in ordered if key[: len(prefix)] == prefix]
+    assert (table.popitem(), [*table]) == ((ordered[-1], 0), ordered[:-1])
 
 
 def test_equal_keys_name_one_row() -> None:

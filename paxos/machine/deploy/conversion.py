@@ -122,6 +122,9 @@ def _check(changes: Changes, owner: type, steps: Steps, before: type, *, is_reve
                     f"{step} uses both old.{name} and self.{name}, which are one table. Use only self.{name}, or assign all "
                     f"rows at once: `self.{name} = {{key: row for key, row in old.{name}.items()}}`"
                 )
+    for step, used in zip(steps.down, uses[len(steps.up) :], strict=True):
+        for name in sorted(used.on_both_sides & changes.attributes.keys()):
+            raise TypeError(f"{step} reads old.{name}, but `old` begins without data. Assign it: `old.{name} = ...`")
     # A command may have added an attribute that no schema has. The method then reads it, too.
     known = {*changes.attributes, *describe(owner).skipped, *dir(owner), *(reads - changes.gone.keys())}
     for step, used in zip(steps.up + steps.down, uses, strict=True):

@@ -109,7 +109,8 @@ def _mistakes_of_attribute(owner: type, name: str, hint: Any) -> Iterator[str]:
         if key_type(key_hint(hint)) is None:
             yield (
                 f"{place} cannot have the keys `{text_of(key_hint(hint))}`. Write `paxos.Table[KEY, ROW]`, where KEY is one of "
-                f"{', '.join(each.__name__ for each in CODES)}, or a tuple such as tuple[str, int]"
+                f"{', '.join(each.__name__ for each in CODES)}, or a tuple such as tuple[str, int]. For an enum, use the "
+                "class of its values, and give the `.value` of a member"
             )
         if _names_table(get_args(_bare(hint))):
             yield f"a row of {place} {MISPLACED_TABLE}"
@@ -136,7 +137,11 @@ def _is_callback(hint: Any) -> bool:
 
 def _is_mutable(hint: Any, seen: list[Any]) -> bool:
     """Whether an annotation names a mutable class. The commit checks each value, so this may miss one, such as for ``Any``."""
-    if hint in seen or get_origin(hint) in (Literal, type):
+    if hint in seen or get_origin(hint) in (
+        Literal,
+        type,
+        frozenset,
+    ):  # no state has a frozenset; another error says so
         return False
     seen.append(hint)
     hint = _bare(hint)

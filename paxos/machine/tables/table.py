@@ -44,7 +44,7 @@ class Table(BaseTable, MutableMapping[K, V]):
     **Rows** are stored as bytes. A command changes them in place, and its end stores them again. It fails with TypeError if a
     row cannot be stored, or if two rows share a mutable object. ``__init__`` counts as a command. Elsewhere, a row is a copy.
 
-    **Loops** may delete rows. In a command they may also add rows, and do not meet those. ``popitem`` takes the first row.
+    **Loops** may delete rows. In a command they may also add rows, and do not meet those.
 
     Any thread may read a table. With a node, only commands, ``wake`` and conversions may change it; others get TypeError.
     """
@@ -100,6 +100,12 @@ class Table(BaseTable, MutableMapping[K, V]):
     ) -> ItemsView[K, V]:
         """Returns a view of the pairs of :meth:`keys` and :meth:`values`."""
         return _Items(self, start, stop, prefix, reverse)
+
+    def popitem(self) -> tuple[K, V]:
+        """Deletes the row with the last key, and returns both. Raises KeyError if the table is empty."""
+        for key in reversed(self):
+            return key, self.pop(key)
+        raise KeyError(f"{store_of(self).name} is empty")
 
     def clear(self) -> None:
         """Deletes all rows."""
