@@ -9,10 +9,7 @@ KEYS = 100_000
 
 
 class Store(paxos.Replicated):
-    items: dict[int, bytes]
-
-    def __init__(self) -> None:
-        self.items = {}
+    items: paxos.Table[int, bytes]
 
     @paxos.command
     def put(self, key: int, value: bytes) -> int:

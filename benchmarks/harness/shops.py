@@ -1,0 +1,113 @@
+"""One state machine with tables and with dicts, and the functions that measure it in the process of a node."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any
+
+import paxos
+
+from .load import Clients
+
+#: Rows that one command adds.
+STEP = 500
+#: A prime. Its multiples visit the keys out of order, as the calls of real users do.
+STRIDE = 7_368_787
+
+
+@dataclass
+class Product:
+    customer: str
+    stock: int
+    price: Decimal
+    lines: list[int]  # the upgrade adds a field here
+
+
+class Shop(paxos.Replicated):
+    @paxos.command
+    def put(self, key: int, value: bytes) -> None:
+        self.items[key] = value
+
+    @paxos.command
+    def change(self, key: int) -> None:
+        self.products[f"p{key}"].stock += 1
+
+    @paxos.command
+    def add(self, first: int, rows: int) -> None:
+        for number in range(first, first + STEP):
+            key = number * STRIDE % rows
+            self.products[f"p{key}"] = Product(f"customer {key}", 1000 + key, Decimal(key) / 100, [key, 2, 3])
+
+    @paxos.query
+    def stock(self) -> int:
+        return sum(product.stock for product in self.products.values())
+
+
+class WithTables(Shop):
+    items: paxos.Table[int, bytes]
+    products: paxos.Table[str, Product]
+
+
+class WithDicts(Shop):
+    items: dict[int, bytes]
+    products: dict[str, Product]
+
+    def __init__(self) -> None:
+        self.items, self.products = {}, {}
+
+
+async def grow(node: paxos.Node, rows: int, part: int = 0, parts: int = 1) -> None:
+    for first in range(0, rows, STEP)[part::parts]:
+        await node.execute(Shop.add(first, rows), timeout=300)
+
+
+async def fill(node: paxos.Node, rows: int) -> None:
+    await grow(node, rows)
+    for first in range(0, rows, STEP):
+        await node.execute_many([Shop.put(key, bytes(100)) for key in range(first, first + STEP)])
+
+
+async def execute(node: paxos.Node, command: str, rows: int, clients: int, seconds: float) -> dict[str, Any]:
+    """Each call really changes its row, because a table does not write equal bytes again."""
+    numbers = itertools.count(time.time_ns(), STRIDE)
+    call = {
+        "put": lambda: node.execute(Shop.put((n := next(numbers)) % rows, n.to_bytes(100))),
+        "change": lambda: node.execute(Shop.change(next(numbers) % rows)),
+    }[command]
+    load = Clients([call] * clients)
+    window = await load.measure(asyncio.gather(*map(load.task, range(clients))), seconds, seconds / 5)
+    return window | {"all_calls": sum(load.completed)}
+
+
+async def scan(node: paxos.Node, rows: int) -> float:
+    begun = time.thread_time()
+    assert await node.read(Shop.stock(), timeout=300) == rows * (rows + 1999) // 2
+    return time.thread_time() - begun
+
+
+async def admin(node: paxos.Node, action: str, **options: float) -> int:
+    await node.execute(Shop.put(0, b""), timeout=300)  # then this node has applied all rows
+    return await getattr(node.admin, action)(**options)
+
+
+_longest = {"cpu": 0.0, "wall": 0.0}
+
+
+def watch_loop(node: paxos.Node) -> None:
+    """Notes the longest time between two ticks of a timer. Only the wall time includes waiting for the GIL, or for a core."""
+
+    def tick(before: dict[str, float]) -> None:
+        now = {"cpu": time.thread_time(), "wall": time.perf_counter()}
+        _longest.update({clock: max(_longest[clock], now[clock] - then) for clock, then in before.items()})
+        asyncio.get_running_loop().call_later(0.001, tick, now)
+
+    tick({})
+
+
+async def longest_pause(node: paxos.Node) -> dict[str, float]:
+    await node.execute(Shop.put(0, b""), timeout=300)
+    return _longest
