@@ -209,6 +209,8 @@ cdef class Codec:
         return writer.taken()
 
     cdef object read_row(self, bytes data):
+        if len(data) == 1 and <uint8_t>data[0] <= TRUE:     # such as most defaults of fields
+            return OF_ONE_BYTE[<uint8_t>data[0]]
         return new_reader(self, ROW, data, 0).whole()
 
     cdef list mutable_parts(self, object value):

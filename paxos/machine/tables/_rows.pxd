@@ -13,10 +13,11 @@ cdef class Rows:
     cdef list blocks
     cdef readonly Py_ssize_t count
     cdef readonly uint64_t checksum
-    cdef bytes last_key                     # that `after` has returned since the last change
-    cdef Py_ssize_t last_block, last_end    # its place
+    cdef bytes last_key                     # that was searched or returned since the last change
+    cdef Py_ssize_t last_block, last_start  # its place
 
     cdef Py_ssize_t block_for(self, bytes key, bint inclusive) except -1
+    cdef bint find(self, bytes key, Entry *entry) except -1
     cdef int split(self, Py_ssize_t index) except -1
     cpdef bytes get(self, bytes key)
     cpdef bytes swap(self, bytes key, bytes row)

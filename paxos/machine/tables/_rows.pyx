@@ -6,6 +6,7 @@ So the garbage collector sees no row, and no step of the growth moves all rows. 
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.list cimport PyList_GET_ITEM
 from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy
@@ -13,10 +14,16 @@ from paxos.machine._checksums cimport checksum_of_bytes
 
 cdef extern from "Python.h":
     Py_ssize_t references "Py_REFCNT"(PyObject *value)
+    char *content_of "PyBytes_AS_STRING"(PyObject *data)
+    void prefetch "__builtin_prefetch"(const void *address)
 
 cdef enum:
     BLOCK = 2048        # bytes; a larger block is split
+    CACHE_LINE = 64     # bytes
     PIECE = 0x40000     # bytes that are verified at once, while this thread has the GIL
+
+#: Stands for the block of a table without rows.
+cdef bytes EMPTY = b""
 
 
 cdef inline const uint8_t *_start(bytes data) noexcept:
@@ -78,20 +85,6 @@ cdef inline uint64_t _checksum(const uint8_t *start, const uint8_t *end) noexcep
     return checksum_of_bytes(start, <size_t>(end - start)) if start < end else 0
 
 
-cdef bint _find(bytes block, bytes key, Entry *entry) noexcept:
-    """Returns whether a block has a key. If not, `entry` is empty, and lies where the key belongs."""
-    cdef Py_ssize_t order
-    entry.end = _start(block)
-    while _parse(entry, entry.end, _end(block)):
-        order = _compare(entry, _start(key), _end(key))
-        if order == 0:
-            return True
-        if order > 0:
-            entry.end = entry.start
-            break
-    return False
-
-
 @cython.final
 cdef class Rows:
     """See the stub _rows.pyi."""
@@ -143,22 +136,41 @@ cdef class Rows:
     cdef Py_ssize_t block_for(self, bytes key, bint inclusive) except -1:
         """Returns the index of the last block that begins before a key, or with it. Returns 0 if there is none."""
         cdef Py_ssize_t low = 0, high = len(self.blocks), middle
+        cdef PyObject *block
         cdef Entry first
         while high - low > 1:
             middle = (low + high) // 2
-            block = <bytes>self.blocks[middle]
-            _parse(&first, _start(block), _end(block))
+            # Few blocks are in the processor's cache, and the next step needs one of these two.
+            prefetch(content_of(PyList_GET_ITEM(self.blocks, (low + middle) // 2)))
+            prefetch(content_of(PyList_GET_ITEM(self.blocks, (middle + high) // 2)))
+            block = PyList_GET_ITEM(self.blocks, middle)
+            _parse(&first, _start(<bytes>block), _end(<bytes>block))
             if _compare(&first, _start(key), _end(key)) < (1 if inclusive else 0):
                 low = middle
             else:
                 high = middle
         return low
 
+    cdef bint find(self, bytes key, Entry *entry) except -1:
+        """Returns whether a key is there, and notes its place. If not, `entry` is empty, and lies where the key belongs."""
+        cdef Py_ssize_t order = -1, line
+        if key is not self.last_key:
+            self.last_block, self.last_start = self.block_for(key, True), 0
+        cdef bytes block = self.blocks[self.last_block] if self.blocks else EMPTY
+        if self.last_start == 0:
+            for line in range(min(len(block), <Py_ssize_t>BLOCK) // CACHE_LINE):
+                prefetch(_start(block) + line * CACHE_LINE)
+        entry.end = _start(block) + self.last_start
+        while order < 0 and _parse(entry, entry.end, _end(block)):
+            order = _compare(entry, _start(key), _end(key))
+        if order > 0:
+            entry.end = entry.start
+        self.last_key, self.last_start = key, entry.start - _start(block)
+        return order == 0
+
     cpdef bytes get(self, bytes key):
         cdef Entry entry
-        if self.blocks and _find(<bytes>self.blocks[self.block_for(key, True)], key, &entry):
-            return _between(entry.row, entry.end)
-        return None
+        return _between(entry.row, entry.end) if self.find(key, &entry) else None
 
     cpdef bytes swap(self, bytes key, bytes row):
         cdef Entry entry
@@ -167,9 +179,9 @@ cdef class Rows:
         cdef uint8_t *at
         if references(<PyObject *>self.blocks) > 1:
             self.blocks = self.blocks.copy()
-        cdef Py_ssize_t index = self.block_for(key, True), size = 0
-        cdef bytes block = self.blocks[index] if self.blocks else b""
-        cdef bytes old = _between(entry.row, entry.end) if _find(block, key, &entry) else None
+        cdef bytes old = _between(entry.row, entry.end) if self.find(key, &entry) else None
+        cdef Py_ssize_t index = self.last_block, size = 0
+        cdef bytes block = self.blocks[index] if self.blocks else EMPTY
         if old == row:
             return old
         if row is not None:
@@ -217,20 +229,14 @@ cdef class Rows:
 
     cpdef tuple after(self, bytes key, bint inclusive):
         cdef Entry entry
-        cdef Py_ssize_t index = self.last_block, offset = self.last_end
         cdef bytes block
-        if not self.blocks:
-            return None
-        if inclusive or key is not self.last_key:
-            index = self.block_for(key, True)
-            block = self.blocks[index]
-            _find(block, key, &entry)
-            offset = (entry.start if inclusive else entry.end) - _start(block)
+        self.find(key, &entry)
+        cdef Py_ssize_t index = self.last_block, offset = self.last_start + (0 if inclusive else entry.end - entry.start)
         while index < len(self.blocks):
             block = self.blocks[index]
             if _parse(&entry, _start(block) + offset, _end(block)):
                 key = _between(entry.key, entry.row)
-                self.last_key, self.last_block, self.last_end = key, index, entry.end - _start(block)
+                self.last_key, self.last_block, self.last_start = key, index, offset
                 return key, _between(entry.row, entry.end)
             index, offset = index + 1, 0
         return None

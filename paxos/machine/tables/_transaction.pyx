@@ -6,7 +6,8 @@ ranges and lengths are right. A mutable row is encoded at the commit. The other 
 undoes them. Sums wrap around on purpose.
 """
 cimport cython
-from cpython.dict cimport PyDict_GetItem
+from cpython.dict cimport PyDict_GetItemWithError
+from cpython.list cimport PyList_SetSlice
 from cpython.object cimport PyObject
 from libc.stdint cimport uint64_t
 from paxos.codec._values cimport Codec, is_scalar
@@ -308,8 +309,8 @@ cdef class Transaction:
         for held in self.held:
             (<Held>held).table.held.clear()
         self.reachable.clear()
-        del self.recent[:]
-        del self.held[:]
+        PyList_SetSlice(self.recent, 0, len(self.recent), ())       # `del` would make a slice object
+        PyList_SetSlice(self.held, 0, len(self.held), ())
         return 0
 
     def run(self, machine, call):
@@ -408,7 +409,7 @@ cdef class Transaction:
     cdef bint has_attributes(self, machine, dict attributes) except -1:
         cdef Py_ssize_t count = 0
         for name, value in (<dict>PyObject_GenericGetDict(machine, NULL)).items():
-            if PyDict_GetItem(attributes, name) == <PyObject *>value:
+            if PyDict_GetItemWithError(attributes, name) == <PyObject *>value:
                 count += 1
             elif name not in self.exempt:
                 return False
