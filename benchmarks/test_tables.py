@@ -5,6 +5,7 @@ Figures with "cpu" are processor times, so other work on the machine changes the
 
 from __future__ import annotations
 
+import itertools
 import shutil
 import statistics
 import subprocess
@@ -84,7 +85,7 @@ def test_longest_pause(report: Report, tmp_path: Path, tiny: bool) -> None:
 
     Only the tables also get checkpoints, and an upgrade that adds a field. With dicts, these would take many minutes.
     """
-    rows, parts = (1000, 1) if tiny else (5_000_000, 5)
+    rows, between_checkpoints = (1000, 1000) if tiny else (5_000_000, 1_000_000)
     code = shutil.copytree(Path(shops.__file__).parent, tmp_path / "code/harness")
 
     def freeze() -> None:
@@ -94,9 +95,10 @@ def test_longest_pause(report: Report, tmp_path: Path, tiny: bool) -> None:
         has_tables = machine is shops.WithTables
         with Nodes(tmp_path / machine.__name__, machine, checkout=code.parent if has_tables else None) as nodes:
             nodes.call_at(nodes.members, shops.watch_loop)
-            for part in range(parts):
-                nodes.members[nodes.leader()].call(shops.grow, rows=rows, part=part, parts=parts)
-                if has_tables:
+            # Each node makes every third call, because a node that has fallen behind applies many commands at once.
+            for first, node in zip(range(0, rows, shops.STEP), itertools.cycle(nodes.members.values())):
+                node.call(shops.add, first=first, rows=rows)
+                if has_tables and (first + shops.STEP) % between_checkpoints == 0:
                     nodes.call_at(nodes.members, shops.admin, action="checkpoint")
             pauses = [*nodes.call_at(nodes.members, shops.longest_pause).values()]
             if has_tables:
@@ -110,7 +112,6 @@ def test_longest_pause(report: Report, tmp_path: Path, tiny: bool) -> None:
                 assert nodes.members[1].call(shops.admin, action="upgrade", timeout=LIMIT) == 2
                 nodes.call_at(nodes.members, shops.admin, action="checkpoint")
                 pauses += nodes.call_at(nodes.members, shops.longest_pause).values()
-        print(machine.__name__, pauses)
         return {f"{clock}_s": max(each[clock] for each in pauses) for clock in ("cpu", "wall")}
 
     freeze()

@@ -60,9 +60,13 @@ class WithDicts(Shop):
         self.items, self.products = {}, {}
 
 
-async def grow(node: paxos.Node, rows: int, part: int = 0, parts: int = 1) -> None:
-    for first in range(0, rows, STEP)[part::parts]:
-        await node.execute(Shop.add(first, rows), timeout=300)
+async def add(node: paxos.Node, first: int, rows: int) -> None:
+    await node.execute(Shop.add(first, rows), timeout=300)
+
+
+async def grow(node: paxos.Node, rows: int) -> None:
+    for first in range(0, rows, STEP):
+        await add(node, first, rows)
 
 
 async def fill(node: paxos.Node, rows: int) -> None:
