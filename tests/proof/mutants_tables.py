@@ -45,7 +45,7 @@ TABLES = (
         "writes-are-not-compared",
         "77: a wrong row goes unnoticed if a later command overwrites it",
         "machine/replicated.py:report_writes",
-        "self.report(instance, transaction.written)",
+        "self.report(instance, written)",
         "pass",
         hunt=_CHECK,
     ),
@@ -68,7 +68,7 @@ TABLES = (
     Mutant(
         "new-default-changes-old-rows",
         "77: the rows that had the old default of a field get the new one",
-        "codec/row_codec.py:Form",
+        "codec/row_codec.py:Form.continues",
         "shared == [*old.fields.items()]",
         "[*dict(shared)] == [*old.fields]",
         hunt=_UPGRADE + "a_new_field_touches_no_row_and_keeps_its_first_default",
