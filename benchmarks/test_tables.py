@@ -42,7 +42,7 @@ def processor_time(nodes: Nodes) -> float:
 @pytest.mark.parametrize("command", ["put", "change"])
 def test_calls(report: Report, start_nodes: Callable[..., Nodes], tiny: bool, command: str, clients: int) -> None:
     """Goals for the rate: 0.85 to put 100 bytes, 0.5 to change a field, and 0.95 with one call at a time."""
-    rows, rounds, seconds = (1000, 1, 0.03) if tiny else (100_000, 15, 0.5)
+    rows, rounds, seconds = (1000, 1, 0.03) if tiny else (100_000, 15, 0.5) if clients > 1 else (100_000, 75, 0.1)
     clusters = [*map(start_nodes, MACHINES)]
     for nodes in clusters:
         nodes.members[nodes.leader()].call(shops.fill, rows=rows)
