@@ -89,7 +89,9 @@ def test_longest_pause(report: Report, tmp_path: Path, tiny: bool) -> None:
     code = shutil.copytree(Path(shops.__file__).parent, tmp_path / "code/harness")
 
     def freeze() -> None:
-        subprocess.run([sys.executable, "-m", "paxos", "freeze", "harness.shops:WithTables"], cwd=code.parent, check=True)
+        subprocess.run(
+            [sys.executable, "-m", "paxos", "freeze", "harness.shops:WithTables"], cwd=code.parent, check=True
+        )
 
     def measure(machine: type) -> dict[str, float]:
         has_tables = machine is shops.WithTables

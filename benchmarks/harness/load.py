@@ -56,15 +56,19 @@ def caller(
 
     numbers, prefix, keys = itertools.count(), os.urandom(8).hex(), KEYS // groups
 
+    def put(number: int) -> paxos.Command[int]:
+        """Each value is new, because a table does not write equal bytes again."""
+        return Store.put(number % keys, b"%0*d" % (size, number))
+
     async def failing() -> None:
         with contextlib.suppress(paxos.CommandFailed):
             await method(Store.fail(0), **options)
 
     return {
         "failing command": failing,
-        "1 % fail": lambda: method(Store.put(n % keys, value), **options) if (n := next(numbers)) % 100 else failing(),
-        "command": lambda: method(Store.put(next(numbers) % keys, value), **options),
-        "command, key": lambda: method(Store.put((n := next(numbers)) % keys, value), key=f"{prefix}{n}", **options),
+        "1 % fail": lambda: method(put(n), **options) if (n := next(numbers)) % 100 else failing(),
+        "command": lambda: method(put(next(numbers)), **options),
+        "command, key": lambda: method(put(n := next(numbers)), key=f"{prefix}{n}", **options),
         "query": lambda: method(Store.get(next(numbers) % keys), **options),
     }[argument]
 
