@@ -168,6 +168,9 @@ cdef class Store:
         cdef Held held = self.held.get(key)
         if held is None:
             held = self.hold(key, old)
+        if old is None:
+            self.additions += 1
+            held.added = self.additions
         held.row, held.stored, held.is_mutable = row, data, is_mutable
         self.transaction.changes += 1
         return self.note_use(held)
@@ -186,9 +189,6 @@ cdef class Store:
         cdef Held held = Held.__new__(Held)
         held.store, held.key = self, key
         held.before = held.stored = held.seen = data
-        if data is None:
-            self.additions += 1
-            held.added = self.additions
         self.transaction.held.append(held)
         self.held[key] = held
         return held
