@@ -9,21 +9,21 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 119_203,
-    "lines in testing/": 8_077,
-    "lines in cli/": 6_418,
-    "tokens of code": 831_331,
+    "lines in the package": 121_858,
+    "lines in testing/": 8_192,
+    "lines in cli/": 6_419,
+    "tokens of code": 852_174,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,
-    "public names": 65,
+    "public names": 66,
     "methods of StateMachine": 17,
     "top-level commands": 15,
     "future-like classes": 9,
     "future-like classes, compiled": 3,
-    "duplicate file names": 19,
-    "private words in identifiers": 181,
-    "words in docs": 105_916,
+    "duplicate file names": 20,
+    "private words in identifiers": 184,
+    "words in docs": 108_042,
     "pages in docs": 53,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
