@@ -53,6 +53,7 @@ from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from paxos.node.shutdown_checksums import ShutdownChecksums
 from paxos.node.survey import Survey
+from paxos.node.upkeep import Upkeep
 from paxos.system.agreed import FIRST
 from paxos.system.folders import Folders
 from paxos.system.group_table import GroupRow, GroupTable
@@ -69,7 +70,8 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     """Returns a node that is not started yet; see :meth:`NodeRuntime.start`. Makes the state machines of the first group."""
     engine, background = platform.engine, platform.background
     running: dict[int, Group] = {}  # only Groups changes this dictionary
-    scheduler = CheckpointScheduler(engine, running)
+    upkeep = Upkeep(engine, running, background)
+    scheduler = CheckpointScheduler(engine, running, upkeep)
     shutdown_checksums = ShutdownChecksums(engine.group(0).files(), engine.incarnation, background)
     slow = SlowCalls(engine, options.slow_call, alarms)
     changes = TableChanges()
@@ -125,6 +127,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         groups,
         cluster,
         survey,
+        upkeep,
         scheduler,
         Balancer(first, table, running, tasks, Scores(first, options.priority)),
         scrub,

@@ -250,23 +250,6 @@ def test_busy_groups_do_not_keep_others_from_being_compared() -> None:
     assert min(turns(runtime, 3)) > 0
 
 
-@pytest.mark.proof
-def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
-    engine = Other()
-    runtime = node_of(engine)
-    table = runtime.groups.table
-    fill(table, *map(str, range(120)))
-    restore(engine, 5)
-    first: Any = runtime.first.checkpoints
-    first.timed, first.start_if_due.return_value = True, False
-    looks = [side.checkpoints.start_if_due for side in named(runtime).values()]
-    runtime.do_regular_work()
-    assert sum(look.call_count for look in looks) == 20
-    for _ in range(5):
-        runtime.do_regular_work()
-    assert {look.call_count for look in looks} == {1}, "all groups get their turn"
-
-
 def test_a_node_that_still_votes_in_a_group_that_moves_away_runs_it() -> None:
     """It may be the leader, and then nobody else can change the members of the group."""
     engine, own = Other(), Script.node_id
@@ -326,7 +309,8 @@ def test_leaderships_go_to_voters_that_take_them() -> None:
         """Returns who was asked to take over groups."""
         for side in sides:
             side.engine.transfer.reset_mock()
-        runtime.balancer.balance(False)
+        runtime.balancer.note_second(False)
+        runtime.balancer.balance(runtime.first)
         return [call.args[0] for side in sides for call in side.engine.transfer.call_args_list]
 
     assert given() == [3, 3, 3]
