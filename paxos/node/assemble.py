@@ -71,7 +71,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     running: dict[int, Group] = {}  # only Groups changes this dictionary
     scheduler = CheckpointScheduler(engine, running)
     shutdown_checksums = ShutdownChecksums(engine.group(0).files(), engine.incarnation, background)
-    slow = SlowCalls(engine, options.slow_call, alarms)
+    slow = SlowCalls(engine, options.slow_call, alarms, platform.simulated)
     changes = TableChanges()
     table = GroupTable(changes)
     backlog = None if platform.archive is None else Backlog(table, engine.now)
