@@ -46,6 +46,7 @@ from paxos.members.current_members import KnownMembers
 from paxos.members.known_leader import Leadership
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.checkpoint_scheduler import CheckpointScheduler
+from paxos.node.comparisons import Comparisons
 from paxos.node.hangs import Hangs
 from paxos.node.last_checkpoints import Closing
 from paxos.node.log_budget import LogBudget
@@ -103,6 +104,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     )
     free_space = (lambda: 1 << 40) if platform.simulated else platform.free_space  # a simulated disk has no size
     archiver: Archiver | None = None  # it needs the survey, so it is made later
+    comparisons = Comparisons(running, upkeep)
     survey = Survey(
         groups,
         cluster.missing_voters,
@@ -113,6 +115,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         platform.policy,
         lambda: None if backlog is None else backlog.age(),
         lambda: None if archiver is None else archiver.archive_id(),
+        lambda: comparisons.lag,
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,
@@ -128,6 +131,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         cluster,
         survey,
         upkeep,
+        comparisons,
         scheduler,
         Balancer(first, table, running, tasks, Scores(first, options.priority)),
         scrub,

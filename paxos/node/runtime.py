@@ -95,6 +95,7 @@ class NodeRuntime:
         cluster: Cluster,
         survey: Survey,
         upkeep: Upkeep,
+        comparisons: Comparisons,
         scheduler: CheckpointScheduler,
         balancer: Balancer,
         scrub: Scrub,
@@ -122,10 +123,9 @@ class NodeRuntime:
         self._hangs = hangs
         self._shutdown_checksums = shutdown_checksums
         self._closing = closing
-        self._comparisons = Comparisons(groups.running, upkeep)
+        self._comparisons = comparisons
         self._key_alarms = KeyAlarms(groups.running)
         self.reports = Reports(upkeep)
-        self._appliers = groups.appliers
         # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
         self._unhandled: deque[tuple[int, list[Event] | None]] = deque()
         # These have the ids of groups as keys. An idle group is in neither of them, so the regular work costs nothing for it.
@@ -153,13 +153,13 @@ class NodeRuntime:
 
         Returns the number of groups that have applied values on the fast path.
         """
-        engine = self.engine
+        engine, appliers = self.engine, self.groups.appliers
         applied: dict[int, None] = {}
         if not self._unhandled:
             events: dict[int, list[Event]] = {}
-            limit = VALUES_OF_ONE if len(self._appliers) == 1 else VALUES_OF_MANY
+            limit = VALUES_OF_ONE if len(appliers) == 1 else VALUES_OF_MANY
             try:
-                engine.drain_groups(limit, events, self._appliers, applied)
+                engine.drain_groups(limit, events, appliers, applied)
             except MemoryError as error:
                 for group in self.groups.running.values():
                     group.out_of_memory(error)

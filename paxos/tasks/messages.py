@@ -346,6 +346,7 @@ class Facts(Message, frozen=True):
     paused: Annotated[list[U64], Meta(max_length=MOST_FACTS)] = []  # the ids of its first paused groups
     archive_lag: Seconds | None = None  # see `NodeStatus.archive_lag`
     archive_id: U64 | None = None  # see `Uploaders.archive`
+    comparison_lag: Seconds = 0  # see `NodeStatus.comparison_lag`
 
 
 class RoomLeft(Message, frozen=True):

@@ -657,6 +657,8 @@ def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
         while counts[-1] < 61:
             await c.sleep(1)
             counts.append(sum(each.checkpoints.newest > 0 for each in c.cluster.replicas[0].groups.running.values()))
-        assert max(after - before for before, after in itertools.pairwise(counts)) < 50  # at most two seconds of the budget
+        assert (
+            max(after - before for before, after in itertools.pairwise(counts)) < 50
+        )  # at most two seconds of the budget
 
     c.play(story)
