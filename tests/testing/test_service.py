@@ -76,7 +76,7 @@ def test_the_model_of_the_tables_finds_an_effect_that_was_not_undone(monkeypatch
     outcome = run(plan, seed, schedule=[])
     assert outcome.violation is None
     assert all(outcome.operations[name] for name in ("declined calls undone", "failed calls undone", "rollbacks"))
-    monkeypatch.setattr("paxos.Replicated._paxos_defer", lambda machine, action: action())
+    monkeypatch.setattr("paxos.Replicated._paxos_defer", lambda machine, action, effect=None: action())
     assert "a ledger has the effects" in str(run(plan, seed, schedule=[]).violation)
 
 
