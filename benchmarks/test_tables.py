@@ -57,7 +57,7 @@ def test_calls(report: Report, start_nodes: Callable[..., Nodes], tiny: bool, co
 
 
 def test_million_rows(report: Report, tmp_path: Path, tiny: bool) -> None:
-    """Goals: 0.35 for the memory, 0.15 for a start, and 8 for a scan. What an empty node needs does not count."""
+    """Goals: 0.35 for the memory, 0.15 for a start, and 8 for a scan. The cost of an empty node does not count."""
     rows = 1000 if tiny else 1_000_000
 
     def measure(machine: type) -> dict[str, float]:
