@@ -27,7 +27,7 @@ StartNodes = Callable[..., Nodes]
 @pytest.fixture
 def measure(report: Report, tiny: bool) -> Measure:
     """Gives a function that measures some windows of a load, and reports them."""
-    count, seconds, warmup = (1, 0.03, 0.0) if tiny else (5, 0.8, 0.2)
+    count, seconds, warmup = (1, 0.03, 0.0) if tiny else (3, 0.4, 0.1)
 
     def windows(window: Callable[..., dict[str, Any]], call: str, outstanding: int, batch: int = 1) -> Windows:
         clients = max(1, outstanding // batch)
@@ -92,6 +92,7 @@ def test_propose_many_by_100(measure: Measure, start_nodes: StartNodes, outstand
     check_sharing(windows)
 
 
+@pytest.mark.long
 def test_propose_bytes_in_100_groups(measure: Measure, start_nodes: StartNodes, tiny: bool) -> None:
     """1,000 clients at one node share the groups. The leaders are spread over all nodes."""
     nodes = start_nodes(group_count=5 if tiny else 100)
@@ -103,6 +104,7 @@ def test_propose_bytes_in_100_groups(measure: Measure, start_nodes: StartNodes, 
 
 
 @pytest.mark.parametrize("outstanding", OUTSTANDING)
+@pytest.mark.long
 def test_propose_command(measure: Measure, start_nodes: StartNodes, outstanding: int) -> None:
     """``propose(Store.put(key, value))``: a typed command, which is not tried again after a change of the leader."""
     check_writes(measure(start_nodes(Store).steady_window, "propose(command)", outstanding), outstanding)

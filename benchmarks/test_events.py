@@ -37,7 +37,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def test_from_a_write_to_its_event(report: Report, cluster: Cluster, tiny: bool) -> None:
     """The reported time is that from the return of a write at the leader to its event at the client of a follower."""
-    count = 3 if tiny else 500
+    count = 3 if tiny else 200
     cluster.client.call(events.subscribe, prefixes=["seats/"], timed=True)
     returned = cluster.leader.call(events.write_slowly, count=count, pause=0.01)
     arrived = cluster.client.call(events.unsubscribe, events=count, timeout=STEP)["times"]
@@ -69,6 +69,7 @@ def test_idle_subscribers(report: Report, cluster: Cluster, tiny: bool) -> None:
 
 
 @pytest.mark.parametrize("place", ["follower", "client"])
+@pytest.mark.long
 def test_subscribers_of_one_topic(report: Report, cluster: Cluster, place: str, tiny: bool) -> None:
     """Each of 1,000 subscribers gets each event. The reported time is that of one event at one subscriber."""
     member: Member = getattr(cluster, place)

@@ -1,4 +1,4 @@
-"""The cost of ``execute`` where calls cannot share a batch. The loads take turns, so other work slows down all of them."""
+"""The cost of ``execute`` where calls fail. The loads take turns, so other work slows down all of them."""
 
 from __future__ import annotations
 
@@ -33,20 +33,6 @@ def compare(report: Report, tiny: bool) -> Compare:
         report.times("execute", (1 / found[-1]["values_per_s"] for found in rounds), figures)
 
     return in_turns
-
-
-@pytest.mark.parametrize(("clients", "threads"), [(1, False), (16, True)], ids=["one task", "16 threads"])
-def test_against_bytes(compare: Compare, start_nodes: Callable[..., Nodes], clients: int, threads: bool) -> None:
-    calls = {"propose(bytes)": start_nodes(threads=threads), "execute(command)": start_nodes(Store, threads=threads)}
-    compare({call: partial(nodes.steady_window, call, clients=clients) for call, nodes in calls.items()})
-
-
-def test_against_one_group(compare: Compare, start_nodes: Callable[..., Nodes], tiny: bool) -> None:
-    """1,000 clients at one node share the groups. The leaders are spread over all nodes."""
-    clusters = {count: start_nodes(Store, group_count=count) for count in ((1, 5) if tiny else (1, 100, 1000))}
-    compare({
-        f"{count} groups": partial(nodes.window, "execute(command)", clients=1000) for count, nodes in clusters.items()
-    })  # fmt: skip
 
 
 @pytest.mark.parametrize(

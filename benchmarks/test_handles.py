@@ -47,7 +47,7 @@ async def load(at: paxos.Node | paxos.Client, stored: paxos.Group | None, call: 
 @pytest.mark.parametrize("where", ["node", "client"])
 def test_against_a_stored_handle(report: Report, tmp_path: Path, tiny: bool, where: str, call: str) -> None:
     """The reported time is that of one call with a new handle. A ratio of 1 says that the handle costs nothing."""
-    rounds, each = (1, 1) if tiny else (11, 25)
+    rounds, each = (1, 1) if tiny else (7, 10)
 
     async def measure() -> list[list[tuple[float, float]]]:
         serve = f"unix:{tmp_path}/s"

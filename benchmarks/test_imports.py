@@ -24,7 +24,7 @@ def seconds_of(statement: str) -> float:
 @pytest.mark.parametrize("user", IMPORTS)
 def test_imports(report: Report, tiny: bool, user: str) -> None:
     seconds_of(IMPORTS[user])  # the first import may write bytecode files
-    pairs = [(seconds_of(IMPORTS[user]), seconds_of("import asyncio")) for _ in range(1 if tiny else 7)]
+    pairs = [(seconds_of(IMPORTS[user]), seconds_of("import asyncio")) for _ in range(1 if tiny else 3)]
     figures = {
         "ms": 1000 * statistics.median(own for own, _ in pairs),
         "times import asyncio": statistics.median(own / other for own, other in pairs),

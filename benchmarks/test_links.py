@@ -11,8 +11,10 @@ from harness import situations
 from harness.report import Report
 from harness.sites import LibrarySites
 
-SHORT = (situations.distance, situations.full_link, situations.one_value)
+SHORT = (situations.distance,)
 LONG = (
+    situations.full_link,
+    situations.one_value,
     situations.burst,
     situations.large_values,
     situations.catch_up,
@@ -28,7 +30,7 @@ LONG = (
 )
 
 
-@pytest.mark.parametrize("column", ["plain", "TLS"])
+@pytest.mark.parametrize("column", ["plain", pytest.param("TLS", marks=pytest.mark.long)])
 @pytest.mark.parametrize("situation", [*SHORT, *(pytest.param(each, marks=pytest.mark.long) for each in LONG)])
 def test_links(
     report: Report, tmp_path: Path, tiny: bool, situation: Callable[..., situations.Found], column: str

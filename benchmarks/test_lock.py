@@ -30,7 +30,7 @@ def values(places: dict[str, Member]) -> int:
 
 
 @pytest.mark.parametrize("place", ["leader", "follower", "client"])
-@pytest.mark.parametrize("waited", ["briefly", "long"])
+@pytest.mark.parametrize("waited", ["briefly", pytest.param("long", marks=pytest.mark.long)])
 def test_hand_overs(report: Report, places: dict[str, Member], place: str, waited: str, tiny: bool) -> None:
     """The blocks are empty. After a long wait, each waiter must confirm its turn. The reported time is that of one hand-over."""
     count, before = 5 if tiny else 1000, values(places)

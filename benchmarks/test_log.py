@@ -36,7 +36,7 @@ def write_size(writers: int) -> int:
 
 def rounds_for(writers: int, tiny: bool) -> int:
     """As many rounds as fit into one segment, so that every write is one of the steady state."""
-    return 3 if tiny else min(1000, SEGMENT * 3 // 4 // write_size(writers))
+    return 3 if tiny else min(250, SEGMENT * 3 // 4 // write_size(writers))
 
 
 @pytest.mark.parametrize("direct", MODES.values(), ids=MODES)

@@ -46,6 +46,7 @@ def turns(count: int) -> Iterator[float]:
             yield (time.process_time() - begun) / TURN
 
 
+@pytest.mark.long
 def test_many_callers(report: Report, tiny: bool) -> None:
     """Each batch adds a caller, forgets one, and drops the results of another. This is only the work of applying."""
     both = zip(turns(1000), turns(2000 if tiny else 100_000), strict=True)

@@ -77,7 +77,7 @@ async def measure(path: Path, rounds: int) -> dict[str, list[float]]:
 
 def test_one_call_of_a_client(report: Report, tmp_path: Path, tiny: bool) -> None:
     """The reported time is that of one proposal of the client."""
-    times = asyncio.run(measure(tmp_path, 20 if tiny else 5000))
+    times = asyncio.run(measure(tmp_path, 20 if tiny else 800))
     found = {f"{name}_us": 1e6 * statistics.median(each) for name, each in times.items()}
     added = found["propose_by_client_us"] - found["propose_here_us"]
     report.times("other processes", times["propose_by_client"], found | {"added_over_echo": added / found["echo_us"]})
@@ -92,7 +92,7 @@ def test_one_call_of_a_thread(report: Report, tmp_path: Path, tiny: bool) -> Non
         with paxos.connect_sync(serve) as direct, paxos.connect_sync(serve) as linked:
             thread: Any = linked._thread._made
             thread.direct._dial_at = math.inf
-            for _ in range(20 if tiny else 3000):
+            for _ in range(20 if tiny else 500):
                 for name, client in ("direct", direct), ("by_link", linked):
                     for method in "execute", "read":
                         began = time.perf_counter()

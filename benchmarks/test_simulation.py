@@ -8,6 +8,7 @@ from campaign.runner import Outcome, Plan, run
 from harness.report import Report
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("faults", ["all", "none"])
 def test_campaign(report: Report, tiny: bool, faults: str) -> None:
     """Three nodes with the workload of ``make campaign``, on one core. All checks run, linearizability included.

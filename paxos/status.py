@@ -203,6 +203,9 @@ class NodeStatus:
     """Whether a method of a state machine with ``own_thread`` has run for more than ``stuck_limit``, and still runs."""
     paused: bool = False
     """Whether the timers, the outbox and the queues of the group wait for :meth:`Admin.resume`."""
+    comparison_lag: float = 0.0
+    """The age in seconds of the oldest state that the nodes have not compared yet, in any group of this node. It counts at most
+    from the start of the node."""
 
 
 @dataclass(frozen=True, slots=True)

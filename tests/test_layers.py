@@ -46,6 +46,7 @@ WORDS = {
     "children",
     "config",
     "errors",
+    "garbage",
     "hints",
     "kernel",
     "logger",
@@ -172,6 +173,7 @@ def test_recipes_service_and_command_line_use_the_public_api(package: str) -> No
     public.add("hints")  # not for users; it only hides the differences between Pythons
     if package == "cli":
         public.add("client")  # for the calls of VERBS that the public classes do not offer
+        public.add("garbage")  # only the command line owns its process
     modules = {path.stem for path in (TOP / "paxos").glob("*")}
     wrong = [
         f"{path.relative_to(TOP)}:{line}: {module}"

@@ -57,27 +57,31 @@ def test_each_call_is_compared_with_its_own_yardstick(monkeypatch: pytest.Monkey
     tables = importlib.import_module("peers.tables")
     results = tables.Results("", "", 1)
     for name, rates in {
-        "execute": {"1": 1, "1000": 100, "key": 50, "client": 45, "read": 150},
+        "execute": {"1": 1, "1000": 100, "key": 50, "client": 45, "read": 150, "groups100": 70, "groups1000": 20},
         "asyncio": {"1": 2, "1000": 200},
         "dragonboat": {"1000": 50},
-        "groups": {"groups1": 10, "groups1000": 5},
+        "dragonboat-groups": {"groups100": 50, "groups1000": 5},
     }.items():
         windows = {load: [{"values_per_s": rate, "p50_ms": 1 / rate}] for load, rate in rates.items()}
         results.systems[name] = tables.Measured(name, "", "", windows)
     cells = [row.split("|")[5].strip().replace(tables.TIMES, "x") for row in tables.calls(results).splitlines()[2:]]
     assert [cell for cell in cells if cell not in ("not measured", "- x")] == [
-        *("2.00 x, MISSED", "0.50 x, met", "2.00 x, met", "0.50 x, MISSED", "0.45 x, met", "0.75 x, met", "0.50 x, met")
+        *("0.50 x", "2.00 x, met", "0.50 x, MISSED", "0.45 x, met", "0.75 x, met")
     ]
+    cells = [
+        row.split("|")[-2].strip().replace(tables.TIMES, "x") for row in tables.services(results).splitlines()[2:6]
+    ]
+    assert cells == ["1.40 x, MISSED", "4.00 x, met", "- x", "- x"]
 
 
 @pytest.mark.programs
 @pytest.mark.processes
 def test_each_load_of_the_harness_runs(tmp_path: Path) -> None:
-    loads = ["read", "client", "key", "threads", "groups1", "long"]
+    loads = ["read", "client", "key", "threads", "groups1", "web64", "long"]
     done = peers(tmp_path, f"--loads={','.join(loads)}", "--long=1")
     assert done.returncode == 0, done.stderr
     systems = json.loads((tmp_path / "results.json").read_text())["systems"]
-    assert list(systems) == ["execute", "threads-execute", "threads", "groups"]
+    assert list(systems) == ["execute", "threads-execute", "threads", "web", "postgresql"]
     assert {load for system in systems.values() for load in system["windows"]} == set(loads)
     assert "longest call" in done.stdout
 

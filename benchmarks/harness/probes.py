@@ -33,9 +33,16 @@ async def counters(node: paxos.Node, groups: list[str]) -> dict[str, float]:
     return of_the_node | {name: sum(getattr(each, name) for each in statuses) for name in OF_A_GROUP}
 
 
+def end_upkeep(node: paxos.Node) -> None:
+    """No option does this, because a node needs its upkeep."""
+    runtime = node._runtime
+    type(runtime)._tend_groups = type(runtime._upkeep).run = lambda self: None
+
+
 async def usage(node: paxos.Node) -> dict[str, float]:
     """Returns the time, the processor seconds and the resident MB of the process, and two counters of the node."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     pages = int(Path("/proc/self/statm").read_text().split()[1])
     process = {"at": time.monotonic(), "cpu": used.ru_utime + used.ru_stime, "mb": pages * resource.getpagesize() / 1e6}
+    process["loop"] = time.thread_time()
     return process | await status(node, ["frames_sent", "log_writes"])

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
+import threading
 import time
 from dataclasses import dataclass
 from decimal import Decimal
+from functools import partial
 from typing import Any
 
 import paxos
 
+from . import groups
 from .load import Clients
 
 #: Rows that one command adds.
 STEP = 500
 #: A prime. Its multiples visit the keys out of order, as the calls of real users do.
 STRIDE = 7_368_787
+#: The rows of a quiet tenant, and the writes of all tenants in a second.
+TENANT_ROWS, TRICKLE = 1000, 10
 
 
 @dataclass
@@ -45,6 +51,15 @@ class Shop(paxos.Replicated):
     @paxos.query
     def stock(self) -> int:
         return sum(product.stock for product in self.products.values())
+
+    @paxos.query
+    def watch(self) -> None:
+        """For ``paxos run``, which takes no requests of the harness."""
+        watch_loop(None)
+
+    @paxos.query
+    def longest(self) -> dict[str, float]:
+        return _longest
 
 
 class WithTables(Shop):
@@ -76,15 +91,38 @@ async def fill(node: paxos.Node, rows: int) -> None:
 
 
 async def execute(node: paxos.Node, command: str, rows: int, clients: int, seconds: float) -> dict[str, Any]:
-    """Each call really changes its row, because a table does not write equal bytes again."""
+    """Each call really changes its row, because a table does not write equal bytes again. Clients share any named groups."""
     numbers = itertools.count(time.time_ns(), STRIDE)
     call = {
-        "put": lambda: node.execute(Shop.put((n := next(numbers)) % rows, n.to_bytes(100))),
-        "change": lambda: node.execute(Shop.change(next(numbers) % rows)),
+        "put": lambda group: group.execute(Shop.put((n := next(numbers)) % rows, n.to_bytes(100))),
+        "change": lambda group: group.execute(Shop.change(next(numbers) % rows)),
     }[command]
-    load = Clients([call] * clients)
+    used = itertools.cycle([*map(node.group, groups.present(node))] or [node])
+    load = Clients([partial(call, next(used)) for _ in range(clients)])
     window = await load.measure(asyncio.gather(*map(load.task, range(clients))), seconds, seconds / 5)
     return window | {"all_calls": sum(load.completed)}
+
+
+_tenants: list[paxos.Group] = []
+_writes = itertools.count()
+
+
+async def grow_tenants(node: paxos.Node) -> None:
+    await groups.each(groups.present(node), lambda name: grow(node.group(name), TENANT_ROWS), at_once=10)
+
+
+async def reach_tenants(node: paxos.Node) -> None:
+    """Waits until this node has applied the rows of all tenants."""
+    _tenants[:] = map(node.group, groups.present(node))
+    await asyncio.gather(*(tenant.read(Shop.longest(), timeout=300) for tenant in _tenants))
+
+
+async def trickle(node: paxos.Node, writes: int) -> dict[str, int]:
+    """Writes to one tenant after the other."""
+    for number in itertools.islice(_writes, writes):
+        write = _tenants[number % len(_tenants)].execute(Shop.change(number % TENANT_ROWS), timeout=300)
+        await asyncio.gather(write, asyncio.sleep(1 / TRICKLE))
+    return {"all_calls": writes}
 
 
 async def scan(node: paxos.Node, rows: int) -> float:
@@ -98,17 +136,33 @@ async def admin(node: paxos.Node, action: str, **options: float) -> int:
     return await getattr(node.admin, action)(**options)
 
 
-_longest = {"cpu": 0.0, "wall": 0.0}
+_longest = {"cpu": 0.0, "wall": 0.0, "without collections": 0.0, "collection": 0.0}
 
 
-def watch_loop(node: paxos.Node) -> None:
+def watch_loop(node: paxos.Node | None) -> None:
     """Notes the longest time between two ticks of a timer. Only the wall time includes waiting for the GIL, or for a core."""
+    begun = collecting = 0.0
+
+    def note_collection(phase: str, details: object) -> None:
+        nonlocal begun, collecting
+        if phase == "start":
+            begun = time.thread_time()
+            return
+        took = time.thread_time() - begun
+        _longest["collection"] = max(_longest["collection"], took)
+        if threading.current_thread() is threading.main_thread():
+            collecting += took
 
     def tick(before: dict[str, float]) -> None:
-        now = {"cpu": time.thread_time(), "wall": time.perf_counter()}
+        now = {
+            "cpu": time.thread_time(),
+            "wall": time.perf_counter(),
+            "without collections": time.thread_time() - collecting,
+        }
         _longest.update({clock: max(_longest[clock], now[clock] - then) for clock, then in before.items()})
         asyncio.get_running_loop().call_later(0.001, tick, now)
 
+    gc.callbacks.append(note_collection)
     tick({})
 
 

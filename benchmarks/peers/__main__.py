@@ -167,7 +167,7 @@ def main(
         sys.exit(130)
     except asyncio.CancelledError:
         sys.exit(143)
-    parts = (tables.details, tables.conditions, tables.goals, tables.calls, tables.long)
+    parts = (tables.details, tables.conditions, tables.goals, tables.calls, tables.services, tables.long)
     print(*(part(results) for part in parts), *results.problems, sep="\n\n")
     plots.draw(results, out)
     print(f"\nThe plots are in {out}.")

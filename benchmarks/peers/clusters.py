@@ -46,18 +46,29 @@ class Cluster:
         self._processes: list[asyncio.subprocess.Process] = []
         self._output = directory / "output"
         self._output.touch()
+        self._sockets = tempfile.TemporaryDirectory()  # the path of a socket must be short
 
-    async def spawn(self, *arguments: str) -> asyncio.subprocess.Process:
+    async def spawn(self, *arguments: str, command: Sequence[str] = ()) -> asyncio.subprocess.Process:
         with self._output.open("ab") as output:
             # As in `paxos bench`: Ctrl-C goes to this process only, and the scheduler treats the nodes alike.
             process = await asyncio.create_subprocess_exec(
-                *self.command, *arguments, stdin=PIPE, stdout=PIPE, stderr=output, start_new_session=True
+                *(command or self.command), *arguments, stdin=PIPE, stdout=PIPE, stderr=output, start_new_session=True
             )
         self._processes.append(process)
         return process
 
     async def stop(self) -> None:
-        await asyncio.gather(*map(kill, self._processes))
+        with self._sockets:
+            await asyncio.gather(*map(kill, self._processes))
+
+    async def _result(self, process: asyncio.subprocess.Process, limit: float) -> Any:
+        try:
+            line = await asyncio.wait_for(process.stdout.readline(), limit)
+        except TimeoutError:
+            raise BenchFailed(f"the process {process.pid} has not answered within {limit:.0f} s") from None
+        if not line:
+            raise BenchFailed(f"the process {process.pid} has ended")
+        return json.loads(line)
 
     def tail(self) -> str:
         """The last lines that the nodes have printed."""
@@ -111,6 +122,22 @@ class Embedded(Cluster):
         return figures | {name: value for name, value in result.items() if value and name != "loop"}
 
 
+class Sharded(Embedded):
+    """Nodes that get their number of groups at the start. So each window has new nodes."""
+
+    async def start(self) -> None:
+        """Starts nothing yet."""
+
+    async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
+        await asyncio.gather(*map(kill, self._processes))
+        self._processes.clear()
+        self.directory /= f"{load.groups} groups"
+        self.options["groups"] = load.groups
+        await super().start()
+        await super().window(load, seconds, warmup)  # the first calls in a group take longer
+        return await super().window(load, seconds, warmup)
+
+
 class Harness(Cluster):
     """Three nodes of ``harness.worker``. With ``typed``, they execute commands on a state of 100,000 keys. Otherwise they
     propose bytes. The load runs in the leader's process, or in a client of the leader."""
@@ -118,7 +145,6 @@ class Harness(Cluster):
     def __init__(self, command: Sequence[str], directory: Path, *, typed: bool, **options: object) -> None:
         super().__init__(command, directory, **options)
         self._machine, self._write = (Store, "execute(command)") if typed else (Length, "propose(bytes)")
-        self._sockets = tempfile.TemporaryDirectory()  # the path of a socket must be short
         self._nodes: dict[int, asyncio.subprocess.Process] = {}
 
     def _address(self, number: int) -> str:
@@ -137,19 +163,6 @@ class Harness(Cluster):
             await self._call(node, 2 * STEP, probes.wait_ready, timeout=STEP)
         if machine is Store:
             await self._call(self._nodes[await self._leader()], STEP, fill)
-
-    async def stop(self) -> None:
-        with self._sockets:
-            await super().stop()
-
-    async def _result(self, process: asyncio.subprocess.Process, limit: float) -> Any:
-        try:
-            line = await asyncio.wait_for(process.stdout.readline(), limit)
-        except TimeoutError:
-            raise BenchFailed(f"the process {process.pid} has not answered within {limit:.0f} s") from None
-        if not line:
-            raise BenchFailed(f"the process {process.pid} has ended")
-        return json.loads(line)
 
     async def _call(
         self, process: asyncio.subprocess.Process, limit: float, function: Callable[..., object], **arguments: object

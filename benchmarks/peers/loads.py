@@ -37,6 +37,8 @@ LOADS = {
     "groups1": Load("1,000 calls under way in 1 named group", 1000, groups=1),
     "groups100": Load("1,000 calls under way in 100 groups", 1000, groups=100),
     "groups1000": Load("1,000 calls under way in 1,000 groups", 1000, groups=1000),
+    "web1": Load("bookings over HTTP, 1 connection", 1),
+    "web64": Load("bookings over HTTP, 64 connections", 64),
     "long": Load("1,000 calls under way for minutes, with checkpoints", 1000),
     "set1": Load("SET, 1 connection", 1, pipeline=1),
     "set50": Load("SET, 50 connections", 50, pipeline=1),
@@ -46,5 +48,6 @@ SETS = tuple(name for name, load in LOADS.items() if load.pipeline)
 SMALL = ("1", "10", "100", "1000")
 CALLS = (*SMALL, "1k", "16k", "256k")
 GROUPS = tuple(name for name, load in LOADS.items() if load.groups)
+WEB = ("web1", "web64")
 #: This load runs only once, after all rounds, on a cluster of its own.
 LONG = "long"

@@ -33,17 +33,25 @@ def go(name: str, module: str) -> Program:
     return [str(BUILD / name)], output("go", "list", "-m", "-f", "{{.Version}}", module, cwd=HERE / "go")
 
 
-def redis_program(name: str) -> str:
-    """Returns the path of a program of Redis. Gets it from conda-forge, if this machine lacks it."""
-    if found := shutil.which(name, path=BUILD / "redis/bin") or shutil.which(name):
-        return found
+def packaged(name: str, package: str, *folders: Path) -> str:
+    """Returns the path of a program, which may also be in ``folders``. Gets it from conda-forge, if this machine lacks it."""
+    for folder in (BUILD / package / "bin", None, *folders):
+        if found := shutil.which(name, path=folder):
+            return found
     conda = shutil.which("micromamba") or shutil.which("conda")
     if not conda:
-        raise Missing(f"{name} is not on PATH. Debian/Ubuntu: sudo apt-get install redis-server")
-    output(
-        conda, "create", "-qy", "-p", str(BUILD / "redis"), "--override-channels", "-c", "conda-forge", "redis-server"
-    )
-    return str(BUILD / "redis/bin" / name)
+        raise Missing(f"{name} is not on PATH. Debian/Ubuntu: sudo apt-get install {package}")
+    output(conda, "create", "-qy", "-p", str(BUILD / package), "--override-channels", "-c", "conda-forge", package)
+    return str(BUILD / package / "bin" / name)
+
+
+def postgresql() -> Program:
+    server = packaged("postgres", "postgresql", *sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True))
+    return [str(Path(server).resolve())], output(server, "--version").split()[2]
+
+
+def redis_program(name: str) -> str:
+    return packaged(name, "redis-server")
 
 
 def redis() -> Program:

@@ -31,6 +31,7 @@ class Results(msgspec.Struct):
     rounds: int = 0
     write_ms: list[float] = msgspec.field(default_factory=list)
     round_trip_ms: list[float] = msgspec.field(default_factory=list)
+    load_average: list[float] = msgspec.field(default_factory=list)
     problems: list[str] = msgspec.field(default_factory=list)
     systems: dict[str, Measured] = msgspec.field(default_factory=dict)
 

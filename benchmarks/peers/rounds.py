@@ -97,6 +97,7 @@ class Run:
     def _floor(self) -> None:
         with tempfile.TemporaryDirectory(prefix="paxos-peers-", dir=self.data) as directory:
             floor = measure_floor(Path(directory), NODES, self.seconds / 3)
+        self._results.load_average.append(round(os.getloadavg()[0], 1))
         self._results.write_ms.append(floor["floor_write_ms"])
         self._results.round_trip_ms.append(floor["floor_rtt_ms"])
 

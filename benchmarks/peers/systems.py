@@ -8,8 +8,9 @@ from functools import partial
 from pathlib import Path
 
 from . import programs
-from .clusters import Cluster, Embedded, Harness, Redis, Service
-from .loads import CALLS, GROUPS, LONG, SETS, SMALL
+from .clusters import Cluster, Embedded, Harness, Redis, Service, Sharded
+from .loads import CALLS, GROUPS, LONG, SETS, SMALL, WEB
+from .web import PostgreSQL, WebNodes
 
 
 @dataclass(frozen=True)
@@ -48,14 +49,17 @@ def ours(name: str, checkout: Path, options: Mapping[str, object]) -> dict[str, 
         "execute(command), threads", ("threads", "threads100"), typed=True, threads=True
     )
     systems[f"{prefix}threads"] = harness("propose(bytes), threads", ("threads",), typed=False, threads=True)
-    systems[f"{prefix}groups"] = harness("propose(bytes), named groups", GROUPS, typed=False)
+    systems[f"{prefix}web"] = System(
+        f"{title}, FastAPI", partial(programs.harness, checkout), partial(WebNodes, **options), WEB
+    )
     return systems
 
 
+DRAGONBOAT = partial(programs.go, "dragonboat", "github.com/lni/dragonboat/v4")
 PEERS = {
-    "dragonboat": System(
-        "dragonboat", partial(programs.go, "dragonboat", "github.com/lni/dragonboat/v4"), Embedded, CALLS
-    ),
+    "postgresql": System("PostgreSQL, FastAPI", programs.postgresql, PostgreSQL, WEB),
+    "dragonboat": System("dragonboat", DRAGONBOAT, Embedded, CALLS),
+    "dragonboat-groups": System("dragonboat, many groups", DRAGONBOAT, Sharded, ("groups100", "groups1000")),
     "etcd": System("etcd, embedded", partial(programs.go, "etcd", "go.etcd.io/etcd/server/v3"), Embedded, CALLS),
     # The disk limits large values, so a system that does not sync gets only small ones.
     "pysyncobj": System("PySyncObj, no sync", programs.pysyncobj, Embedded, SMALL),
@@ -65,4 +69,4 @@ PEERS = {
 
 def in_order(systems: Mapping[str, System]) -> dict[str, System]:
     """The tables begin with the call that most programs make, and with the fastest peer beside it."""
-    return {name: systems[name] for name in ("execute", "dragonboat", *systems)}
+    return {name: systems[name] for name in ("execute", "dragonboat-groups", "dragonboat", *systems)}

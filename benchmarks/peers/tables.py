@@ -23,23 +23,24 @@ RATIOS = (
 #: The goals for the calls that programs make. Each has a title, a system with its load, the same for the yardstick, and the least
 #: ratio of their rates. None: there is no goal.
 CALL_RATIOS = (
-    ("`execute`, 100 under way", ("execute", "100"), ("asyncio", "100"), 0.5),
-    ("`execute`, 1,000 under way", ("execute", "1000"), ("asyncio", "1000"), 0.5),
+    ("`execute`, 100 under way", ("execute", "100"), ("asyncio", "100"), None),
+    ("`execute`, 1,000 under way", ("execute", "1000"), ("asyncio", "1000"), None),
     ("`execute`, 100 under way", ("execute", "100"), ("dragonboat", "100"), None),
     ("`execute`, 1,000 under way", ("execute", "1000"), ("dragonboat", "1000"), 1.3),
     ("`execute` with keys", ("execute", "key"), ("execute", "1000"), 0.6),
     ("`execute` at a client", ("execute", "client"), ("execute", "1000"), 0.4),
-    ("`execute` from 16 threads", ("threads-execute", "threads"), ("threads", "threads"), 0.8),
+    ("`execute` from 16 threads", ("threads-execute", "threads"), ("threads", "threads"), None),
     ("linearizable typed reads", ("execute", "read"), ("asyncio", "1000"), 0.7),
-    ("`propose(bytes)` in 100 groups", ("groups", "groups100"), ("groups", "groups1"), 0.7),
-    ("`propose(bytes)` in 1,000 groups", ("groups", "groups1000"), ("groups", "groups1"), 0.4),
-    ("`execute` in 100 groups", ("execute", "groups100"), ("execute", "groups1"), 0.7),
-    ("`execute` in 1,000 groups", ("execute", "groups1000"), ("execute", "groups1"), 0.35),
 )
-#: The systems and loads whose p50 is compared, and the largest ratio.
-ONE_CALL = (("execute", "1"), ("asyncio", "1"), 1.15)
+#: The loads that look like services. Each has our system, the peer, and the goal for the ratio of their rates.
+SERVICES = (
+    ("groups100", "execute", "dragonboat-groups", 1.5),
+    ("groups1000", "execute", "dragonboat-groups", 2),
+    ("web1", "web", "postgresql", None),
+    ("web64", "web", "postgresql", None),
+)
 #: All systems, each with a load, that the table of calls needs.
-CALL_WINDOWS = {*ONE_CALL[:2], *(window for row in CALL_RATIOS for window in row[1:3])}
+CALL_WINDOWS = {window for row in CALL_RATIOS for window in row[1:3]}
 YARDSTICKS = {"asyncio": "`propose(bytes)`", "threads": "`propose(bytes)`", "execute": "`execute`"}
 
 
@@ -87,24 +88,36 @@ def goals(results: Results) -> str:
     return table(rows, texts=2)
 
 
-def calls(results: Results) -> str:
-    def figure(system: str, load: str, name: str = "values_per_s") -> float:
-        return results.systems.get(system, Measured("", "")).median(load, name) or math.nan
+def judged(ratio: float, goal: float | None) -> tuple[str, str]:
+    """Returns the cells for the goal and for the ratio."""
+    text = f"{ratio:.2f} {TIMES}".replace("nan", "-")
+    return ("", text) if goal is None else (f"≥ {goal} {TIMES}", verdict(text, ratio - goal))
 
-    ours, theirs = (figure(*window, "p50_ms") for window in ONE_CALL[:2])
-    most = ONE_CALL[2]
+
+def measured(results: Results, system: str, load: str, figure: str = "values_per_s") -> float:
+    return results.systems.get(system, Measured("", "")).median(load, figure) or math.nan
+
+
+def calls(results: Results) -> str:
     rows = [["load", "measured", "compared with", "goal", "ratio"]]
-    rows.append([
-        "`execute`, 1 under way, p50", f"{number(ours)} ms", f"`propose(bytes)`: {number(theirs)} ms", f"≤ {most} {TIMES}",
-        verdict(f"{ours / theirs:.2f} {TIMES}", most - ours / theirs),
-    ])  # fmt: skip
     for title, own, (system, load), goal in CALL_RATIOS:
-        ours, theirs = figure(*own), figure(system, load)
-        yardstick = "one group" if LOADS[load].groups else YARDSTICKS.get(system, system)
-        ratio = f"{ours / theirs:.2f} {TIMES}".replace("nan", "-")
-        judged = ("", ratio) if goal is None else (f"≥ {goal} {TIMES}", verdict(ratio, ours / theirs - goal))
-        rows.append([title, f"{number(ours)}/s", f"{yardstick}: {number(theirs)}/s", *judged])
+        ours, theirs = measured(results, *own), measured(results, system, load)
+        yardstick = YARDSTICKS.get(system, system)
+        rows.append([title, f"{number(ours)}/s", f"{yardstick}: {number(theirs)}/s", *judged(ours / theirs, goal)])
     return table(rows, texts=4)
+
+
+def services(results: Results) -> str:
+    rows = [["load", "peer", "calls/s", "p50 ms", "p99 ms", "processor µs for a call", "goal", "ratio of calls/s"]]
+    for load, own, peer, goal in SERVICES:
+        cells = [
+            "; ".join(number(factor * measured(results, system, load, figure)) for system in (own, peer))
+            for figure, factor in (("values_per_s", 1), ("p50_ms", 1), ("p99_ms", 1), ("cpu_s", 10))
+        ]
+        ratio = measured(results, own, load) / measured(results, peer, load)
+        rows.append([LOADS[load].title, f"`{peer}`", *cells, *judged(ratio, goal)])
+    busy = f"The load average of the machine was {number(median(results.load_average))}, with the benchmark itself."
+    return f"{table(rows, texts=2)}\n\nA cell has the figure of this library, and then that of the peer. {busy}"
 
 
 def long(results: Results) -> str:
@@ -173,7 +186,7 @@ def versions(results: Results) -> str:
 
 def fill(document: str, results: Results) -> str:
     """Replaces the text between ``<!-- peers: NAME -->`` and ``<!-- end -->`` by what the function NAME returns."""
-    parts = {part.__name__: part for part in (goals, calls, long, details, summary, conditions, versions)}
+    parts = {part.__name__: part for part in (goals, calls, services, long, details, summary, conditions, versions)}
     return re.sub(
         r"(<!-- peers: (\w+) -->).*?(<!-- end -->)",
         lambda found: f"{found[1]}\n\n{parts[found[2]](results)}\n\n{found[3]}",

@@ -61,6 +61,7 @@ class AppliedState(Protocol):
 
     applied: int
     applying: bool
+    busy: int
     machines: Machines
     suspended: bool
 
@@ -204,13 +205,16 @@ class Maker:
         else:
             taken(None, None)
 
+    def only_pins(self) -> bool:
+        """Returns whether all states have tables, whose checkpoints are cheap."""
+        return all([tables_in(serving(each)) for id_, each in self._applied.by_id.items() if id_ != SYSTEM])
+
     def _tries_memory(self, newest: Manifest | None) -> bool:
-        only_pins = all([tables_in(serving(each)) for id_, each in self._applied.by_id.items() if id_ != SYSTEM])
         may_fit = newest is None or newest.raw_size <= self._holdable
         return (
             self._rate is None  # this limit would keep the copy in memory for long
             and not self._engine.alone  # no other node checks the results and the state, so the mirror must
-            and (only_pins or (may_fit and self._engine.node.log_used() >= LONG_LOG))
+            and (self.only_pins() or (may_fit and self._engine.node.log_used() >= LONG_LOG))
             and can_be_held(self._applied.by_id)
         )
 

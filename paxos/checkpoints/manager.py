@@ -19,7 +19,7 @@ from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import CLOSED, AppliedState, Made, Maker
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import MirrorDiffers, OtherCode, Tried, tried
-from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
+from paxos.checkpoints.policy import OBJECT_BYTE, PRICE, TABLE_BYTE, CheckpointPolicy, Schedule, StoredSizes
 from paxos.checkpoints.progress import HANGS, STALLS, Failures, Progress
 from paxos.checkpoints.retention import Retention, is_oversized
 from paxos.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
@@ -27,7 +27,8 @@ from paxos.checkpoints.transfer import Server
 from paxos.checkpoints.unapplied import Unapplied
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed, DamagedState, NodeClosed, StorageError, error_repr, error_text
-from paxos.machine.statemachine import has_snapshot, unwrapped
+from paxos.garbage import unfreeze
+from paxos.machine.statemachine import RESERVED, has_snapshot, stores_state, unwrapped
 from paxos.members.member_table import Table, true_from
 from paxos.system.deploy.code_in_force import CodeInForce
 from paxos.system.folders import is_full_disk
@@ -93,6 +94,7 @@ class CheckpointManager:
         self._postponed: bool | None = None
         self._check_at = 0  # time of the next check whether a checkpoint is due
         self._begun = 0, 0  # the instance of the last checkpoint that this process has begun, and `stored_bytes` then
+        self._saved = 0  # the part of the time `state.busy` whose values are in a checkpoint
         self._fetching = False
         self._fetch_instead: Callable[[bool], bool] = lambda applies: False
         self.closed = False
@@ -228,6 +230,9 @@ class CheckpointManager:
         """Reads a checkpoint into these state machines. Call this on their thread."""
         with self._state.machines.restoring(machines, manifest.instance - 1, manifest.chain, manifest.signature):
             restore_machines(self.store, manifest, self._state.by_id, machines)
+        if self._state.applied >= 0:
+            unfreeze()
+        self._saved = self._state.busy
 
     # -- making
 
@@ -246,7 +251,8 @@ class CheckpointManager:
             self._free_log_without_checkpoint()
         new = self._state.applied + 1 - self.newest
         if new <= 0 or not (long_log or self.unapplied.size or self._schedule.timed_is_due(new)) or not self.may_make():
-            return False
+            self._note_saving()
+            return self._schedule.shorten_replay()
         if self.able:
             self.make(lambda manifest, error: None)
             return True
@@ -254,6 +260,22 @@ class CheckpointManager:
             names = {type(m).__name__ for m in self._state.by_id.values() if not has_snapshot(m)}
             self.failures.add(f"{UNABLE}: {', '.join(sorted(names))}")
         return False
+
+    def _note_saving(self) -> None:
+        """Tells the schedule what a checkpoint would save the next start. A state on disk replays next to nothing."""
+        state, newest = self._state, self.retention.newest
+        saving = state.busy - self._saved - PRICE
+        if saving > 0 and newest is not None:
+            saving -= newest.raw_size * (TABLE_BYTE if self._maker.only_pins() else OBJECT_BYTE)
+        possible = saving > 0 and self.able and state.applied >= self.newest and self.may_make()
+        useful = possible and not all([stores_state(each) for id_, each in state.by_id.items() if id_ < RESERVED])
+        self._schedule.note_saving(self._save_replay, saving if useful else 0)
+
+    def _save_replay(self) -> bool:
+        self._schedule.note_saving(self._save_replay, 0)
+        if possible := self.may_make():
+            self.make(lambda manifest, error: None)
+        return possible
 
     def stored_bytes(self) -> int:
         """Returns the size of the states on disk, as far as they tell it. Any thread may ask."""
@@ -356,7 +378,7 @@ class CheckpointManager:
             return
         self._schedule.note_begin()
         self._progress.begin(self._engine.now() / 1e9)
-        made = partial(self._is_made, self._state.machines.openings())
+        made = partial(self._is_made, self._state.machines.openings(), self._state.busy)
         # snapshot() may run on this thread and hang, so another thread must report that.
         returned = self._tasks.background.watch(HANGS, lambda: self.failures.add(BLOCKED))
         try:
@@ -397,7 +419,7 @@ class CheckpointManager:
                 )
         return None
 
-    def _is_made(self, openings: int, manifest: Manifest | None, error: BaseException | None) -> None:
+    def _is_made(self, openings: int, busy: int, manifest: Manifest | None, error: BaseException | None) -> None:
         self._progress.end()
         self._schedule.note_end(manifest is not None)
         if self.closed:
@@ -433,6 +455,8 @@ class CheckpointManager:
             )
             self.failures.clear()
             self._keep(manifest)
+            self._saved = busy
+            self._note_saving()
         self._tell_engine()
         self._answer_callers(manifest, error)
 
@@ -590,6 +614,7 @@ class CheckpointManager:
         self._maker.close()
         self.store.reading.break_off(CLOSED)
         self._schedule.note_newest(None)
+        self._schedule.note_saving(self._save_replay, 0)
         self._fetch_instead = lambda applies: False  # the fetcher and this object would keep each other alive
         self.retention.server.close()
 

@@ -20,6 +20,7 @@ always imports the main script, and refuses to work in daemonic processes. Only 
 
 from __future__ import annotations
 
+import gc
 import os
 import runpy
 import signal
@@ -48,6 +49,7 @@ from paxos.checkpoints.same_code import Code
 from paxos.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.children import search_path
 from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, error_repr, error_text
+from paxos.garbage import freeze_if_slow
 from paxos.kernel import offer_to_oom_killer, process_work
 from paxos.log._data_dir import DataDir
 from paxos.log._files import Files
@@ -321,6 +323,7 @@ def _serve(connection: Connection) -> None:
     """The main function of the child process. It does not return."""
     global _child
     _child = True
+    gc.callbacks.append(freeze_if_slow)
     # Ctrl-C also sends SIGINT to this process. Only the parent reacts to it.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     parent, sys.argv, main, nice = connection.recv()

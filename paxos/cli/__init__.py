@@ -17,6 +17,8 @@ import importlib
 import sys
 from collections.abc import Sequence
 
+from paxos.garbage import freeze_if_slow
+
 __all__ = ["main"]
 
 
@@ -32,6 +34,8 @@ def _import_command() -> None:
         if sys.argv[1:] and sys.argv[1] in SUBCOMMANDS:
             importlib.import_module(f"paxos.cli.{sys.argv[1]}")
         gc.freeze()
+        if sys.argv[1:2] == ["run"]:
+            gc.callbacks.append(freeze_if_slow)
     finally:
         gc.enable()
 

@@ -20,6 +20,7 @@ from paxos.cli.app_option import load_app
 from paxos.cli.node_settings import REDIS, SQL, Settings, settings_options
 from paxos.cli.run_process import Say, keep_running, opened, raise_file_limit, run, until
 from paxos.config import all_loopback
+from paxos.garbage import unfreeze
 from paxos.kv import KvStateMachine
 from paxos.server.endpoint import make_folder_above
 
@@ -70,6 +71,8 @@ async def serve(settings: Settings, machines: dict[str, Any], say: Say, stop: as
                     stack.push_async_callback(port.close)
                 upkeep = [port.look_after(node)] if port else []
                 await keep_running(node, settings, (stop, again), _get_ready(node, settings, missing, say), *upkeep)
+        if again.is_set():
+            unfreeze()
 
 
 async def _get_ready(node: paxos.Node, settings: Settings, missing: dict[str, str], say: Say) -> None:

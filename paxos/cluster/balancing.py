@@ -59,17 +59,22 @@ class Balancer:
         first.peers.on(SpareMe, lambda node, message: self._spared.update({node: engine.now() + SPARED}))
         first.peers.on(Appointed, self._note_appointment)
 
-    def balance(self, active: bool) -> None:
+    def note_second(self, active: bool) -> None:
         """Call this every second. ``active`` says whether a leadership may have changed."""
-        now = self._engine.now()
-        if now >= self._measure_at:
-            self._measure_at = now + PERIOD
-            active |= self._measure()
-        up, declining = self._willing(), self._scores.declining()
+        if active:
+            self._balanced_for = None
         if self._scores.measure():
             sets = {row.voters for row in self._table.rows.values() if self._first.node_id in row.voters}
-            self._scores.compare(sets | {self._voters(0)} if self._first.leads() else sets, up)
+            self._scores.compare(sets | {self._voters(0)} if self._first.leads() else sets, self._willing())
         self._leave()
+
+    def balance(self, _first: Group) -> None:
+        """Is a step of upkeep, at most once in a second."""
+        now, active = self._engine.now(), False
+        if now >= self._measure_at:
+            self._measure_at = now + PERIOD
+            active = self._measure()
+        up, declining = self._willing(), self._scores.declining()
         if (up, declining) != self._balanced_for or active:
             self._balanced_for = up, declining
             pools: dict[Voters, dict[int, Group]] = {}

@@ -30,6 +30,7 @@ cdef class Receiver:
     cdef public uint32_t checksum
     cdef public int64_t applied
     cdef public int64_t since
+    cdef public int64_t busy
     cdef public uint32_t machine
     cdef public object apply_batch
     cdef public Callers callers

@@ -81,6 +81,8 @@ class Receiver:
     chained: bool
     #: A state machine may have applied this instance before the process started, but no later one.
     since: int
+    #: For how many ns this process has applied instances of the group.
+    busy: int
     #: The id of the first state machine.
     machine: int
     #: The method of the only state machine. None: all values take the general path.

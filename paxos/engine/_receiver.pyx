@@ -237,6 +237,7 @@ cdef class Receiver:
         finally:
             command_timer_use(None)
         self.ended = clock_now(&meter.clock)
+        self.busy += self.ended - self.begun
         if not apart:
             meter.ran(self.begun, self.ended)
         self.callers.applied(self.begun, self.ended, count, command_timer)
@@ -317,6 +318,7 @@ cdef class Receiver:
         self.checksum = <uint32_t>e.a
         self.chained = True
         now = clock_now(&d.clock)
+        self.busy += now - begun
         meter.ran(begun, now)
         if meter.counts or now - begun >= meter.notable:
             self.callers.applied(begun, now, len(values), meter.command_timer)

@@ -38,8 +38,6 @@ ALONE_NS: Final = 10 * 10**9
 #: The time between two samples is at least this many times as long as a sample takes: in a busy group, and in an idle one.
 SPACING: Final = 100
 IDLE_SPACING: Final = 10
-#: The busy groups of a node share that time, as if they were one state. This delays a sample by at most so many ns.
-SHARED_NS: Final = 30 * 10**9
 #: The time limit for a record, in seconds.
 TIMEOUT: Final = 10.0
 #: The bytes of a record without its samples are below this number.
@@ -65,14 +63,26 @@ class _Round:
         self.proposed: Future[Any] | None = None
         #: The number of questions in a row after which the nodes differed, but no majority agreed.
         self.undecided = 0
-        #: The number of other groups of this node that are busy.
-        self.others = 0
+        #: The samples for the record of a busy group.
+        self.samples: Samples = []
+        #: Whether the record must not wait for a proposal.
+        self.hurried = False
 
 
 class Checks:
     """Compares the checksums of one group with those of the other nodes. Use it on the applying thread only."""
 
-    __slots__ = ("_applier", "_engine", "_objections", "_peers", "_proposals", "_results", "_round", "_sampled")
+    __slots__ = (
+        "_applier",
+        "_cost",
+        "_engine",
+        "_objections",
+        "_peers",
+        "_proposals",
+        "_results",
+        "_round",
+        "_sampled",
+    )
 
     def __init__(
         self,
@@ -88,6 +98,7 @@ class Checks:
         self._results = applier.machines.results
         self._round: _Round | None = None
         self._sampled = 0  # the time at which this node has last chosen a sample
+        self._cost = 0
         self._objections: _Objections | None = None
         peers.on(Objection, self._on_objection)
         peers.on(AskResults, self._on_question)
@@ -119,10 +130,10 @@ class Checks:
 
     # -- the leader
 
-    def step(self, leads: bool, others: int) -> bool:
-        """Call this about once in a second after the group had events. Returns whether another step must follow.
+    def step(self, leads: bool, hurried: bool) -> bool:
+        """Call this at most once in a second after the group had events. Returns whether another step must follow.
 
-        ``others`` is the number of other busy groups of this node.
+        ``hurried``: a node seems to differ, so the check waits for nothing.
         """
         applier, results = self._applier, self._results
         self.follow_objections()
@@ -134,12 +145,12 @@ class Checks:
                 self._round.asked = self._round.proposed = None
             return False
         round_, now = self._present_round(), self._engine.now()
-        round_.others = others
+        round_.hurried = hurried
         if round_.applied != applier.applied:
             round_.applied, round_.moved = applier.applied, now
-        idle = now - round_.moved >= IDLE
+        idle = now - round_.moved >= IDLE and (not hurried or self._may_sample(IDLE_SPACING))
         if round_.proposed is not None and not round_.proposed.done():
-            if not (idle or applier.applied - round_.first >= ALONE_AFTER or now - round_.begun >= ALONE_NS):
+            if not (idle or hurried or applier.applied - round_.first >= ALONE_AFTER or now - round_.begun >= ALONE_NS):
                 return True
             if (rider := self._proposals.call_back_rider()) is None:
                 return True  # the record is under way
@@ -150,16 +161,19 @@ class Checks:
         if idle:  # this may be the last record for a long time, so it waits until it may have a sample
             due = round_.asked is not None or self._may_sample(IDLE_SPACING)
         else:
-            due = round_.moved == now and now - round_.begun >= BUSY
+            due = hurried or (round_.moved == now and now - round_.begun >= BUSY)
         if due and not applier.suspended and applier.failed_calls.sure(results.first) >= results.first:
             self._ask(round_, idle)
         return True
 
-    def _may_sample(self, spacing: int, others: int = 0) -> bool:
-        if self._results.sample_wanted:
-            spacing, others = IDLE_SPACING, 0
-        pause = spacing * self._results.cost
-        return self._engine.now() - self._sampled >= pause + min(others * pause, SHARED_NS)
+    def _may_sample(self, spacing: int) -> bool:
+        spacing = IDLE_SPACING if self._results.sample_wanted else spacing
+        return self._engine.now() - self._sampled >= spacing * self._results.cost
+
+    def take_cost(self) -> int:
+        """Returns the ns that the sample of the last step will cost when its record is applied, once."""
+        cost, self._cost = self._cost, 0
+        return cost
 
     def _choose(self) -> Samples:
         if not self._results.tally.used:
@@ -172,6 +186,11 @@ class Checks:
         if round_.asked is None or round_.asked.end != end:
             assert self._results.revision is not None
             round_.asked = AskResults(self._results.revision, [], end, self._choose() if idle else [])
+        if not (idle or round_.hurried or round_.samples) and self._may_sample(SPACING):
+            round_.samples, self._cost = (
+                self._choose(),
+                self._results.cost,
+            )  # now, so that the budget of upkeep pays for it
         self._compute(round_.asked, partial(self._send_question, round_, round_.asked))
 
     def _send_question(self, round_: _Round, question: AskResults) -> None:
@@ -202,11 +221,9 @@ class Checks:
                 values.append(value if count >= majority else None)
             agreed.append(Checksums(*own.key, *values))
         round_.asked = None
-        samples = (
-            question.samples if question.end else self._choose() if self._may_sample(SPACING, round_.others) else []
-        )
+        samples = question.samples if question.end else round_.samples
         record = Check(round_.first, question.revision, samples, agreed)
-        self._propose(round_, record.encode(), ride=not question.end)
+        self._propose(round_, record.encode(), ride=not (question.end or round_.hurried))
 
     def _propose(self, round_: _Round, record: bytes, *, ride: bool) -> None:
         outcome: Future[Any] = Future()

@@ -32,6 +32,7 @@ from paxos.engine.engine_events import (
     ReadAnswer,
 )
 from paxos.errors import Diverged, OutcomeUnknown, PaxosError
+from paxos.garbage import unfreeze
 from paxos.group.applier import Applier
 from paxos.group.checks import Checks
 from paxos.group.divergence import Divergence
@@ -525,6 +526,7 @@ class Group:
         self.publisher.end()
         if gone is not node_closed:  # the node runs on, so nobody else wakes those who wait for the next leader
             self.leadership.heard(0, False)
+            unfreeze()
         self.leadership.end()
         self.members.close()
         self.tasks.close(self.state.gone)

@@ -6,6 +6,7 @@ the engine's clock. So in the simulator, only simulated time counts.
 
 from __future__ import annotations
 
+import gc
 import logging
 from collections import deque
 from typing import Final, NamedTuple
@@ -16,6 +17,7 @@ from paxos.alarm import Alarms
 from paxos.engine._meter import Meter
 from paxos.engine._node_engine import NodeEngine
 from paxos.errors import group_title
+from paxos.garbage import freeze_if_slow
 
 #: For this long after a line, only a call that is twice as slow gets a line.
 QUIET: Final = 5 * 10**9
@@ -32,6 +34,7 @@ PARTS: Final = {
 CONVERSION: Final = "the conversion of the state"
 #: The advice for each cause of a delay.
 CAUSES: Final = PARTS | {CONVERSION: "Nothing: an upgrade converts the state only once"}
+_COLLECTED: Final = "; the garbage collector has just walked all objects (if they are many, use tables or gc.freeze())"
 _LARGE_ROW: Final = ", and used a row of {:,} bytes in {} (split such a row: give the table a key of two parts)"
 
 
@@ -65,6 +68,8 @@ class SlowCall(Struct, frozen=True):
     command: SlowCommand | None
     #: Whether the call has ended without a result.
     failed: bool
+    #: Whether a full garbage collection has run at about the time of the call, and may be the cause.
+    collected: bool = False
 
     @property
     def cause(self) -> str:
@@ -75,7 +80,8 @@ class SlowCall(Struct, frozen=True):
         parts = [f"{name} {'unknown' if took is None else f'{took:.3f} s'}" for name, took in self.parts.items()]
         ending, command = " and failed" if self.failed else "", f"; {self.command}" if self.command else ""
         group = f" in group {self.group!r}" if self.group else ""
-        return f"a slow {self.kind}{group} took {self.seconds:.3f} s{ending}: {', '.join(parts)}{command}"
+        hint = _COLLECTED if self.collected and self.cause not in ("log write", "other nodes") else ""
+        return f"a slow {self.kind}{group} took {self.seconds:.3f} s{ending}: {', '.join(parts)}{command}{hint}"
 
 
 class Slowness(Struct, frozen=True):
@@ -107,7 +113,7 @@ class SlowCalls:
     Any thread may call ``recent`` and ``ran``. Use the other methods on the applying thread.
     """
 
-    def __init__(self, engine: NodeEngine, limit: float, alarms: Alarms) -> None:
+    def __init__(self, engine: NodeEngine, limit: float, alarms: Alarms, simulated: bool) -> None:
         self.meter: Meter = engine.new_meter()
         self._engine = engine
         self._alarms = alarms
@@ -119,6 +125,12 @@ class SlowCalls:
         self._calls: deque[tuple[int, SlowCall]] = deque(maxlen=8)
         self._notable: deque[tuple[int, bool, SlowCommand]] = deque(maxlen=64)
         self._commands: deque[tuple[int, SlowCommand]] = deque(maxlen=256)
+        self._simulated = simulated
+        self._collections = deque([self._full_collections()], maxlen=2)  # at the last two calls of `end_quiet`
+
+    def _full_collections(self) -> int:
+        """Counts those that can delay a call. To time them, the library would have to change the collector of its host."""
+        return 0 if self._simulated or freeze_if_slow in gc.callbacks else int(gc.get_stats()[2]["collections"])
 
     def measure(self) -> Meter:
         """Makes all groups count their proposals and values from now on, for the metrics. Any thread may call this."""
@@ -140,6 +152,7 @@ class SlowCalls:
 
         The distance between the nodes explains ``usual`` seconds, so a shorter call is not slow.
         """
+        self._collections.append(self._full_collections())
         if self._logged_at is None or self._engine.now() - self._logged_at >= QUIET:
             self._logged_at = None
             self.meter.limit = max(self._limit, int(usual * 1e9))
@@ -195,8 +208,9 @@ class SlowCalls:
         self.meter.limit = 2 * took
         causes = [each for at, apart, each in self._notable.copy() if at > since and (each.group == group or not apart)]
         seconds = {name: None if part is None else part / 1e9 for name, part in parts.items()}
+        command = max(causes, key=lambda each: each.seconds, default=None)
         call = SlowCall(
-            group, kind, took / 1e9, seconds, max(causes, key=lambda each: each.seconds, default=None), failed
+            group, kind, took / 1e9, seconds, command, failed, self._full_collections() > self._collections[0]
         )
         self._calls.append((now, call))
         self._alarms.log(logging.WARNING, "%s", call)

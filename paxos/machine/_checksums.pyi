@@ -3,6 +3,8 @@
 from typing_extensions import disjoint_base
 
 __test__: dict[str, str]
+#: A tally remembers its total after this many instances with results.
+REMEMBERED: int
 
 def checksum_of(value: object) -> int:
     """Returns a checksum of 32 bits.
@@ -27,9 +29,14 @@ class Tally:
     used: bool
     #: This instance must not take the fast path, because a comparison follows it. -1: there is none.
     stop_at: int
-    def add(self, instance: int, machine: int, results: list[object], typed: bool) -> int:
+    def add(self, instance: int, machine: int, results: list[object], typed: bool, event: int = 0) -> int:
         """Adds the results of one state machine for one instance, as :func:`checksum_of` counts them.
 
         A container with more than 4096 items counts only with its length. If ``typed``, a result that begins with the byte
-        0xC1 counts only with its first 5 bytes.
+        0xC1 counts only with its first 5 bytes. An event counts with its number in place of the instance.
         """
+
+    def total_before(self, end: int) -> int | None:
+        """Returns the total after the last results below the instance ``end``, or None if it is not remembered."""
+
+    def forget_totals(self) -> None: ...

@@ -143,6 +143,9 @@ cdef uint64_t _of_container(object value, Py_ssize_t items, int depth) except? 0
     return _mix(state, unordered)
 
 
+REMEMBERED = <int>HISTORY
+
+
 def checksum_of(value):
     return _fold(_of(value, 1 << 24, 0))
 
@@ -154,13 +157,13 @@ cdef class Tally:
         self.enabled = self.known = enabled
         self.stop_at = -1
 
-    cpdef int add(self, uint64_t instance, uint32_t machine, list results, bint typed) except -1:
+    cpdef int add(self, uint64_t instance, uint32_t machine, list results, bint typed, uint64_t event=0) except -1:
         if not results:
             return 0
         self.used = True
         if not self.known:
             return 0
-        cdef uint64_t state = _mix(_mix(1, instance), machine)
+        cdef uint64_t state = _mix(_mix(1, event if event else instance), machine)
         for result in results:
             if (typed and type(result) is bytes and PyBytes_GET_SIZE(result) > SHORT_BYTES
                     and <uint8_t>PyBytes_AS_STRING(result)[0] == SHORT_FORM):
@@ -168,4 +171,17 @@ cdef class Tally:
             else:
                 state = _mix(state, _of(result, ITEMS, 0))
         self.total += _fold(state)  # a sum, because nodes may call the state machines of an instance in another order
+        if self.noted == 0 or self.instances[self.noted % HISTORY] != instance:
+            self.noted += 1
+        self.instances[self.noted % HISTORY], self.totals[self.noted % HISTORY] = instance, self.total
         return 0
+
+    def forget_totals(self):
+        self.noted = 0
+
+    def total_before(self, uint64_t end):
+        cdef uint64_t back
+        for back in range(min(self.noted, <uint64_t>HISTORY) if self.known else 0):
+            if self.instances[(self.noted - back) % HISTORY] < end:
+                return self.totals[(self.noted - back) % HISTORY]
+        return None

@@ -98,6 +98,11 @@ def take(machine: StateMachine, chosen: bytes) -> int | None:
         return None
 
 
+def has_samples(machine: StateMachine) -> bool:
+    """Whether a state machine has a comparable state."""
+    return _is_in_attributes(root := serving(machine)) or _has_own_digest(root)
+
+
 def is_small(machine: StateMachine) -> bool:
     """Whether the library writes the snapshots of a state machine, and its state is no larger than a sample."""
     root = serving(machine)

@@ -35,6 +35,7 @@ OF_NODE: Final = {
     "network_sent_bytes_total": "Bytes sent to other nodes.",
     "network_received_bytes_total": "Bytes received from other nodes.",
     "refused_frames_total": "Refused frames and connections, by `reason`.",
+    "comparison_lag_seconds": "Age of the oldest state that the nodes have not compared yet.",
     "archive_lag_seconds": "Age of the oldest write that the archive could not restore. 0 also without an archive.",
     "certificate_expiry_time_seconds": "First end of a certificate of any port, in seconds since the epoch. 0: none.",
     "groups": "Groups on this node, with the first one, by `state`: failed, no_leader, behind, checkpoint_failed or ok. "

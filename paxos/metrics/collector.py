@@ -110,6 +110,7 @@ def _add_node(samples: _Samples, snapshot: NodeSnapshot, meter: Meter) -> None:
         scrubbed_bytes_total=status.scrubbed_bytes,
         network_sent_bytes_total=status.bytes_sent,
         network_received_bytes_total=status.bytes_received,
+        comparison_lag_seconds=status.comparison_lag,
         archive_lag_seconds=status.archive_lag or 0,
         certificate_expiry_time_seconds=status.certificate_expires,
     )

@@ -46,6 +46,7 @@ from paxos.members.current_members import KnownMembers
 from paxos.members.known_leader import Leadership
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.checkpoint_scheduler import CheckpointScheduler
+from paxos.node.comparisons import Comparisons
 from paxos.node.hangs import Hangs
 from paxos.node.last_checkpoints import Closing
 from paxos.node.log_budget import LogBudget
@@ -53,6 +54,7 @@ from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from paxos.node.shutdown_checksums import ShutdownChecksums
 from paxos.node.survey import Survey
+from paxos.node.upkeep import Upkeep
 from paxos.system.agreed import FIRST
 from paxos.system.folders import Folders
 from paxos.system.group_table import GroupRow, GroupTable
@@ -69,9 +71,10 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     """Returns a node that is not started yet; see :meth:`NodeRuntime.start`. Makes the state machines of the first group."""
     engine, background = platform.engine, platform.background
     running: dict[int, Group] = {}  # only Groups changes this dictionary
-    scheduler = CheckpointScheduler(engine, running)
+    upkeep = Upkeep(engine, running, background)
+    scheduler = CheckpointScheduler(engine, running, upkeep)
     shutdown_checksums = ShutdownChecksums(engine.group(0).files(), engine.incarnation, background)
-    slow = SlowCalls(engine, options.slow_call, alarms)
+    slow = SlowCalls(engine, options.slow_call, alarms, platform.simulated)
     changes = TableChanges()
     table = GroupTable(changes)
     backlog = None if platform.archive is None else Backlog(table, engine.now)
@@ -101,6 +104,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     )
     free_space = (lambda: 1 << 40) if platform.simulated else platform.free_space  # a simulated disk has no size
     archiver: Archiver | None = None  # it needs the survey, so it is made later
+    comparisons = Comparisons(running, upkeep)
     survey = Survey(
         groups,
         cluster.missing_voters,
@@ -111,6 +115,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         platform.policy,
         lambda: None if backlog is None else backlog.age(),
         lambda: None if archiver is None else archiver.archive_id(),
+        lambda: comparisons.lag,
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,
@@ -125,6 +130,8 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         groups,
         cluster,
         survey,
+        upkeep,
+        comparisons,
         scheduler,
         Balancer(first, table, running, tasks, Scores(first, options.priority)),
         scrub,

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from paxos.checkpoints.manager import CheckpointManager
 from paxos.engine._node_engine import NodeEngine
 from paxos.group.group import Group
 from paxos.node.trial_snapshots import TrialSnapshots
+from paxos.node.upkeep import Upkeep
 
-#: The largest number of timed checkpoints that begin in one second.
-TIMED: Final = 20
+#: About the ns that the applying thread needs to complete a small checkpoint.
+COMPLETION: Final = 500_000
 #: The largest number of groups that make a checkpoint at the same time.
 AT_ONCE: Final = 4
 #: The largest number of mirrors. All but one of them make no progress.
@@ -28,13 +29,17 @@ CHECKED_AT_ONCE: Final = 64
 SHRUNK_EVERY: Final = 10
 
 
+def _follow_shrinking(group: Group) -> None:
+    group.checkpoints.follow_shrinking()
+
+
 class CheckpointScheduler:
     """Gives the ``running`` groups their turns to make checkpoints. Use it on the applying thread only."""
 
-    def __init__(self, engine: NodeEngine, running: Mapping[int, Group]) -> None:
+    def __init__(self, engine: NodeEngine, running: Mapping[int, Group], upkeep: Upkeep) -> None:
         self._engine = engine
         self._running = running
-        self._untimed: list[int] = []  # groups that have their turn for a timed checkpoint before all others
+        self._upkeep = upkeep
         self._busy: list[Group] = []  # groups that make a checkpoint
         self._mirrored: dict[int, Group] = {}  # by id: the groups that make a checkpoint with a mirror
         self._promised: tuple[int, int] | None = None  # the id of the group that gets the next mirror, and until when
@@ -44,7 +49,7 @@ class CheckpointScheduler:
         #: The ids of the groups whose checkpoint waits until others are made, and whether it needs a mirror. The
         #: group that has waited longest comes first.
         self.waiting: dict[int, bool] = {}
-        self.trials = TrialSnapshots(running)
+        self._trials = TrialSnapshots()
 
     def oldest_log_user(self) -> CheckpointManager:
         """Returns the checkpoints of the group that needs the oldest part of the log."""
@@ -64,19 +69,18 @@ class CheckpointScheduler:
             self._unchecked.extend(self._running)
             self.start_waiting()
 
-    def start_timed(self) -> None:
-        """Begins some of the checkpoints that are due although the log is short. Call this every second."""
+    def start_timed(self, changed: Collection[int]) -> None:
+        """Queues the checkpoints that may be due although the log is short, and the trials. Call this every second."""
         self._seconds += 1
         if not self._seconds % SHRUNK_EVERY:
-            for stored in [group for group in self._running.values() if group.applier.marked is not None]:
-                stored.guard(stored.checkpoints.follow_shrinking)
-        if not self._running[0].checkpoints.timed:  # all groups have the same policy
-            return
-        self._untimed = self._untimed or list(self._running)
-        begun = 0
-        while self._untimed and begun < TIMED:
-            group = self._running.get(self._untimed.pop())
-            begun += group is not None and group.checkpoints.start_if_due()
+            self._upkeep.add(_follow_shrinking, [id_ for id_, group in self._running.items() if group.applier.marked])
+        self._upkeep.add(self._trials.step, changed)
+        self._upkeep.add(self._start_timed, changed)
+
+    def _start_timed(self, group: Group) -> bool:
+        if group.checkpoints.start_if_due():
+            self._upkeep.charge(COMPLETION)
+        return group.checkpoints.timed and group.checkpoints.newest <= group.applied
 
     def _crowded(self) -> bool:
         """Whether enough groups are making a checkpoint.

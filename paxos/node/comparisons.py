@@ -1,72 +1,116 @@
-"""Decides when the groups compare their values and results with those of other nodes: a few in each second."""
+"""Decides when the groups compare their values, results and states with those of other nodes (rule 19).
+
+These checks wait for the budget of upkeep, which may take minutes with many groups. So each node also sends the checksums of all
+its changed groups to each peer, in one message a second. A difference there decides nothing. It only makes the checks urgent.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from functools import partial
+import itertools
+from collections.abc import Iterable, Mapping
 from typing import Final
-from weakref import WeakSet
 
 from paxos.group.group import Group
+from paxos.machine._checksums import REMEMBERED
+from paxos.node.upkeep import Upkeep
+from paxos.tasks.messages import MOST_CHECKSUMS, GroupChecksums, LatestChecksums
 
-#: The largest number of groups that begin a comparison in one second.
-MOST: Final = 50
-#: The largest number of groups whose leader does a step of the check of results in one second. A record takes two or three.
-MOST_STEPS: Final = 200
+#: The checks of a group stay urgent for this many ns after a difference, or after a request for a sample.
+URGENT: Final = 10 * 10**9
+#: About the ns that a node needs for the messages and the record that follow a step.
+ANSWERS: Final = 100_000
 
 
 class Comparisons:
-    """Gives each of the ``running`` groups with new values its turn. Use it on the applying thread only."""
+    """Begins the checks of the ``running`` groups. Use it on the applying thread only."""
 
-    def __init__(self, running: Mapping[int, Group]) -> None:
-        self._running = running
-        self._waiting: dict[int, None] = {}  # groups that may have values that no other node has confirmed
-        self._begun: list[int] = []  # groups whose comparison has begun in the last second
-        self._unchecked: dict[int, None] = {}  # groups whose log may lack checksums of results
-        self._due: WeakSet[Group] = WeakSet()  # groups whose step waits for a method of a state machine
-        self._others = 0  # the number of busy groups, less one
+    def __init__(self, running: Mapping[int, Group], upkeep: Upkeep) -> None:
+        self._running, self._upkeep, self._first = running, upkeep, running[0]
+        self._untold: dict[int, None] = {}
+        self._differing: dict[int, int] = {}  # by group: until when its checks are urgent
+        self._awaited: dict[int, int] = {}  # the same for groups whose sample the archive needs (rule 75)
+        self._found: set[int] = set()  # the differences that the other nodes have not heard of
+        self._uncompared: dict[int, tuple[int, int]] = {}  # by group, the oldest first: the time and the end of a state
+        #: The seconds for which the oldest state has waited for its comparison. Any thread may read it.
+        self.lag = 0.0
+        self._first.peers.on(LatestChecksums, self._on_checksums)
 
     def continue_with(self, active: Mapping[int, None]) -> None:
-        """Ends the comparisons of the last second, and begins others. The groups ``active`` may have new values."""
-        self._waiting |= active
-        self._unchecked |= active
-        self._others = max(len(active) - 1, 0)
-        self._check_some()
-        begun, self._begun = self._begun, []
-        for id_ in begun:
-            if (group := self._running.get(id_)) is not None:
-                group.applier.when_idle(partial(self._end, group))
-        for id_ in list(self._waiting):
-            if len(self._begun) >= MOST:
-                break
-            del self._waiting[id_]
-            if (group := self._running.get(id_)) is not None:
-                group.applier.when_idle(partial(self._begin, group))
+        """Call this once in a second. The groups ``active`` may have new values."""
+        now, named = self._first.engine.now(), [*filter(None, active)]
+        self._untold |= active
+        self._tell(now)
+        self._differing = {id_: until for id_, until in self._differing.items() if until > now}
+        self._awaited = {id_: until for id_, until in self._awaited.items() if until > now}
+        self._upkeep.add(self.check_results, [0, *self._differing, *self._awaited], urgent=True)
+        self._upkeep.add(self._check_values, self._differing, urgent=True)
+        self._upkeep.add(self._check_unless_urgent, named)
+        self._upkeep.add(self._check_values, [id_ for id_ in named if id_ not in self._differing])
+        waiting = (at for id_, (at, _) in self._uncompared.items() if id_ in self._running)
+        self.lag = (now - next(waiting, now)) / 1e9
 
-    def _check_some(self) -> None:
-        steps = 0
-        for id_ in list(self._unchecked):
-            del self._unchecked[id_]
-            if (group := self._running.get(id_)) is not None:
-                self.check_results(group)
-                if (steps := steps + group.leads()) >= MOST_STEPS:
-                    break
-
-    def check_results(self, group: Group) -> None:
+    def check_results(self, group: Group) -> bool:
         """Lets a group do the next step of its check of results."""
-        if group not in self._due:  # the steps of a group whose method hangs must not pile up
-            self._due.add(group)
-            group.applier.when_idle(partial(self._check, group))
+        if goes_on := group.checks.step(group.leads(), group.id in self._differing):
+            self._upkeep.charge(ANSWERS + (0 if group.applier.own_thread else group.checks.take_cost()))
+        return goes_on
 
-    def _check(self, group: Group) -> None:
-        self._due.discard(group)
-        if group.checks.step(group.leads(), self._others) and group.id:
-            self._unchecked[group.id] = None
+    def _check_unless_urgent(self, group: Group) -> bool:
+        return group.id in self._differing or group.id in self._awaited or self.check_results(group)
 
-    def _begin(self, group: Group) -> None:
-        if group.divergence.catch_up(group.applied + 1):
-            self._begun.append(group.id)
+    def _check_fast_group(self, group: Group) -> None:
+        """Has a queue of its own, because the checksums of such a group are out of date when they arrive."""
+        self._check_unless_urgent(group)
 
-    def _end(self, group: Group) -> None:
-        if group.divergence.catch_up(group.applied + 1):
-            self._waiting[group.id] = None
+    def _check_values(self, group: Group) -> bool:
+        if goes_on := group.divergence.catch_up(group.applied + 1):
+            self._upkeep.charge(3 * ANSWERS)
+        return goes_on
+
+    def _tell(self, now: int) -> None:
+        told: list[GroupChecksums] = []
+        for id_ in list(itertools.islice(self._untold, MOST_CHECKSUMS)):
+            del self._untold[id_]
+            if (group := self._running.get(id_)) is None or group.applier.stopped or not group.checks.enabled:
+                self._uncompared.pop(id_, None)
+                continue
+            results, end = group.applier.machines.results, group.applier.applied + 1
+            if id_ in self._uncompared and results.has_compared(self._uncompared[id_][1]):
+                del self._uncompared[id_]
+            if results.sample_wanted:
+                self._awaited[id_] = now + URGENT
+            if results.unrecorded:
+                self._uncompared.setdefault(id_, (now, end))
+                chain = None if group.applier.applying else group.applier.chain
+                told += [(id_, end, chain, results.first, *results.totals(end))] if id_ else []
+        if told or self._found:
+            revision = self._first.applier.machines.results.revision or 0
+            message = LatestChecksums(revision, told, sorted(self._found)[:MOST_CHECKSUMS])
+            self._first.peers.tell(self._first.engine.node.peers(), message)
+            self._found.clear()
+
+    def _on_checksums(self, node: int, message: LatestChecksums) -> None:
+        found, fast = [], []
+        for id_, end, chain, first, closed, total in message.groups:
+            if (group := self._running.get(id_)) is None or (applier := group.applier).stopped:
+                continue
+            results, ahead = applier.machines.results, applier.applied + 1 - end
+            if abs(ahead) >= REMEMBERED:
+                fast.append(id_)
+            if ahead == 0 and not applier.applying and _differ(applier.chain, chain):
+                found.append(id_)
+            elif ahead >= 0 and results.first == first and results.revision == message.revision:
+                own = results.totals(end)
+                if _differ(own[0], closed) or _differ(own[1], total):
+                    found.append(id_)
+        self._found.update(found)  # only the leader can begin a check
+        self._upkeep.add(self._check_fast_group, fast)
+        self._hurry([*found, *message.differing])
+
+    def _hurry(self, groups: Iterable[int]) -> None:
+        until = self._first.engine.now() + URGENT
+        self._differing |= {id_: until for id_ in groups if id_ and id_ in self._running}
+
+
+def _differ(own: int | None, other: int | None) -> bool:
+    return own != other and own is not None and other is not None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from paxos.group.group import Group
@@ -20,21 +20,18 @@ class KeyAlarms:
         self._running = running
         self._raised: set[int] = set()
 
-    def check(self, changed: Iterable[int]) -> None:
-        """Call this once in a second, with the ids of the groups that have applied values."""
-        for id_ in changed:
-            if (group := self._running.get(id_)) is None:
-                continue
-            keys = group.agreed.keys
-            if len(keys) < LOW * keys.limit:
-                self._raised.discard(id_)
-                group.alarms.end("many-keys")
-            elif len(keys) >= HIGH * keys.limit and id_ not in self._raised:
-                self._raised = {id_, *filter(self._running.__contains__, self._raised)}
-                group.alarms.sound(
-                    "many-keys",
-                    "the group keeps %d keys of execute(), and refuses new ones from %d on, or earlier for one user. "
-                    "Raise the limit with admin.set_key_limit(); a key takes 76 bytes on each node. A shorter "
-                    "admin.set_key_lifetime() helps only for new keys",
-                    len(keys), keys.limit, level=logging.WARNING,
-                )  # fmt: skip
+    def check(self, group: Group) -> None:
+        """Is a step of upkeep for a group that may have new values."""
+        id_, keys = group.id, group.agreed.keys
+        if len(keys) < LOW * keys.limit:
+            self._raised.discard(id_)
+            group.alarms.end("many-keys")
+        elif len(keys) >= HIGH * keys.limit and id_ not in self._raised:
+            self._raised = {id_, *filter(self._running.__contains__, self._raised)}
+            group.alarms.sound(
+                "many-keys",
+                "the group keeps %d keys of execute(), and refuses new ones from %d on, or earlier for one user. "
+                "Raise the limit with admin.set_key_limit(); a key takes 76 bytes on each node. A shorter "
+                "admin.set_key_lifetime() helps only for new keys",
+                len(keys), keys.limit, level=logging.WARNING,
+            )  # fmt: skip

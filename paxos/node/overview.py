@@ -59,6 +59,7 @@ class MemberView(Struct, frozen=True):
     links: list[LinkFact] | None = None  #: to the members that it reaches
     archive_lag: float | None = None  #: seconds; also None without an archive
     archive_id: int | None = None  #: equal for members that share an archive; also None until it has reached one
+    comparison_lag: float | None = None  #: seconds
 
 
 class GroupView(Struct, frozen=True):
@@ -193,7 +194,7 @@ def _member(member: Member, configured: str, connected: bool, facts: Facts | Non
     return MemberView(
         *known, True, printable(facts.release), facts.lag, facts.leads, facts.disk_free, facts.log_write,
         facts.certificate_expires or None, facts.code and [*map(printable, facts.code)], facts.links, facts.archive_lag,
-        facts.archive_id,
+        facts.archive_id, facts.comparison_lag,
     )  # fmt: skip
 
 

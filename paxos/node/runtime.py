@@ -35,6 +35,7 @@ from paxos.node.platform import Platform
 from paxos.node.shutdown_checksums import ShutdownChecksums
 from paxos.node.state_machine_figures import Reports
 from paxos.node.survey import Survey
+from paxos.node.upkeep import Upkeep
 from paxos.status import NodeStatus
 from paxos.tasks.runner import Tasks
 
@@ -93,6 +94,8 @@ class NodeRuntime:
         groups: Groups,
         cluster: Cluster,
         survey: Survey,
+        upkeep: Upkeep,
+        comparisons: Comparisons,
         scheduler: CheckpointScheduler,
         balancer: Balancer,
         scrub: Scrub,
@@ -112,6 +115,7 @@ class NodeRuntime:
         self.lookups = Lookups(groups, tasks)
         self.cluster = cluster
         self.survey = survey
+        self._upkeep = upkeep
         self._scheduler = scheduler
         self.balancer = balancer
         self._scrub = scrub
@@ -119,10 +123,9 @@ class NodeRuntime:
         self._hangs = hangs
         self._shutdown_checksums = shutdown_checksums
         self._closing = closing
-        self._comparisons = Comparisons(groups.running)
+        self._comparisons = comparisons
         self._key_alarms = KeyAlarms(groups.running)
-        self.reports = Reports(groups.running)
-        self._appliers = groups.appliers
+        self.reports = Reports(upkeep)
         # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
         self._unhandled: deque[tuple[int, list[Event] | None]] = deque()
         # These have the ids of groups as keys. An idle group is in neither of them, so the regular work costs nothing for it.
@@ -150,13 +153,13 @@ class NodeRuntime:
 
         Returns the number of groups that have applied values on the fast path.
         """
-        engine = self.engine
+        engine, appliers = self.engine, self.groups.appliers
         applied: dict[int, None] = {}
         if not self._unhandled:
             events: dict[int, list[Event]] = {}
-            limit = VALUES_OF_ONE if len(self._appliers) == 1 else VALUES_OF_MANY
+            limit = VALUES_OF_ONE if len(appliers) == 1 else VALUES_OF_MANY
             try:
-                engine.drain_groups(limit, events, self._appliers, applied)
+                engine.drain_groups(limit, events, appliers, applied)
             except MemoryError as error:
                 for group in self.groups.running.values():
                     group.out_of_memory(error)
@@ -269,30 +272,30 @@ class NodeRuntime:
         if not self.first.closed:
             for group in [group for group in self.groups.running.values() if group.publisher.feeds]:
                 group.guard(group.publisher.check)
-            self.cluster.versions.timestamps.check_clocks(self._active | self._written)
-            self._key_alarms.check(self._active | self._written)
-            self.reports.check(self._active | self._written)
-            self._scheduler.trials.check(self._active | self._written)
+            changed = self._active | self._written
+            self.cluster.versions.timestamps.check_clocks(changed)
+            self._upkeep.add(self._key_alarms.check, changed)
+            self.reports.check(changed)
             if self.archiver is not None:
-                self.first.guard(self.archiver.step, self._active | self._written)
+                self.first.guard(self.archiver.step, changed)
             self.survey.note_log_writes()
             self.survey.check_other_clusters()
             self.first.guard(self.survey.room.report)
-            self._scheduler.start_timed()
+            self._scheduler.start_timed(changed)
             self.first.guard(self._scheduler.start_if_due)  # the log may be long although no values arrive
             self.first.guard(self._log_budget.check)
             self.first.applier.when_idle(self._tend_groups)  # the table of groups is a state machine of the first group
+            self._upkeep.tick()
 
     def _tend_groups(self) -> None:
         """Compares the values of the named groups, and adapts their members. Then places the leaders of all groups."""
         active, written = self._active | self.groups.take_changed(), self._written
         self._active, self._written = {}, {}
-        self._comparisons.check_results(self.first)
+        self._comparisons.continue_with(written | active)
         active.pop(0, None)
-        written.pop(0, None)
-        self._in_burst(partial(self._comparisons.continue_with, written | active))
         self.cluster.tend_members(active)
-        self.balancer.balance(bool(active))
+        self.balancer.note_second(bool(active))
+        self._upkeep.add(self.balancer.balance, [0])
 
     # -- any thread
 
@@ -332,7 +335,7 @@ class NodeRuntime:
             stored_bytes=checkpoints.stored_bytes(), room_to_grow=grow, room_to_change=change,
             subscribers=len(group.publisher.feeds), epoch=agreed.epoch, hangs=group.state.hangs,
             certificate_expires=0 if group.id else self.survey.certificates.expires,
-            archive_lag=self.survey.archive_lag(), paused=agreed.context.paused,
+            archive_lag=self.survey.archive_lag(), paused=agreed.context.paused, comparison_lag=self._comparisons.lag,
         )  # fmt: skip
 
     # -- the end: `settle`, `refuse_calls`, `note_shutdown_checksums`, `stop`, then the owner stops the engine, then `close`

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Mapping
-from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
 
 from paxos.group.group import Group
 from paxos.machine.statemachine import StateMachine, unwrapped
+from paxos.node.upkeep import Upkeep
 
 #: Seconds between two calls in an idle group. Its files may change without values.
 _IDLE: Final = 10
@@ -21,10 +21,8 @@ class _Report:
     def __init__(self) -> None:
         self.figures: dict[str, float] = {}
         self.warned: set[int] = set()
-        self.due = False
 
     def renew(self, group: Group) -> None:
-        self.due = False
         if group.state.serves:
             try:
                 self._ask(group)
@@ -58,10 +56,10 @@ def _has_report(group: Group) -> bool:
 
 
 class Reports:
-    """Calls ``local_status`` in the ``running`` groups of a node."""
+    """Calls ``local_status`` in the groups of a node."""
 
-    def __init__(self, running: Mapping[int, Group]) -> None:
-        self._running = running
+    def __init__(self, upkeep: Upkeep) -> None:
+        self._upkeep = upkeep
         self._reports: WeakKeyDictionary[Group, _Report | None] = WeakKeyDictionary()
         self._reporting: set[int] = set()  # the ids of the groups that have a report
         self._checks = 0
@@ -69,16 +67,17 @@ class Reports:
     def check(self, changed: Collection[int]) -> None:
         """Call this once in a second, with the ids of the groups that have applied values."""
         self._checks += 1
-        for id_ in changed if self._checks % _IDLE else [*changed, *sorted(self._reporting.difference(changed))]:
-            if (group := self._running.get(id_)) is None:
-                self._reporting.discard(id_)
-                continue
-            if group not in self._reports:
-                self._reports[group] = _Report() if _has_report(group) else None
-            if (report := self._reports[group]) is not None and not report.due:
-                report.due = True
-                self._reporting.add(id_)
-                group.applier.when_idle(partial(report.renew, group))
+        self._upkeep.add(self._renew, changed)
+        if not self._checks % _IDLE:
+            self._upkeep.add(self._renew, sorted(self._reporting))
+            self._reporting.clear()
+
+    def _renew(self, group: Group) -> None:
+        if group not in self._reports:
+            self._reports[group] = _Report() if _has_report(group) else None
+        if (report := self._reports[group]) is not None:
+            self._reporting.add(group.id)
+            report.renew(group)
 
     def figures(self, group: Group) -> Mapping[str, float]:
         """Returns the last figures of a group. Any thread may call this."""

@@ -68,8 +68,9 @@ class Survey:
         policy: CheckpointPolicy,
         archive_lag: Callable[[], float | None],
         archive_id: Callable[[], int | None],
+        comparison_lag: Callable[[], float],
     ) -> None:
-        self.archive_lag, self._archive_id = archive_lag, archive_id
+        self.archive_lag, self._archive_id, self._comparison_lag = archive_lag, archive_id, comparison_lag
         self._engine = groups.first.engine.node
         self._free_space = free_space
         self.room = Room(groups.running, policy, self.disk_free)
@@ -175,7 +176,7 @@ class Survey:
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
             {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(), self._code(),
             [LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
-            self._obstacles(), sorted(paused)[:MOST_FACTS], self.archive_lag(), self._archive_id(),
+            self._obstacles(), sorted(paused)[:MOST_FACTS], self.archive_lag(), self._archive_id(), self._comparison_lag(),
         )  # fmt: skip
 
     def _code(self) -> list[str] | None:

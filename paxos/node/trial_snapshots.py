@@ -1,13 +1,10 @@
-"""Tries the snapshots of small typed states. So the author hears at once of a value that no checkpoint can hold."""
+"""Tries the snapshots of small typed states. So the author soon hears of a value that no checkpoint can hold."""
 
 from __future__ import annotations
 
-import itertools
 import types
-from collections.abc import Mapping
-from functools import partial
 from typing import Final
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakKeyDictionary
 
 from paxos.errors import error_text
 from paxos.group.group import Group
@@ -15,31 +12,27 @@ from paxos.machine.replicated import begin_snapshot
 from paxos.machine.samples import is_small
 from paxos.machine.statemachine import unwrapped
 
-#: The largest number of groups that are tried in one second.
-MOST: Final = 10
 _NOWHERE: Final = types.SimpleNamespace(write=len)
 
 
 class TrialSnapshots:
-    """Gives each of the ``running`` groups with new values its turn. Use it on the applying thread only."""
+    """Tries each group after 1, 2, 4, 8 and so on seconds with new values. Use it on the applying thread only."""
 
-    def __init__(self, running: Mapping[int, Group]) -> None:
-        self._running = running
-        self._waiting: dict[int, None] = {}
-        self._due: WeakSet[Group] = WeakSet()  # groups whose trial waits for a method of a state machine
+    def __init__(self) -> None:
+        self._changes: WeakKeyDictionary[Group, tuple[int, int]] = (
+            WeakKeyDictionary()
+        )  # their number, and the last instance
         self._failed: WeakKeyDictionary[Group, str] = WeakKeyDictionary()  # why the last trial of a group has failed
 
-    def check(self, changed: Mapping[int, None]) -> None:
-        """Call this once in a second, with the ids of the groups that have applied values."""
-        self._waiting |= changed
-        for id_ in list(itertools.islice(self._waiting, MOST)):
-            del self._waiting[id_]
-            if (group := self._running.get(id_)) is not None and group not in self._due:
-                self._due.add(group)
-                group.applier.when_idle(partial(self._try, group))
+    def step(self, group: Group) -> None:
+        """Is a step of upkeep for a group that may have new values."""
+        count, applied = self._changes.get(group, (0, -1))
+        if applied != group.applied:
+            self._changes[group] = count + 1, group.applied
+            if (count + 1).bit_count() == 1 or group.checkpoints.failures.last is not None:
+                self._try(group)
 
     def _try(self, group: Group) -> None:
-        self._due.discard(group)
         failures = group.checkpoints.failures
         if not group.state.serves or failures.last not in (None, self._failed.get(group)):
             return  # a real checkpoint has failed, and only a real one ends that alarm

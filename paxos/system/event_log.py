@@ -65,7 +65,7 @@ class EventLog:
         """Is the :data:`paxos.machine.events.Record` of a state machine, once it has ``machine``."""
         self.end = number = self.end + 1
         entry = number, self._context.instance, machine, topic, data
-        self._tally.add(number, machine, [topic, data], True)
+        self._tally.add(max(entry[1], 0), machine, [topic, data], True, number)
         self._entries.append(entry)
         self._size += len(topic) + len(data) + EACH_EVENT
         if self._size > self.limit:

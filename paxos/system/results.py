@@ -139,6 +139,17 @@ class Results:
         recorded = self.first if self.closed is None else self.closed.first
         return end <= recorded and (end <= self._sampled or not self.choose(end, room))
 
+    def has_compared(self, end: int) -> bool:
+        """Whether a record has the state after ``end`` instances or a later one, or will never have it."""
+        if end <= self._sampled or not self.unrecorded:
+            return True
+        return end <= self.first and not any([samples.has_samples(unwrapped(each)) for each in self._machines.values()])
+
+    def totals(self, end: int) -> tuple[int | None, int | None]:
+        """Returns the checksums of the results that no record has: in the closed range, and in the open one up to ``end``."""
+        closed = self.closed  # another thread may apply meanwhile
+        return None if closed is None else closed.results, self.tally.total_before(end)
+
     def want_sample(self) -> None:
         """Makes a check with a sample due, even if no value has come since the last check."""
         self.sample_wanted = True
@@ -154,7 +165,8 @@ class Results:
             self.void()
             return
         self.tally.used = True
-        if self.tally.known:
+        if self.tally.known and total:
+            self.tally.forget_totals()
             self.tally.total = (self.tally.total + total) & 0xFFFF_FFFF
 
     # -- samples
@@ -272,6 +284,7 @@ class Results:
 
     def _begin(self, first: int, used: bool, total: int | None) -> None:
         self.first, self._newest = first, None
+        self.tally.forget_totals()
         self.tally.used, self.tally.total = used, total or 0
         self.tally.known = self.tally.enabled and total is not None
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import functools
 import operator
-from typing import Annotated, Final
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -130,6 +130,22 @@ class AskResults(ResultChecksums, frozen=True):
 
 class Objection(AskResults, frozen=True):
     """The replay of the sender has not computed the checksums that the sender had before its restart. These are the old ones."""
+
+
+#: The largest number of groups in each field of a message with the latest checksums.
+MOST_CHECKSUMS: Final = 2048
+#: The id, the next instance, the chain checksum, the beginning of the open range, and ``Results.totals``.
+GroupChecksums: TypeAlias = tuple[U32, U64, U32 | None, U64, U32 | None, U32 | None]
+
+
+class LatestChecksums(Message, frozen=True):
+    """A node sends this once in a second for its changed named groups; see node/comparisons.py."""
+
+    revision: U32
+    groups: Annotated[list[GroupChecksums], Meta(max_length=MOST_CHECKSUMS)]
+    differing: Annotated[
+        list[U32], Meta(max_length=MOST_CHECKSUMS)
+    ]  # the sender has heard other checksums than its own
 
 
 # -- the verdict on failed calls: group/verdicts.py
@@ -330,6 +346,7 @@ class Facts(Message, frozen=True):
     paused: Annotated[list[U64], Meta(max_length=MOST_FACTS)] = []  # the ids of its first paused groups
     archive_lag: Seconds | None = None  # see `NodeStatus.archive_lag`
     archive_id: U64 | None = None  # see `Uploaders.archive`
+    comparison_lag: Seconds = 0  # see `NodeStatus.comparison_lag`
 
 
 class RoomLeft(Message, frozen=True):
@@ -365,12 +382,12 @@ ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
-    RoomLeft, ArchiveNews,
+    RoomLeft, ArchiveNews, LatestChecksums,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
-    ArchiveNews,
+    ArchiveNews, LatestChecksums,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

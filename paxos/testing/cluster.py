@@ -252,10 +252,10 @@ class _Manager(CheckpointManager):
             if isinstance(machine, Watched):
                 machine.restored(manifest.instance - 1)
 
-    def _is_made(self, openings: int, manifest: Manifest | None, error: BaseException | None) -> None:
+    def _is_made(self, openings: int, busy: int, manifest: Manifest | None, error: BaseException | None) -> None:
         if isinstance(error, Violation):
             raise error
-        super()._is_made(openings, manifest, error)
+        super()._is_made(openings, busy, manifest, error)
 
 
 @contextmanager

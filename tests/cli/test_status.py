@@ -111,6 +111,7 @@ def test_equal_alarms_are_printed_once_and_each_certificate_that_ends_soon_is_na
             "answers": True, "release": "1", "lag": 0, "leads": 0, "disk_free": 0, "log_write": None,
             "archive_lag": None,
             "archive_id": None,
+            "comparison_lag": 0,
             "certificate_expires": time.time() + days * 86400,
             "links": [{"to": 2, "round_trip": 0.04 if node == 1 else None, "queued": 3072}],
         }

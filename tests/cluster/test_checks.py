@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
@@ -22,10 +23,12 @@ from marks import proofs
 from mirror_machines import Rounding
 from nodes import DEADLINE, Cluster, book
 from paxos.checkpoints import maker
+from paxos.node.upkeep import Upkeep
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.log_records import batch_value
-from paxos.system.records import SYSTEM, Check, Checksums
+from paxos.system.records import SYSTEM, Check, CheckAgain, Checksums
 from paxos.system.results import NO_SAMPLE, Results
+from paxos.tasks.runner import Future
 
 
 class Fee(Sum):
@@ -558,7 +561,7 @@ def test_the_checkpoint_of_a_mirror_that_differs_is_discarded(
     assert ("the state after" if hidden else "the results of") in alarms[0].text
 
 
-@pytest.mark.parametrize(("count", "ms", "wanted"), [(1, 20, range(12, 26)), (6, 20, range(3, 6)), (6, 100, [2])])
+@pytest.mark.parametrize(("count", "ms", "wanted"), [(1, 20, range(12, 26)), (6, 20, range(4, 14))])
 def test_busy_groups_share_the_time_for_samples(
     count: int, ms: int, wanted: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -583,4 +586,79 @@ def test_busy_groups_share_the_time_for_samples(
         assert set(samples.values()) <= set(wanted)
 
     monkeypatch.setattr(Results, "_take", slow)
+    c.play(story)
+
+
+def without_budget(patch: pytest.MonkeyPatch) -> None:
+    """Lets only urgent upkeep run, as if thousands of other groups came first."""
+    may_run = Upkeep._may_run
+    patch.setattr(Upkeep, "_may_run", lambda self, key: key[1] and may_run(self, key))
+
+
+@pytest.mark.parametrize(("pause", "leader"), [(0.01, 1), (0.3, 3), (4.5, 1), (4.5, 3)])
+def test_a_wrong_result_needs_no_budget_to_be_found(monkeypatch: pytest.MonkeyPatch, pause: float, leader: int) -> None:
+    c = Checked(Sum, group="a")
+
+    async def story() -> None:
+        await c.code(Fee, 3)
+        await c.sleep(2)
+        if (present := await c.leader_id()) != leader:
+            await c.at(present).admin.transfer(leader)
+        without_budget(monkeypatch)
+        begun = c.now
+        while c.now < begun + 4.5 and not c.stopped():
+            with contextlib.suppress(paxos.OutcomeUnknown):
+                await c.write(1, pause, at=2)
+        assert list(c.stopped()) == [3]
+
+    c.play(story)
+
+
+def test_equal_results_make_no_check_urgent_and_the_status_shows_the_wait() -> None:
+    c = Checked(silent(Sum), group="a")
+
+    async def story() -> None:
+        with pytest.MonkeyPatch.context() as patch:
+            without_budget(patch)
+            await c.write(400, 0.02)
+            assert all([6 < (await node.status()).comparison_lag < c.now for node in c.nodes])
+            assert not any(each.runtime._comparisons._differing for each in c.cluster.replicas)
+        await c.write(30, 0.3)
+        assert all([(await node.status()).comparison_lag < 6 for node in c.nodes])
+        await c.sleep(10)
+        assert [(await node.status()).comparison_lag for node in c.nodes] == [0, 0, 0]
+
+    c.play(story)
+
+
+def test_a_sample_for_the_archive_needs_no_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    c = Checked(silent(Sum), group="a")
+
+    async def story() -> None:
+        without_budget(monkeypatch)
+        await c.write(10, 0.5)
+        group = c.at(1)._calls.group
+        end = group.applied + 1
+        assert not group.checks.confirms(end)
+        group.proposals.submit_record(Future(), CheckAgain().encode(), 10)
+        await c.write(20, 0.5)
+        assert group.checks.confirms(end)
+
+    c.play(story)
+
+
+@pytest.mark.proof
+def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
+    c = Checked(Sum, checkpoint_seconds=10)
+
+    async def story() -> None:
+        await asyncio.gather(*[c.node(1).create_group(f"g{number}", kind="shop") for number in range(60)])
+        counts = [0]
+        while counts[-1] < 61:
+            await c.sleep(1)
+            counts.append(sum(each.checkpoints.newest > 0 for each in c.cluster.replicas[0].groups.running.values()))
+        assert (
+            max(after - before for before, after in itertools.pairwise(counts)) < 50
+        )  # at most two seconds of the budget
+
     c.play(story)

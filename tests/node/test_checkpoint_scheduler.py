@@ -32,7 +32,7 @@ def play(dice: random.Random) -> None:
     first = SimpleNamespace(poke=lambda: pokes.append(None))
     engine: Any = SimpleNamespace(oldest_log_user=lambda: None, group=lambda id_: first)
     groups: dict[int, Any] = {}
-    scheduler = CheckpointScheduler(engine, groups)
+    scheduler = CheckpointScheduler(engine, groups, None)
     groups |= {id_: Checkpoints(scheduler, id_, dice.random() < 0.4) for id_ in range(16)}
     for _ in range(100):
         group, event = dice.choice(list(groups.values())[1:]), dice.random()  # the first group never waits for a turn

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from paxos.errors import UnknownVersion, kind_title
+from paxos.garbage import unfreeze
 from paxos.machine.deploy.schema import CONVERSIONS, TIMER, Schema, conversions_in, schema_of
 from paxos.machine.deploy.source import source_of
 from paxos.machine.deploy.steps import Conversions, Steps
@@ -246,6 +247,7 @@ class CodeInForce:
         machine = self.machines[id_]
         if type(serving(machine)) is not found:
             convert_state(machine, found, self._layouts[id_], self._steps(version, id_, found))
+            unfreeze()
         self._took_over(id_)
 
     def _took_over(self, id_: int) -> None:

@@ -1,4 +1,5 @@
-// A node of dragonboat with one Raft group and the Tan log, which syncs every write.
+// A node of dragonboat that syncs every write. One group uses the Tan log. Many groups share one Pebble log,
+// because Tan syncs a file for each group.
 package main
 
 import (
@@ -6,6 +7,7 @@ import (
 	"io"
 
 	"github.com/lni/dragonboat/v4"
+	"github.com/lni/dragonboat/v4/client"
 	"github.com/lni/dragonboat/v4/config"
 	"github.com/lni/dragonboat/v4/plugin/tan"
 	sm "github.com/lni/dragonboat/v4/statemachine"
@@ -13,7 +15,8 @@ import (
 	"peers/driver"
 )
 
-const shard = 1
+// Groups whose ids are multiples of this number share one worker and one log, and so their syncs.
+const stride = 16
 
 // echo returns the length of each value. It is a "concurrent" state machine, because those get values in batches.
 type echo struct{}
@@ -34,31 +37,48 @@ func (echo) Close() error                                                       
 
 func open(options driver.Options) driver.Node {
 	expert := config.GetDefaultExpertConfig()
-	expert.LogDBFactory = tan.Factory
+	tick, election := uint64(50), uint64(14)
+	if options.Groups > 1 {
+		tick, election = 300, 10 // each group sends its own heartbeats
+	} else {
+		expert.LogDBFactory = tan.Factory
+	}
 	host, err := dragonboat.NewNodeHost(config.NodeHostConfig{
 		NodeHostDir:    options.Data,
 		RaftAddress:    options.Cluster[options.NodeID],
-		RTTMillisecond: 50,
+		RTTMillisecond: tick,
 		Expert:         expert,
 	})
 	driver.Check(err)
-	driver.Check(host.StartConcurrentReplica(
-		options.Cluster, false,
-		func(uint64, uint64) sm.IConcurrentStateMachine { return echo{} },
-		config.Config{ShardID: shard, ReplicaID: options.NodeID, HeartbeatRTT: 1, ElectionRTT: 14, PreVote: true},
-	))
-	session := host.GetNoOPSession(shard)
-	// This handle saves the look-up of the group, and the context that each call of SyncPropose needs.
-	user, err := host.GetNodeUser(shard)
-	driver.Check(err)
+	var sessions []*client.Session
+	var users []dragonboat.INodeUser
+	for group := range max(options.Groups, 1) {
+		shard := uint64(group+1) * stride
+		driver.Check(host.StartConcurrentReplica(
+			options.Cluster, false,
+			func(uint64, uint64) sm.IConcurrentStateMachine { return echo{} },
+			config.Config{ShardID: shard, ReplicaID: options.NodeID, HeartbeatRTT: 1, ElectionRTT: election, PreVote: true},
+		))
+		// This handle saves the look-up of the group, and the context that each call of SyncPropose needs.
+		user, err := host.GetNodeUser(shard)
+		driver.Check(err)
+		sessions, users = append(sessions, host.GetNoOPSession(shard)), append(users, user)
+	}
 	return driver.Node{
-		Leader: func() uint64 {
-			leader, _, _, err := host.GetLeaderID(shard)
-			driver.Check(err)
+		// The leader of the last group, once each group has one.
+		Leader: func() (leader uint64) {
+			for _, session := range sessions {
+				leader, _, _, err = host.GetLeaderID(session.ShardID)
+				driver.Check(err)
+				if leader == 0 {
+					break
+				}
+			}
 			return leader
 		},
-		Propose: func(_ int, value []byte) error {
-			request, err := user.Propose(session, value, driver.Timeout)
+		Propose: func(caller int, value []byte) error {
+			group := caller % len(users)
+			request, err := users[group].Propose(sessions[group], value, driver.Timeout)
 			if err != nil {
 				return err
 			}

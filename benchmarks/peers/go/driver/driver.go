@@ -29,6 +29,8 @@ type Options struct {
 	Data    string
 	// Bind is where the node listens, if its address in Cluster is that of a proxy.
 	Bind string
+	// Groups is the number of groups that share the clients. 0 means one.
+	Groups int
 }
 
 // Node is a running node.

@@ -1,0 +1,101 @@
+"""One budget of time for the work that no call waits for: checks, trial snapshots, timed checkpoints, balancing and figures."""
+
+from __future__ import annotations
+
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, TypeAlias
+
+from msgspec import Struct
+
+from paxos.engine._node_engine import NodeEngine
+from paxos.group.group import Group
+from paxos.tasks.background import Background
+
+#: A node begins upkeep for this share of its time. The checks that the other nodes begin cost it about as much again.
+SHARE: Final = 0.01
+#: After this many ns, the event loop and the next kind of work go on.
+SLICE: Final = 2_000_000
+#: A node saves up the budget of this many ns. It owes at most that of LONGEST_REST, because a process may have been paused.
+SAVED: Final = 10**9
+LONGEST_REST: Final = 5 * 10**9
+
+#: A kind of work. It does one step for a group, and returns whether the group needs another one, a second or more later.
+Work: TypeAlias = Callable[[Group], bool | None]
+
+
+class _Step(Struct, frozen=True):
+    """Equal steps are equal calls, so they do not pile up while a method of a state machine hangs."""
+
+    do: Callable[[Work, Group, bool], None]
+    work: Work
+    group: Group
+    urgent: bool
+
+    def __call__(self) -> None:
+        self.group.guard(self.do, self.work, self.group, self.urgent)
+
+
+class Upkeep:
+    """Has a queue of ``running`` groups for each kind of work. Use it on the applying thread only.
+
+    It reads the clock of the engine, so simulations repeat. Only :meth:`charge` costs something there.
+    """
+
+    def __init__(self, engine: NodeEngine, running: Mapping[int, Group], background: Background) -> None:
+        self._engine, self._running, self._background = engine, running, background
+        self._queues: defaultdict[tuple[Work, bool], OrderedDict[int, None]] = defaultdict(OrderedDict)
+        self._again: defaultdict[Work, list[int]] = defaultdict(list)
+        self._paid_at = engine.now() - SAVED  # the time at which the budget has covered all steps so far
+        self._charged = 0  # ns in the present step
+        self._pauses = False
+
+    def add(self, work: Work, groups: Iterable[int], *, urgent: bool = False) -> None:
+        """Queues a step for some groups. A waiting group keeps its place. An ``urgent`` step does not wait for the budget."""
+        self._queues[work, urgent].update(dict.fromkeys(groups))
+
+    def charge(self, ns: int) -> None:
+        """Adds later work to the cost of the present step, such as the answers to its messages."""
+        self._charged += ns
+
+    def tick(self) -> None:
+        """Call this once in a second, after ``add``."""
+        while self._again:
+            self.add(*self._again.popitem())
+        if not self._pauses:
+            self.run()
+
+    def run(self) -> None:
+        """Does steps for one slice. Their messages share packets, and their records share log writes."""
+        until, self._pauses = self._engine.now() + SLICE, False
+        self._engine.gather(True)
+        try:
+            for key in list(self._queues):
+                if self._engine.now() < until and self._may_run(key):
+                    self._run_queue(key, until)
+        finally:
+            self._engine.gather(False)
+        if any(map(self._may_run, self._queues)):
+            self._pauses = True
+            self._background.later(SLICE / 1e9, self.run)
+
+    def _may_run(self, key: tuple[Work, bool]) -> bool:
+        return bool(self._queues[key]) and (key[1] or self._paid_at < self._engine.now())
+
+    def _run_queue(self, key: tuple[Work, bool], until: int) -> None:
+        queue = self._queues[key] = self._queues.pop(key)  # the other kinds come first the next time
+        while self._may_run(key):
+            group = self._running.get(queue.popitem(last=False)[0])
+            if group is not None and not group.closed:
+                group.applier.when_idle(_Step(self._do, key[0], group, key[1]))
+            if self._engine.now() >= until:
+                return
+
+    def _do(self, work: Work, group: Group, urgent: bool) -> None:
+        begun, self._charged = self._engine.now(), 0
+        if work(group) and not urgent:
+            self._again[work].append(group.id)
+        now = self._engine.now()
+        paid_at = max(self._paid_at, begun - SAVED) + int((now - begun + self._charged) / SHARE)
+        # Urgent steps leave half of the savings, so the others never starve.
+        self._paid_at = max(self._paid_at, min(paid_at, now - SAVED // 2 if urgent else now + LONGEST_REST))

@@ -1,0 +1,73 @@
+"""The time that a start would replay makes checkpoints due. Commands let simulated time pass."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+import paxos
+from paxos.testing import SimCluster
+
+PASS: list[Callable[[float], object]] = []  # paxos: allow
+
+
+class Worker(paxos.Replicated):
+    def __init__(self) -> None:
+        self.data = b""
+
+    @paxos.command
+    def work(self, seconds: float) -> None:
+        PASS[0](seconds)
+
+
+class Threaded(Worker):
+    own_thread = True
+
+
+class Large(Worker):
+    def __init__(self) -> None:
+        self.data = bytes(50_000)
+
+
+KINDS = {"worker": Worker, "threaded": Threaded, "large": Large}
+
+
+@pytest.fixture
+def sim() -> Iterator[SimCluster]:
+    with SimCluster(Worker, kinds=KINDS, nodes=1, seed=1) as sim:
+        PASS[:] = [lambda seconds: sim.cluster.world.clock(0, jump=int(seconds * 1e9))]
+        yield sim
+
+
+async def work(sim: SimCluster, name: str, seconds: int, kind: str = "worker") -> str:
+    """Lets a group work. Returns the names of the groups that have then made a checkpoint."""
+    group = await sim.node(1).create_group(name, kind=kind)
+    running = {each.state.name: each.checkpoints for each in sim.node(1)._local.runtime.groups.running.values()}
+    before = {key: each.newest for key, each in running.items()}
+    for _ in range(seconds):
+        await group.execute(KINDS[kind].work(1.0))
+    await sim.sleep(0.1)
+    running[name].start_if_due()
+    await sim.sleep(1)
+    return "".join(key for key, each in running.items() if each.newest != before[key])
+
+
+@pytest.mark.parametrize("kind", ["worker", "threaded"])
+def test_a_checkpoint_is_due_after_seconds_of_work(sim: SimCluster, kind: str) -> None:
+    assert [sim.run(work(sim, "a", seconds, kind)) for seconds in (4, 1, 4, 1)] == ["", "a", "", "a"]
+
+
+def test_the_work_of_idle_groups_counts_but_not_that_of_dropped_ones(sim: SimCluster) -> None:
+    async def story() -> None:
+        assert [await work(sim, name, 2) for name in "abcd"] == ["", "", "a", "b"]
+        await sim.node(1).drop_group("d")
+        await sim.sleep(2)
+        assert await work(sim, "e", 2) == ""
+
+    sim.run(story())
+
+
+def test_a_large_state_waits_for_more_work(sim: SimCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.checkpoints.manager.OBJECT_BYTE", 40_000)
+    assert [sim.run(work(sim, "a", seconds, "large")) for seconds in (5, 6, 1)] == ["a", "", "a"]

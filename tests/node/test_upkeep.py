@@ -1,0 +1,85 @@
+"""The budget of time for the upkeep of a node."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from paxos.node.upkeep import LONGEST_REST, SHARE, SLICE, Upkeep
+
+MS, SECOND = 10**6, 10**9
+
+
+class Host:
+    """Stands for the engine and the background of a node with 100 groups."""
+
+    def __init__(self) -> None:
+        self.time, self.timers, self.longest = 0, [], 0
+        self.steps: dict[str, Counter[int]] = {}
+        self.applier = SimpleNamespace(when_idle=lambda call: call())
+        parts = {"closed": False, "applier": self.applier, "guard": lambda call, *values: call(*values)}
+        self.upkeep = Upkeep(self, {id_: SimpleNamespace(id=id_, **parts) for id_ in range(100)}, self)
+
+    def now(self) -> int:
+        return self.time
+
+    def gather(self, begin: bool) -> None:
+        if begin:
+            self.begun = self.time
+        self.longest = max(self.longest, self.time - self.begun)
+
+    def later(self, seconds: float, call: Callable[[], None]) -> None:
+        self.timers.append((seconds, call))
+
+    def work(self, name: str, cost: int) -> Any:
+        def step(group: Any) -> bool:
+            self.time += cost
+            self.steps.setdefault(name, Counter())[group.id] += 1
+            return True
+
+        return step
+
+    def second(self) -> None:
+        end = self.time + SECOND
+        self.upkeep.tick()
+        while self.timers and self.time < end:
+            seconds, call = self.timers.pop()
+            self.time += int(seconds * SECOND)
+            call()
+        self.time = max(self.time, end)
+
+
+@pytest.mark.parametrize("urgent", [0, 100])
+def test_all_kinds_and_groups_share_one_budget_even_beside_urgent_work(urgent: int) -> None:
+    host, costs = Host(), {"samples": 5 * MS, "figures": MS // 2}
+    for name, cost in costs.items():
+        host.upkeep.add(host.work(name, cost), range(100))
+    hurry = host.work("urgent", MS)
+    for _ in range(200):
+        host.upkeep.add(hurry, range(urgent), urgent=True)
+        host.second()
+    assert host.steps.pop("urgent", Counter()).total() == 200 * urgent
+    assert 0.5 < sum(cost * host.steps[name].total() for name, cost in costs.items()) / host.time / SHARE < 1.02
+    assert all(len(each) == 100 and max(each.values()) - min(each.values()) <= 1 for each in host.steps.values())
+    assert host.longest <= SLICE + costs["samples"]
+
+
+def test_a_pause_of_the_process_within_a_step_is_soon_forgiven() -> None:
+    host = Host()
+    host.upkeep.add(host.work("paused", 60 * SECOND), [0])
+    for _ in range(LONGEST_REST // SECOND + 3):
+        host.second()
+    assert host.steps["paused"] == {0: 2}
+
+
+def test_the_steps_for_a_busy_state_machine_are_equal_calls() -> None:
+    host, calls = Host(), []
+    host.applier.when_idle, work = calls.append, host.work("any", 0)
+    for _ in range(2):
+        host.upkeep.add(work, [0])
+        host.second()
+    assert calls[0] == calls[1]

@@ -1,0 +1,97 @@
+"""Only a process that the library owns freezes objects, and their memory still comes back."""
+
+from __future__ import annotations
+
+import gc
+import weakref
+from collections.abc import Iterator
+from unittest.mock import Mock
+
+import pytest
+
+from paxos import cli, garbage
+from paxos.engine._meter import Meter
+from paxos.group.slow import SlowCalls
+from paxos.recipes import Counter
+from paxos.testing import SimCluster
+
+
+class Cycle:
+    def __init__(self) -> None:
+        self.me = self
+
+
+@pytest.fixture
+def collector(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Takes the place of the module ``gc`` in the library."""
+    fake = Mock(callbacks=[])
+    for module in ("garbage", "cli", "group.slow"):
+        monkeypatch.setattr(f"paxos.{module}.gc", fake)
+    return fake
+
+
+@pytest.fixture
+def freezing(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(garbage, "SLOW", 0)
+    monkeypatch.setattr(garbage, "RARELY", 1e9)
+    frozen = gc.get_freeze_count()
+    gc.callbacks.append(garbage.freeze_if_slow)
+    yield
+    gc.callbacks.remove(garbage.freeze_if_slow)
+    if not frozen:
+        gc.unfreeze()
+
+
+@pytest.mark.proof
+@pytest.mark.usefixtures("freezing")
+def test_a_frozen_cycle_is_freed_when_the_objects_have_doubled(monkeypatch: pytest.MonkeyPatch) -> None:
+    cycles = [Cycle()]
+    gc.collect()
+    left = weakref.ref(cycles.pop())
+    for rarely, blocks, freed in (1e9, 1, False), (0, 1 << 40, False), (0, 1, True):
+        monkeypatch.setattr(garbage, "RARELY", rarely)
+        monkeypatch.setattr(garbage, "_blocks", blocks)
+        gc.collect()
+        assert (left() is None) == freed
+
+
+@pytest.mark.parametrize("command", ["run", "status"])
+def test_only_paxos_run_unfreezes_after_a_drop_or_restore(
+    command: str, collector: Mock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def story() -> None:
+        node = sim.node(1)
+        await node.create_group("a", kind="k")
+        await node.admin.checkpoint()
+        assert not collector.unfreeze.called
+        await node.drop_group("a")
+        await sim.sleep(2)
+        assert collector.unfreeze.called == (command == "run")
+        collector.reset_mock()
+        checkpoints = node._local.runtime.first.checkpoints
+        assert checkpoints.retention.newest is not None
+        checkpoints.restore(checkpoints.retention.newest, [0])
+        assert collector.unfreeze.called == (command == "run")
+
+    monkeypatch.setattr("sys.argv", ["paxos", command])
+    cli._import_command()
+    with SimCluster(Counter, kinds={"k": Counter}, seed=1) as sim:
+        sim.run(story())
+
+
+@pytest.mark.parametrize("simulated", [False, True])
+def test_a_slow_call_names_a_recent_full_collection(collector: Mock, simulated: bool) -> None:
+    collector.get_stats.return_value = [{"collections": 7}] * 3
+    slow = SlowCalls(Mock(new_meter=Meter, now=int), 0.2, Mock(), simulated)
+
+    def is_named(part: str) -> bool:
+        slow._report("", "write", 10**9, {part: 10**9}, 0, failed=False)
+        return "garbage collector" in str(slow.recent().calls[0])
+
+    assert not is_named("apply")
+    collector.get_stats.return_value = [{"collections": 8}] * 3
+    slow.end_quiet(0)  # the regular work may come between the collection and the answer
+    assert is_named("apply") == is_named("event loop") == (not simulated)
+    assert not is_named("log write")
+    slow.end_quiet(0)
+    assert not is_named("apply")
