@@ -25,7 +25,7 @@
 #   make sim-coverage what simulations alone reach of protocol and log                ARGS="--seeds 300"
 #   make bench        `pytest --benchmark`: about 8 minutes                           ARGS="-m long" runs the others
 #   make instructions instructions per value against the baseline; needs valgrind     ARGS=--record
-#   make peers        the library beside dragonboat, etcd, PostgreSQL and others        ARGS=--help
+#   make peers        the library beside dragonboat, etcd, PostgreSQL and others      ARGS=--help
 #   make django-suite Django's own tests, on a plain file and on three nodes          ARGS="schema migrations"
 #   make cross        compiles all modules for macOS and for musl, and runs nothing   ARGS=x86_64-macos
 #   make wheel        a wheel, repaired, in wheelhouse/

@@ -7,22 +7,24 @@ import sys
 import time
 from typing import Final
 
+from paxos.kernel import available_memory, peak_memory
+
 #: The survivors of a full collection are frozen if it has taken this many seconds of processor time.
 SLOW: Final = 0.01
-#: Commands may drop frozen cycles. So all objects are unfrozen when they have doubled, but at most once in this many seconds.
-RARELY: Final = 600.0
+#: Commands may drop frozen cycles, and only a walk of all objects finds them. It comes whenever the objects have doubled, once
+#: the process takes this share of the memory that it may use.
+SCARCE: Final = 1 / 16
 
-_begun, _walked_at, _blocks = 0.0, time.monotonic(), 0
+_begun, _blocks = 0.0, 0
 
 
 def freeze_if_slow(phase: str, info: dict[str, int]) -> None:
     """An entry for ``gc.callbacks``. It concerns the whole process, so only ``paxos run`` and the mirror add it."""
-    global _begun, _walked_at, _blocks
+    global _begun, _blocks
     if info["generation"] == 2 and phase == "start":
         _begun = time.thread_time()
-        if time.monotonic() - _walked_at >= RARELY and sys.getallocatedblocks() > 2 * _blocks:
-            _walked_at, _blocks = time.monotonic(), 0
-            gc.unfreeze()
+        if sys.getallocatedblocks() >= 2 * _blocks and peak_memory() > SCARCE * available_memory():
+            unfreeze()
     elif info["generation"] == 2 and time.thread_time() - _begun >= SLOW:
         _blocks = _blocks or sys.getallocatedblocks()
         gc.freeze()
@@ -30,5 +32,7 @@ def freeze_if_slow(phase: str, info: dict[str, int]) -> None:
 
 def unfreeze() -> None:
     """Call this after a state was dropped or replaced. The next full collection then frees its cycles."""
+    global _blocks
     if freeze_if_slow in gc.callbacks:
+        _blocks = 0
         gc.unfreeze()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import fcntl
 import os
 import re
+import resource
 import signal
 import socket
 import struct
@@ -152,6 +153,11 @@ def process_work(pid: int) -> tuple[int, int]:
     except (FileNotFoundError, PermissionError):
         return cpu, cpu
     return int(words[1]) + int(words[3]), cpu
+
+
+def peak_memory() -> int:
+    """Returns the most bytes of memory that this process has taken so far."""
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 def offer_to_oom_killer() -> None:

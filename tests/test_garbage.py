@@ -33,7 +33,7 @@ def collector(monkeypatch: pytest.MonkeyPatch) -> Mock:
 @pytest.fixture
 def freezing(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(garbage, "SLOW", 0)
-    monkeypatch.setattr(garbage, "RARELY", 1e9)
+    monkeypatch.setattr(garbage, "SCARCE", 1)
     frozen = gc.get_freeze_count()
     gc.callbacks.append(garbage.freeze_if_slow)
     yield
@@ -48,8 +48,8 @@ def test_a_frozen_cycle_is_freed_when_the_objects_have_doubled(monkeypatch: pyte
     cycles = [Cycle()]
     gc.collect()
     left = weakref.ref(cycles.pop())
-    for rarely, blocks, freed in (1e9, 1, False), (0, 1 << 40, False), (0, 1, True):
-        monkeypatch.setattr(garbage, "RARELY", rarely)
+    for scarce, blocks, freed in (1, 1, False), (0, 1 << 40, False), (0, 1, True):
+        monkeypatch.setattr(garbage, "SCARCE", scarce)
         monkeypatch.setattr(garbage, "_blocks", blocks)
         gc.collect()
         assert (left() is None) == freed
@@ -84,8 +84,8 @@ def test_a_slow_call_names_a_recent_full_collection(collector: Mock, simulated: 
     collector.get_stats.return_value = [{"collections": 7}] * 3
     slow = SlowCalls(Mock(new_meter=Meter, now=int), 0.2, Mock(), simulated)
 
-    def is_named(part: str) -> bool:
-        slow._report("", "write", 10**9, {part: 10**9}, 0, failed=False)
+    def is_named(part: str, took: int = 10**7) -> bool:
+        slow._report("", "write", took, {part: took}, 0, failed=False)
         return "garbage collector" in str(slow.recent().calls[0])
 
     assert not is_named("apply")
@@ -93,5 +93,6 @@ def test_a_slow_call_names_a_recent_full_collection(collector: Mock, simulated: 
     slow.end_quiet(0)  # the regular work may come between the collection and the answer
     assert is_named("apply") == is_named("event loop") == (not simulated)
     assert not is_named("log write")
+    assert not is_named("apply", 10**12)
     slow.end_quiet(0)
     assert not is_named("apply")

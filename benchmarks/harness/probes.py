@@ -37,6 +37,7 @@ def end_upkeep(node: paxos.Node) -> None:
     """No option does this, because a node needs its upkeep."""
     runtime = node._runtime
     type(runtime)._tend_groups = type(runtime._upkeep).run = lambda self: None
+    type(runtime._comparisons).continue_with = lambda self, changed: None
 
 
 async def usage(node: paxos.Node) -> dict[str, float]:

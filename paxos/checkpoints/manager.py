@@ -19,7 +19,7 @@ from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.checkpoints.maker import CLOSED, AppliedState, Made, Maker
 from paxos.checkpoints.manifest import Manifest
 from paxos.checkpoints.mirror import MirrorDiffers, OtherCode, Tried, tried
-from paxos.checkpoints.policy import OBJECT_BYTE, PRICE, TABLE_BYTE, CheckpointPolicy, Schedule, StoredSizes
+from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.checkpoints.progress import HANGS, STALLS, Failures, Progress
 from paxos.checkpoints.retention import Retention, is_oversized
 from paxos.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
@@ -50,6 +50,9 @@ BLOCKED: Final = f"snapshot() has not returned for {HANGS:g} s. This node applie
 
 HUNG: Final = "a method of its state machine has not returned"
 SUSPENDED: Final = "its state machine still applies values that are not in the log any more"
+#: The price of a checkpoint, in ns: a fixed part, and a part for each byte of objects or of tables. It is about four times the
+#: work of writing and restoring. A measured time would include the replay in a mirror, and the waits for the disk.
+PRICE, OBJECT_BYTE, TABLE_BYTE = 10_000_000, 200, 20
 
 
 class CheckpointManager:
@@ -251,8 +254,7 @@ class CheckpointManager:
             self._free_log_without_checkpoint()
         new = self._state.applied + 1 - self.newest
         if new <= 0 or not (long_log or self.unapplied.size or self._schedule.timed_is_due(new)) or not self.may_make():
-            self._note_saving()
-            return self._schedule.shorten_replay()
+            return False
         if self.able:
             self.make(lambda manifest, error: None)
             return True
@@ -261,21 +263,19 @@ class CheckpointManager:
             self.failures.add(f"{UNABLE}: {', '.join(sorted(names))}")
         return False
 
-    def _note_saving(self) -> None:
-        """Tells the schedule what a checkpoint would save the next start. A state on disk replays next to nothing."""
+    def saving(self) -> float:
+        """Returns by how many ns the replay of this group would exceed the price of a checkpoint, or 0.
+
+        A node whose checkpoints come later than those of the others counts less.
+        """
         state, newest = self._state, self.retention.newest
         saving = state.busy - self._saved - PRICE
         if saving > 0 and newest is not None:
             saving -= newest.raw_size * (TABLE_BYTE if self._maker.only_pins() else OBJECT_BYTE)
-        possible = saving > 0 and self.able and state.applied >= self.newest and self.may_make()
-        useful = possible and not all([stores_state(each) for id_, each in state.by_id.items() if id_ < RESERVED])
-        self._schedule.note_saving(self._save_replay, saving if useful else 0)
-
-    def _save_replay(self) -> bool:
-        self._schedule.note_saving(self._save_replay, 0)
-        if possible := self.may_make():
-            self.make(lambda manifest, error: None)
-        return possible
+        if saving <= 0 or not self.able or state.applied < self.newest:
+            return 0
+        on_disk = all([stores_state(each) for id_, each in state.by_id.items() if id_ < RESERVED])
+        return 0 if on_disk else saving / self._schedule.lateness()
 
     def stored_bytes(self) -> int:
         """Returns the size of the states on disk, as far as they tell it. Any thread may ask."""
@@ -456,7 +456,6 @@ class CheckpointManager:
             self.failures.clear()
             self._keep(manifest)
             self._saved = busy
-            self._note_saving()
         self._tell_engine()
         self._answer_callers(manifest, error)
 
@@ -614,7 +613,6 @@ class CheckpointManager:
         self._maker.close()
         self.store.reading.break_off(CLOSED)
         self._schedule.note_newest(None)
-        self._schedule.note_saving(self._save_replay, 0)
         self._fetch_instead = lambda applies: False  # the fetcher and this object would keep each other alive
         self.retention.server.close()
 

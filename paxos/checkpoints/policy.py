@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Self
 
@@ -15,11 +14,6 @@ from paxos.logger import logger
 
 #: While the log exceeds its budget, the group that holds it acts again after this many ns, even if the log does not grow.
 OVERDUE: Final = 2_000_000_000
-#: A checkpoint is due if the groups of a node have applied values for this many ns beyond the prices of their checkpoints.
-REPLAY: Final = 3_000_000_000
-#: The price of a checkpoint, in ns: a fixed part, and a part for each byte of objects or of tables. It is about four times the
-#: work of writing and restoring. A measured time would include the replay in a mirror, and the waits for the disk.
-PRICE, OBJECT_BYTE, TABLE_BYTE = 20_000_000, 200, 20
 
 
 class CheckpointPolicy(Struct, frozen=True):
@@ -61,8 +55,6 @@ class StoredSizes:
         self.total = 0
         #: Whether a group has warned that the volume is small. All groups share the volume.
         self.told_small = False
-        #: The ns that checkpoints would save the next start, by the function that begins each. The oldest entry comes first.
-        self.savings: dict[Callable[[], bool], int] = {}
 
     def note(self, group: int, newest: Manifest | None) -> None:
         """Call this when a group has another checkpoint, or with None when it has closed."""
@@ -177,7 +169,7 @@ class Schedule:
             roomy = False  # the next write to the volume reports the problem
         return node.log_used() * 4 < budget * (5 if roomy else 3)
 
-    def _lateness(self) -> float:
+    def lateness(self) -> float:
         """Returns the factor for the limits of this node.
 
         The nodes make their checkpoints one after another, so that not all nodes are busy at once. The leader is the
@@ -192,7 +184,7 @@ class Schedule:
         """Returns whether the log is long, and this group may need an old part of it. All groups of a node share the log."""
         node, budget, extra = self._engine.node, self._plain_budget(), self.extra()
         used, oldest = node.log_used() - extra, node.oldest_log_user()
-        if used * 2 < budget or used * 2 < budget * self._lateness():
+        if used * 2 < budget or used * 2 < budget * self.lateness():
             return False
         # A node that has heard nobody may have an old copy of its log. Such a log must not grow by itself (rule 31).
         heard = oldest is not None or self._engine.leader_id() != 0
@@ -207,18 +199,6 @@ class Schedule:
             heard and used > self.policy.budget and self._engine.now() - self._freed_at >= OVERDUE
         )
 
-    def note_saving(self, begin: Callable[[], bool], saving: int) -> None:
-        """Notes by how many ns the replay of this group exceeds the price of the checkpoint that ``begin`` makes."""
-        if saving > 0:
-            self._sizes.savings[begin] = saving
-        else:
-            self._sizes.savings.pop(begin, None)
-
-    def shorten_replay(self) -> bool:
-        """Begins a checkpoint if a start would replay for too long. A start replays all groups, so it may be of an idle one."""
-        savings = self._sizes.savings
-        return bool(savings) and sum(savings.values()) >= REPLAY * self._lateness() and next(iter(savings))()
-
     def timed_is_due(self, new: int) -> bool:
         """Returns whether a checkpoint is due although the log is short.
 
@@ -227,7 +207,7 @@ class Schedule:
         policy = self.policy
         if not (policy.instances or policy.seconds):
             return False
-        late = self._lateness()
+        late = self.lateness()
         return 0 < policy.instances * late <= new or (
             0 < policy.seconds * late * 1e9 <= self._engine.now() - self._ended_at
         )

@@ -187,10 +187,8 @@ class Checks:
             assert self._results.revision is not None
             round_.asked = AskResults(self._results.revision, [], end, self._choose() if idle else [])
         if not (idle or round_.hurried or round_.samples) and self._may_sample(SPACING):
-            round_.samples, self._cost = (
-                self._choose(),
-                self._results.cost,
-            )  # now, so that the budget of upkeep pays for it
+            round_.samples = self._choose()  # now, so that the budget of upkeep pays for it
+            self._cost = self._results.cost
         self._compute(round_.asked, partial(self._send_question, round_, round_.asked))
 
     def _send_question(self, round_: _Round, question: AskResults) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import sys
 from collections import deque
 from typing import Final, NamedTuple
 
@@ -34,6 +35,8 @@ PARTS: Final = {
 CONVERSION: Final = "the conversion of the state"
 #: The advice for each cause of a delay.
 CAUSES: Final = PARTS | {CONVERSION: "Nothing: an upgrade converts the state only once"}
+#: A full collection takes less than this many ns for each block of memory, so it cannot explain a longer delay.
+_EACH_BLOCK: Final = 400
 _COLLECTED: Final = "; the garbage collector has just walked all objects (if they are many, use tables or gc.freeze())"
 _LARGE_ROW: Final = ", and used a row of {:,} bytes in {} (split such a row: give the table a key of two parts)"
 
@@ -209,8 +212,7 @@ class SlowCalls:
         causes = [each for at, apart, each in self._notable.copy() if at > since and (each.group == group or not apart)]
         seconds = {name: None if part is None else part / 1e9 for name, part in parts.items()}
         command = max(causes, key=lambda each: each.seconds, default=None)
-        call = SlowCall(
-            group, kind, took / 1e9, seconds, command, failed, self._full_collections() > self._collections[0]
-        )
+        collected = self._full_collections() > self._collections[0] and took < _EACH_BLOCK * sys.getallocatedblocks()
+        call = SlowCall(group, kind, took / 1e9, seconds, command, failed, collected)
         self._calls.append((now, call))
         self._alarms.log(logging.WARNING, "%s", call)

@@ -15,6 +15,8 @@ from paxos.node.upkeep import Upkeep
 
 #: About the ns that the applying thread needs to complete a small checkpoint.
 COMPLETION: Final = 500_000
+#: Checkpoints are due if together they would save the next start this many ns beyond their prices.
+REPLAY: Final = 3_000_000_000
 #: The largest number of groups that make a checkpoint at the same time.
 AT_ONCE: Final = 4
 #: The largest number of mirrors. All but one of them make no progress.
@@ -31,6 +33,11 @@ SHRUNK_EVERY: Final = 10
 
 def _follow_shrinking(group: Group) -> None:
     group.checkpoints.follow_shrinking()
+
+
+def _shorten_replay(group: Group) -> None:
+    if group.checkpoints.saving() and group.checkpoints.may_make():
+        group.checkpoints.make(lambda manifest, error: None)
 
 
 class CheckpointScheduler:
@@ -50,6 +57,7 @@ class CheckpointScheduler:
         #: group that has waited longest comes first.
         self.waiting: dict[int, bool] = {}
         self._trials = TrialSnapshots()
+        self._savings: dict[int, float] = {}  # by group; see `CheckpointManager.saving`
 
     def oldest_log_user(self) -> CheckpointManager:
         """Returns the checkpoints of the group that needs the oldest part of the log."""
@@ -75,12 +83,24 @@ class CheckpointScheduler:
         if not self._seconds % SHRUNK_EVERY:
             self._upkeep.add(_follow_shrinking, [id_ for id_, group in self._running.items() if group.applier.marked])
         self._upkeep.add(self._trials.step, changed)
-        self._upkeep.add(self._start_timed, changed)
+        if self._running[0].checkpoints.timed:  # all groups have the same policy
+            self._upkeep.add(self._start_timed, changed)
+        self._upkeep.add(self._note_saving, changed)
+        if sum(self._savings.values()) >= REPLAY:  # a start replays all groups, also those that are idle by now
+            self._upkeep.add(_shorten_replay, self._savings, urgent=True)
+            self._upkeep.add(self._note_saving, self._savings)
+            self._savings = {}
+
+    def _note_saving(self, group: Group) -> bool:
+        self._savings.pop(group.id, None)
+        if (saving := group.checkpoints.saving()) and group.checkpoints.may_make():
+            self._savings[group.id] = saving
+        return saving > 0 and group.id not in self._savings  # the checkpoint under way may fail
 
     def _start_timed(self, group: Group) -> bool:
         if group.checkpoints.start_if_due():
             self._upkeep.charge(COMPLETION)
-        return group.checkpoints.timed and group.checkpoints.newest <= group.applied
+        return group.checkpoints.newest <= group.applied
 
     def _crowded(self) -> bool:
         """Whether enough groups are making a checkpoint.

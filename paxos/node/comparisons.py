@@ -91,18 +91,18 @@ class Comparisons:
 
     def _on_checksums(self, node: int, message: LatestChecksums) -> None:
         found, fast = [], []
-        for id_, end, chain, first, closed, total in message.groups:
+        for id_, end, chain, first, *totals in message.groups:
             if (group := self._running.get(id_)) is None or (applier := group.applier).stopped:
                 continue
             results, ahead = applier.machines.results, applier.applied + 1 - end
             if abs(ahead) >= REMEMBERED:
                 fast.append(id_)
-            if ahead == 0 and not applier.applying and _differ(applier.chain, chain):
+            same_end = ahead == 0 and not applier.applying
+            same_range = ahead >= 0 and results.first == first and results.revision == message.revision
+            if (same_end and _differ(applier.chain, chain)) or (
+                same_range and any(map(_differ, results.totals(end), totals))
+            ):
                 found.append(id_)
-            elif ahead >= 0 and results.first == first and results.revision == message.revision:
-                own = results.totals(end)
-                if _differ(own[0], closed) or _differ(own[1], total):
-                    found.append(id_)
         self._found.update(found)  # only the leader can begin a check
         self._upkeep.add(self._check_fast_group, fast)
         self._hurry([*found, *message.differing])

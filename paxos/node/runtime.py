@@ -276,6 +276,7 @@ class NodeRuntime:
             self.cluster.versions.timestamps.check_clocks(changed)
             self._upkeep.add(self._key_alarms.check, changed)
             self.reports.check(changed)
+            self._comparisons.continue_with(changed)
             if self.archiver is not None:
                 self.first.guard(self.archiver.step, changed)
             self.survey.note_log_writes()
@@ -288,10 +289,9 @@ class NodeRuntime:
             self._upkeep.tick()
 
     def _tend_groups(self) -> None:
-        """Compares the values of the named groups, and adapts their members. Then places the leaders of all groups."""
-        active, written = self._active | self.groups.take_changed(), self._written
-        self._active, self._written = {}, {}
-        self._comparisons.continue_with(written | active)
+        """Adapts the members of the named groups. Then places the leaders of all groups."""
+        self._written = self.groups.take_changed()  # they get their upkeep in the next second
+        active, self._active = self._active | self._written, {}
         active.pop(0, None)
         self.cluster.tend_members(active)
         self.balancer.note_second(bool(active))

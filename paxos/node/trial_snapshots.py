@@ -12,25 +12,27 @@ from paxos.machine.replicated import begin_snapshot
 from paxos.machine.samples import is_small
 from paxos.machine.statemachine import unwrapped
 
+#: The time between two trials of a group is at least this many times as long as a trial takes, up to so many ns.
+SPACING: Final = 1000
+LONGEST_PAUSE: Final = 10 * 10**9
 _NOWHERE: Final = types.SimpleNamespace(write=len)
 
 
 class TrialSnapshots:
-    """Tries each group after 1, 2, 4, 8 and so on seconds with new values. Use it on the applying thread only."""
+    """Tries each group with new values. Use it on the applying thread only."""
 
     def __init__(self) -> None:
-        self._changes: WeakKeyDictionary[Group, tuple[int, int]] = (
-            WeakKeyDictionary()
-        )  # their number, and the last instance
+        self._tried: WeakKeyDictionary[Group, tuple[int, int]] = WeakKeyDictionary()  # the instance; the next time
         self._failed: WeakKeyDictionary[Group, str] = WeakKeyDictionary()  # why the last trial of a group has failed
 
-    def step(self, group: Group) -> None:
+    def step(self, group: Group) -> bool:
         """Is a step of upkeep for a group that may have new values."""
-        count, applied = self._changes.get(group, (0, -1))
-        if applied != group.applied:
-            self._changes[group] = count + 1, group.applied
-            if (count + 1).bit_count() == 1 or group.checkpoints.failures.last is not None:
-                self._try(group)
+        begun = group.engine.now()
+        applied, due = self._tried.get(group, (-1, begun))
+        if applied != group.applied and begun >= due:
+            self._try(group)
+            self._tried[group] = group.applied, begun + min(SPACING * (group.engine.now() - begun), LONGEST_PAUSE)
+        return applied != group.applied and begun < due
 
     def _try(self, group: Group) -> None:
         failures = group.checkpoints.failures

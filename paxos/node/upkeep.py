@@ -12,13 +12,12 @@ from paxos.engine._node_engine import NodeEngine
 from paxos.group.group import Group
 from paxos.tasks.background import Background
 
-#: A node begins upkeep for this share of its time. The checks that the other nodes begin cost it about as much again.
-SHARE: Final = 0.01
+#: A node begins upkeep for this many ns in a second. The checks that the other nodes begin cost it up to as much again.
+BUDGET: Final = 10_000_000
 #: After this many ns, the event loop and the next kind of work go on.
 SLICE: Final = 2_000_000
-#: A node saves up the budget of this many ns. It owes at most that of LONGEST_REST, because a process may have been paused.
-SAVED: Final = 10**9
-LONGEST_REST: Final = 5 * 10**9
+#: A step counts with at most this many ns, because the process may have been paused.
+LONGEST_STEP: Final = 5 * BUDGET
 
 #: A kind of work. It does one step for a group, and returns whether the group needs another one, a second or more later.
 Work: TypeAlias = Callable[[Group], bool | None]
@@ -39,6 +38,8 @@ class _Step(Struct, frozen=True):
 class Upkeep:
     """Has a queue of ``running`` groups for each kind of work. Use it on the applying thread only.
 
+    The kinds have equal shares of the budget, so cheap work never waits for expensive work. An unused share goes to the others.
+
     It reads the clock of the engine, so simulations repeat. Only :meth:`charge` costs something there.
     """
 
@@ -46,12 +47,12 @@ class Upkeep:
         self._engine, self._running, self._background = engine, running, background
         self._queues: defaultdict[tuple[Work, bool], OrderedDict[int, None]] = defaultdict(OrderedDict)
         self._again: defaultdict[Work, list[int]] = defaultdict(list)
-        self._paid_at = engine.now() - SAVED  # the time at which the budget has covered all steps so far
+        self._debts: defaultdict[Work, int] = defaultdict(int)  # the ns of steps that the budget has not paid yet
         self._charged = 0  # ns in the present step
         self._pauses = False
 
     def add(self, work: Work, groups: Iterable[int], *, urgent: bool = False) -> None:
-        """Queues a step for some groups. A waiting group keeps its place. An ``urgent`` step does not wait for the budget."""
+        """Queues a step for some groups. A waiting group keeps its place. An ``urgent`` step is outside the budget."""
         self._queues[work, urgent].update(dict.fromkeys(groups))
 
     def charge(self, ns: int) -> None:
@@ -60,6 +61,11 @@ class Upkeep:
 
     def tick(self) -> None:
         """Call this once in a second, after ``add``."""
+        left = BUDGET
+        for rank, work in enumerate(sorted(self._debts, key=self._debts.__getitem__)):
+            paid = min(self._debts[work], left // (len(self._debts) - rank))
+            self._debts[work] -= paid
+            left -= paid
         while self._again:
             self.add(*self._again.popitem())
         if not self._pauses:
@@ -80,7 +86,8 @@ class Upkeep:
             self._background.later(SLICE / 1e9, self.run)
 
     def _may_run(self, key: tuple[Work, bool]) -> bool:
-        return bool(self._queues[key]) and (key[1] or self._paid_at < self._engine.now())
+        work, urgent = key
+        return bool(self._queues[key]) and (urgent or self._debts[work] < BUDGET)
 
     def _run_queue(self, key: tuple[Work, bool], until: int) -> None:
         queue = self._queues[key] = self._queues.pop(key)  # the other kinds come first the next time
@@ -93,9 +100,8 @@ class Upkeep:
 
     def _do(self, work: Work, group: Group, urgent: bool) -> None:
         begun, self._charged = self._engine.now(), 0
-        if work(group) and not urgent:
-            self._again[work].append(group.id)
-        now = self._engine.now()
-        paid_at = max(self._paid_at, begun - SAVED) + int((now - begun + self._charged) / SHARE)
-        # Urgent steps leave half of the savings, so the others never starve.
-        self._paid_at = max(self._paid_at, min(paid_at, now - SAVED // 2 if urgent else now + LONGEST_REST))
+        goes_on = work(group)
+        if not urgent:
+            self._debts[work] += min(self._engine.now() - begun + self._charged, LONGEST_STEP)
+            if goes_on:
+                self._again[work].append(group.id)

@@ -145,10 +145,10 @@ class Results:
             return True
         return end <= self.first and not any([samples.has_samples(unwrapped(each)) for each in self._machines.values()])
 
-    def totals(self, end: int) -> tuple[int | None, int | None]:
-        """Returns the checksums of the results that no record has: in the closed range, and in the open one up to ``end``."""
-        closed = self.closed  # another thread may apply meanwhile
-        return None if closed is None else closed.results, self.tally.total_before(end)
+    def totals(self, end: int) -> tuple[int | None, int | None, int | None]:
+        """Returns the checksums that no record has: of the closed range and its sample, and of the open range up to ``end``."""
+        closed, total = self.closed, self.tally.total_before(end)  # another thread may apply meanwhile
+        return (None, None, total) if closed is None else (closed.results, closed.state, total)
 
     def want_sample(self) -> None:
         """Makes a check with a sample due, even if no value has come since the last check."""

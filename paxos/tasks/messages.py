@@ -135,7 +135,7 @@ class Objection(AskResults, frozen=True):
 #: The largest number of groups in each field of a message with the latest checksums.
 MOST_CHECKSUMS: Final = 2048
 #: The id, the next instance, the chain checksum, the beginning of the open range, and ``Results.totals``.
-GroupChecksums: TypeAlias = tuple[U32, U64, U32 | None, U64, U32 | None, U32 | None]
+GroupChecksums: TypeAlias = tuple[U32, U64, U32 | None, U64, U32 | None, U32 | None, U32 | None]
 
 
 class LatestChecksums(Message, frozen=True):
@@ -143,9 +143,8 @@ class LatestChecksums(Message, frozen=True):
 
     revision: U32
     groups: Annotated[list[GroupChecksums], Meta(max_length=MOST_CHECKSUMS)]
-    differing: Annotated[
-        list[U32], Meta(max_length=MOST_CHECKSUMS)
-    ]  # the sender has heard other checksums than its own
+    #: The groups in which the sender has heard other checksums than its own.
+    differing: Annotated[list[U32], Meta(max_length=MOST_CHECKSUMS)]
 
 
 # -- the verdict on failed calls: group/verdicts.py

@@ -47,9 +47,7 @@ async def work(sim: SimCluster, name: str, seconds: int, kind: str = "worker") -
     before = {key: each.newest for key, each in running.items()}
     for _ in range(seconds):
         await group.execute(KINDS[kind].work(1.0))
-    await sim.sleep(0.1)
-    running[name].start_if_due()
-    await sim.sleep(1)
+    await sim.sleep(3)
     return "".join(key for key, each in running.items() if each.newest != before[key])
 
 
@@ -58,14 +56,13 @@ def test_a_checkpoint_is_due_after_seconds_of_work(sim: SimCluster, kind: str) -
     assert [sim.run(work(sim, "a", seconds, kind)) for seconds in (4, 1, 4, 1)] == ["", "a", "", "a"]
 
 
-def test_the_work_of_idle_groups_counts_but_not_that_of_dropped_ones(sim: SimCluster) -> None:
-    async def story() -> None:
-        assert [await work(sim, name, 2) for name in "abcd"] == ["", "", "a", "b"]
-        await sim.node(1).drop_group("d")
-        await sim.sleep(2)
-        assert await work(sim, "e", 2) == ""
+def test_the_work_of_idle_groups_counts(sim: SimCluster) -> None:
+    assert [sim.run(work(sim, name, 2)) for name in "abcdef"] == ["", "", "abc", "", "", "def"]
 
-    sim.run(story())
+
+def test_these_checkpoints_do_not_wait_for_the_budget(sim: SimCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Worker, "snapshot", lambda self, writer: PASS[0](0.05))
+    assert [sim.run(work(sim, name, 1)) for name in "abcde"][-1] == "abcde"
 
 
 def test_a_large_state_waits_for_more_work(sim: SimCluster, monkeypatch: pytest.MonkeyPatch) -> None:

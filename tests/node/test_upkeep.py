@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from paxos.node.upkeep import LONGEST_REST, SHARE, SLICE, Upkeep
+from paxos.node.upkeep import BUDGET, LONGEST_STEP, SLICE, Upkeep
 
 MS, SECOND = 10**6, 10**9
 
@@ -63,15 +63,24 @@ def test_all_kinds_and_groups_share_one_budget_even_beside_urgent_work(urgent: i
         host.upkeep.add(hurry, range(urgent), urgent=True)
         host.second()
     assert host.steps.pop("urgent", Counter()).total() == 200 * urgent
-    assert 0.5 < sum(cost * host.steps[name].total() for name, cost in costs.items()) / host.time / SHARE < 1.02
+    assert 0.98 < sum(cost * host.steps[name].total() for name, cost in costs.items()) / 200 / BUDGET < 1.02
     assert all(len(each) == 100 and max(each.values()) - min(each.values()) <= 1 for each in host.steps.values())
     assert host.longest <= SLICE + costs["samples"]
+
+
+def test_cheap_work_does_not_wait_for_expensive_work_and_leaves_it_the_rest() -> None:
+    host = Host()
+    host.upkeep.add(host.work("samples", 40 * MS), range(100))
+    host.upkeep.add(host.work("balancing", 2 * MS), [0])
+    for _ in range(100):
+        host.second()
+    assert (host.steps["balancing"].total(), host.steps["samples"].total()) == (100, 21)
 
 
 def test_a_pause_of_the_process_within_a_step_is_soon_forgiven() -> None:
     host = Host()
     host.upkeep.add(host.work("paused", 60 * SECOND), [0])
-    for _ in range(LONGEST_REST // SECOND + 3):
+    for _ in range(LONGEST_STEP // BUDGET + 1):
         host.second()
     assert host.steps["paused"] == {0: 2}
 

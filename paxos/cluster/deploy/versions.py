@@ -442,8 +442,15 @@ class Versions:
                 if agreed.versions.rows[node].codes != now[node]
             )
 
+        def may_resolve() -> bool:
+            """Returns whether the rows have a conflict, but a member is silent. It may just be starting with other code."""
+            silent = len(self.reports(begun)) < len(self.members()) - 1
+            return silent and bool(agreed.versions.conflicts(self.members(), only))
+
         await self._await_reports(lambda report: report.asked >= begun, deadline)
-        await self.poll(lambda: self.reported and not held_back() and not changed(), self._patience(deadline))
+        await self.poll(
+            lambda: self.reported and not (held_back() or changed() or may_resolve()), self._patience(deadline)
+        )
         # Rows and members may change while a record is under way. So only a check that finds nothing to raise ends the call.
         while True:
             nodes, kinds = held_back(), agreed.versions.kinds
