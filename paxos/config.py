@@ -301,7 +301,7 @@ class Options:
     a node with other values starts with the same log again."""
     checkpoint_seconds: float = _number(0.0, Bounds(0, 10**9, "seconds"))
     """Time after which a checkpoint is made if anything was applied, even if the log is small. 0: only the size of the
-    log and the time of its replay decide. With many groups, these checkpoints wait for the budget of upkeep."""
+    log and the time of its replay decide."""
     checkpoint_rate: int = _number(0, Bounds(64 << 10, 1 << 50, "bytes per second", or_zero=True))
     """Largest speed for writing a checkpoint, and for fetching one from another node, in bytes per second. With a limit,
     checkpoints slow down the writes to the log less. The limit does not hold while values wait for a snapshot, nor for files

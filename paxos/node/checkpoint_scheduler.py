@@ -13,8 +13,6 @@ from paxos.group.group import Group
 from paxos.node.trial_snapshots import TrialSnapshots
 from paxos.node.upkeep import Upkeep
 
-#: About the ns that the applying thread needs to complete a small checkpoint.
-COMPLETION: Final = 500_000
 #: Checkpoints are due if together they would save the next start this many ns beyond their prices.
 REPLAY: Final = 3_000_000_000
 #: The largest number of groups that make a checkpoint at the same time.
@@ -33,6 +31,10 @@ SHRUNK_EVERY: Final = 10
 
 def _follow_shrinking(group: Group) -> None:
     group.checkpoints.follow_shrinking()
+
+
+def _start_if_due(group: Group) -> None:
+    group.checkpoints.start_if_due()
 
 
 def _shorten_replay(group: Group) -> None:
@@ -84,7 +86,8 @@ class CheckpointScheduler:
             self._upkeep.add(_follow_shrinking, [id_ for id_, group in self._running.items() if group.applier.marked])
         self._upkeep.add(self._trials.step, changed)
         if self._running[0].checkpoints.timed:  # all groups have the same policy
-            self._upkeep.add(self._start_timed, changed)
+            unsaved = [id_ for id_, group in self._running.items() if group.checkpoints.newest <= group.applied]
+            self._upkeep.add(_start_if_due, unsaved, urgent=True)  # the budget must not overrule an option
         self._upkeep.add(self._note_saving, changed)
         if sum(self._savings.values()) >= REPLAY:  # a start replays all groups, also those that are idle by now
             self._upkeep.add(_shorten_replay, self._savings, urgent=True)
@@ -96,11 +99,6 @@ class CheckpointScheduler:
         if (saving := group.checkpoints.saving()) and group.checkpoints.may_make():
             self._savings[group.id] = saving
         return saving > 0 and group.id not in self._savings  # the checkpoint under way may fail
-
-    def _start_timed(self, group: Group) -> bool:
-        if group.checkpoints.start_if_due():
-            self._upkeep.charge(COMPLETION)
-        return group.checkpoints.newest <= group.applied
 
     def _crowded(self) -> bool:
         """Whether enough groups are making a checkpoint.

@@ -18,7 +18,7 @@ from paxos.tasks.messages import MOST_CHECKSUMS, GroupChecksums, LatestChecksums
 #: The checks of a group stay urgent for this many ns after a difference, or after a request for a sample.
 URGENT: Final = 10 * 10**9
 #: About the ns that a node needs for the messages and the record that follow a step.
-ANSWERS: Final = 100_000
+ANSWERS: Final = 300_000
 
 
 class Comparisons:
@@ -42,30 +42,25 @@ class Comparisons:
         self._tell(now)
         self._differing = {id_: until for id_, until in self._differing.items() if until > now}
         self._awaited = {id_: until for id_, until in self._awaited.items() if until > now}
-        self._upkeep.add(self.check_results, [0, *self._differing, *self._awaited], urgent=True)
-        self._upkeep.add(self._check_values, self._differing, urgent=True)
+        self._upkeep.add(self._check, [0, *self._differing, *self._awaited], urgent=True)
         self._upkeep.add(self._check_unless_urgent, named)
-        self._upkeep.add(self._check_values, [id_ for id_ in named if id_ not in self._differing])
         waiting = (at for id_, (at, _) in self._uncompared.items() if id_ in self._running)
         self.lag = (now - next(waiting, now)) / 1e9
 
-    def check_results(self, group: Group) -> bool:
-        """Lets a group do the next step of its check of results."""
-        if goes_on := group.checks.step(group.leads(), group.id in self._differing):
+    def _check(self, group: Group) -> bool:
+        """Does the next step of the checks of a group. The first group compares its values by itself."""
+        results = group.checks.step(group.leads(), group.id in self._differing)
+        values = group.id != 0 and group.divergence.catch_up(group.applied + 1)
+        if results or values:
             self._upkeep.charge(ANSWERS + (0 if group.applier.own_thread else group.checks.take_cost()))
-        return goes_on
+        return results or values
 
     def _check_unless_urgent(self, group: Group) -> bool:
-        return group.id in self._differing or group.id in self._awaited or self.check_results(group)
+        return group.id in self._differing or group.id in self._awaited or self._check(group)
 
     def _check_fast_group(self, group: Group) -> None:
         """Has a queue of its own, because the checksums of such a group are out of date when they arrive."""
         self._check_unless_urgent(group)
-
-    def _check_values(self, group: Group) -> bool:
-        if goes_on := group.divergence.catch_up(group.applied + 1):
-            self._upkeep.charge(3 * ANSWERS)
-        return goes_on
 
     def _tell(self, now: int) -> None:
         told: list[GroupChecksums] = []

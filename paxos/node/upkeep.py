@@ -1,4 +1,4 @@
-"""One budget of time for the work that no call waits for: checks, trial snapshots, timed checkpoints, balancing and figures."""
+"""One budget of time for the work that no call waits for: checks, trial snapshots, balancing and figures."""
 
 from __future__ import annotations
 

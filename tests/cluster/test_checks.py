@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import os
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
@@ -647,18 +646,13 @@ def test_a_sample_for_the_archive_needs_no_budget(monkeypatch: pytest.MonkeyPatc
     c.play(story)
 
 
-@pytest.mark.proof
-def test_timed_checkpoints_of_many_groups_begin_a_few_at_a_time() -> None:
-    c = Checked(Sum, checkpoint_seconds=10)
+def test_a_timed_checkpoint_needs_no_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    c = Checked(Sum, checkpoint_seconds=3)
 
     async def story() -> None:
-        await asyncio.gather(*[c.node(1).create_group(f"g{number}", kind="shop") for number in range(60)])
-        counts = [0]
-        while counts[-1] < 61:
-            await c.sleep(1)
-            counts.append(sum(each.checkpoints.newest > 0 for each in c.cluster.replicas[0].groups.running.values()))
-        assert (
-            max(after - before for before, after in itertools.pairwise(counts)) < 50
-        )  # at most two seconds of the budget
+        without_budget(monkeypatch)
+        await asyncio.gather(*[c.node(1).create_group(f"g{number}", kind="shop") for number in range(6)])
+        await c.sleep(7)
+        assert all(each.checkpoints.newest > 0 for each in c.cluster.replicas[0].groups.running.values())
 
     c.play(story)

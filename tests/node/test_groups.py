@@ -220,7 +220,8 @@ def turns(runtime: NodeRuntime, ticks: int) -> list[int]:
     before = [each.call_count for each in asked]
     for side in named(runtime).values():
         side.guard, side.closed, side.checks.step.return_value = runtime.first.guard, False, False
-        side.checkpoints.start_if_due.return_value = side.checkpoints.saving.return_value = False
+    for side in runtime.groups.running.values():
+        side.checkpoints.timed = side.checkpoints.saving.return_value = False
     for _ in range(ticks):
         runtime.engine.now = lambda later=runtime.engine.now() + 10**9: later  # noqa: B008
         runtime.do_regular_work()
