@@ -14,8 +14,10 @@ SLOW: Final = 0.01
 #: Commands may drop frozen cycles, and only a walk of all objects finds them. It comes whenever the objects have doubled, once
 #: the process takes this share of the memory that it may use.
 SCARCE: Final = 1 / 16
+#: For this many seconds, the node may still refer to a state that it has dropped.
+CLEANUP: Final = 10.0
 
-_begun, _blocks = 0.0, 0
+_begun, _blocks, _freezes_at = 0.0, 0, 0.0
 
 
 def freeze_if_slow(phase: str, info: dict[str, int]) -> None:
@@ -24,15 +26,16 @@ def freeze_if_slow(phase: str, info: dict[str, int]) -> None:
     if info["generation"] == 2 and phase == "start":
         _begun = time.thread_time()
         if sys.getallocatedblocks() >= 2 * _blocks and peak_memory() > SCARCE * available_memory():
-            unfreeze()
-    elif info["generation"] == 2 and time.thread_time() - _begun >= SLOW:
+            _blocks = 0
+            gc.unfreeze()
+    elif info["generation"] == 2 and time.thread_time() - _begun >= SLOW and time.monotonic() >= _freezes_at:
         _blocks = _blocks or sys.getallocatedblocks()
         gc.freeze()
 
 
 def unfreeze() -> None:
     """Call this after a state was dropped or replaced. The next full collection then frees its cycles."""
-    global _blocks
+    global _blocks, _freezes_at
     if freeze_if_slow in gc.callbacks:
-        _blocks = 0
+        _blocks, _freezes_at = 0, time.monotonic() + CLEANUP
         gc.unfreeze()

@@ -34,6 +34,7 @@ def collector(monkeypatch: pytest.MonkeyPatch) -> Mock:
 def freezing(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(garbage, "SLOW", 0)
     monkeypatch.setattr(garbage, "SCARCE", 1)
+    monkeypatch.setattr(garbage, "_freezes_at", 0)
     frozen = gc.get_freeze_count()
     gc.callbacks.append(garbage.freeze_if_slow)
     yield
@@ -53,6 +54,27 @@ def test_a_frozen_cycle_is_freed_when_the_objects_have_doubled(monkeypatch: pyte
         monkeypatch.setattr(garbage, "_blocks", blocks)
         gc.collect()
         assert (left() is None) == freed
+
+
+@pytest.mark.proof
+@pytest.mark.usefixtures("freezing")
+def test_a_dropped_group_is_freed_despite_a_checkpoint_and_an_early_collection(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story() -> None:
+        node = sim.node(1)
+        handle = await node.create_group("a", kind="k")
+        await handle.admin.checkpoint()
+        left = weakref.ref(handle._calls.group)
+        gc.collect()
+        await node.drop_group("a")
+        await sim.sleep(3)
+        gc.collect()
+        del handle
+        gc.collect()
+        assert left() is None
+
+    monkeypatch.setattr(garbage, "CLEANUP", 1e9)
+    with SimCluster(Counter, kinds={"k": Counter}, seed=1) as sim:
+        sim.run(story())
 
 
 @pytest.mark.parametrize("command", ["run", "status"])

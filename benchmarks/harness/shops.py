@@ -112,9 +112,12 @@ async def grow_tenants(node: paxos.Node) -> None:
 
 
 async def reach_tenants(node: paxos.Node) -> None:
-    """Waits until this node has applied the rows of all tenants."""
+    """Waits until this node has applied the rows of all tenants, and has made the checkpoints that they cause."""
     _tenants[:] = map(node.group, groups.present(node))
     await asyncio.gather(*(tenant.read(Shop.longest(), timeout=300) for tenant in _tenants))
+    scheduler = node._runtime._scheduler
+    while scheduler.waiting:
+        await asyncio.sleep(0.1)
 
 
 async def trickle(node: paxos.Node, writes: int) -> dict[str, int]:

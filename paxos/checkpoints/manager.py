@@ -52,7 +52,7 @@ HUNG: Final = "a method of its state machine has not returned"
 SUSPENDED: Final = "its state machine still applies values that are not in the log any more"
 #: The price of a checkpoint, in ns: a fixed part, and a part for each byte of objects or of tables. It is about four times the
 #: work of writing and restoring. A measured time would include the replay in a mirror, and the waits for the disk.
-PRICE, OBJECT_BYTE, TABLE_BYTE = 10_000_000, 200, 20
+PRICE, OBJECT_BYTE, TABLE_BYTE = 20_000_000, 200, 20
 
 
 class CheckpointManager:

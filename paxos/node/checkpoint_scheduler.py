@@ -82,6 +82,7 @@ class CheckpointScheduler:
     def start_timed(self, changed: Collection[int]) -> None:
         """Queues the checkpoints that may be due although the log is short, and the trials. Call this every second."""
         self._seconds += 1
+        self._forget_finished()  # or the state of a dropped group would stay in memory
         if not self._seconds % SHRUNK_EVERY:
             self._upkeep.add(_follow_shrinking, [id_ for id_, group in self._running.items() if group.applier.marked])
         self._upkeep.add(self._trials.step, changed)
@@ -100,12 +101,18 @@ class CheckpointScheduler:
             self._savings[group.id] = saving
         return saving > 0 and group.id not in self._savings  # the checkpoint under way may fail
 
+    def _forget_finished(self) -> None:
+        self._busy = [group for group in self._busy if group.checkpoints.running and not group.closed]
+        self._mirrored = {
+            key: group for key, group in self._mirrored.items() if group in self._busy and not group.checkpoints.hangs
+        }
+
     def _crowded(self) -> bool:
         """Whether enough groups are making a checkpoint.
 
         If one of these checkpoints hangs, the others would probably hang, too. Then no caller waits longer for them.
         """
-        self._busy = [group for group in self._busy if group.checkpoints.running and not group.closed]
+        self._forget_finished()
         return len(self._busy) >= AT_ONCE and not any([group.checkpoints.hangs for group in self._busy])
 
     def _mirror_is_taken(self, id_: int | None = None) -> bool:
@@ -115,11 +122,7 @@ class CheckpointScheduler:
         """
         if self._promised is not None and self._promised[0] != id_ and self._engine.now() < self._promised[1]:
             return True
-        self._mirrored = {
-            key: group
-            for key, group in self._mirrored.items()
-            if not group.closed and group.checkpoints.running and not group.checkpoints.hangs
-        }
+        self._forget_finished()
         stalled = [group.checkpoints.stalls for group in self._mirrored.values()]
         return len(stalled) >= MIRRORS or not all(stalled)
 
