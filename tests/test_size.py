@@ -9,7 +9,7 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 122_237,
+    "lines in the package": 122_238,
     "lines in testing/": 8_192,
     "lines in cli/": 6_427,
     "tokens of code": 855_152,

@@ -104,6 +104,7 @@ function draw(facts) {
     "Free disk": (m) => known(m.disk_free, size),
     "Log write": (m) => known(m.log_write, duration),
     "Archive lag": (m) => known(m.archive_lag, duration),
+    "Comparison lag": (m) => known(m.comparison_lag, duration),
     "Certificate": (m) => known(m.certificate_expires, (at) => left(at - last.at / 1000)),
   }));
   const link = (l) => (l ? `${known(l.round_trip, duration)}, ${number(Math.floor(l.queued / 1024))} KiB` : NONE);
