@@ -64,11 +64,13 @@ def test_a_dropped_group_is_freed_despite_a_checkpoint_and_an_early_collection(m
         handle = await node.create_group("a", kind="k")
         await handle.admin.checkpoint()
         left = weakref.ref(handle._calls.group)
+        cycle: list[object] = [handle]
+        cycle.append(cycle)
         gc.collect()
         await node.drop_group("a")
         await sim.sleep(3)
         gc.collect()
-        del handle
+        del handle, cycle
         gc.collect()
         assert left() is None
 

@@ -27,6 +27,7 @@ from paxos.offline import Recovery, make_cluster
 from paxos.offline.log_records import batch_value
 from paxos.system.records import SYSTEM, Check, CheckAgain, Checksums
 from paxos.system.results import NO_SAMPLE, Results
+from paxos.tasks.messages import LatestChecksums
 from paxos.tasks.runner import Future
 
 
@@ -626,6 +627,21 @@ def test_equal_results_make_no_check_urgent_and_the_status_shows_the_wait() -> N
         assert all([(await node.status()).comparison_lag < 6 for node in c.nodes])
         await c.sleep(10)
         assert [(await node.status()).comparison_lag for node in c.nodes] == [0, 0, 0]
+
+    c.play(story)
+
+
+def test_a_node_that_lags_does_not_take_newer_checksums_for_a_difference() -> None:
+    c = Checked(Sum, group="a")
+
+    async def story() -> None:
+        await c.write(at=1)
+        group, comparisons = c.at(1)._calls.group, c.cluster.replicas[0].runtime._comparisons
+        results = group.applier.machines.results
+        for lag in 1, 0:
+            other = group.id, group.applied + 1 + lag, None, results.first, None, None, results.tally.total ^ 1
+            comparisons._on_checksums(2, LatestChecksums(results.revision, [other], []))
+            assert bool(comparisons._differing) == (lag == 0)
 
     c.play(story)
 
