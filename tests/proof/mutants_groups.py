@@ -513,7 +513,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "hanging-mirror-holds-up-others",
         "liveness: a mirror that hangs keeps all other large groups from making checkpoints",
-        "node/checkpoint_scheduler.py:_mirror_is_taken",
+        "node/checkpoint_scheduler.py:_forget_finished",
         " and not group.checkpoints.hangs",
         "",
         hunt="test node/test_checkpoint_scheduler.py::test_a_checkpoint_waits_only_for_checkpoints_that_work",

@@ -114,7 +114,6 @@ def test_hunters_find_nothing_in_the_real_code_with_the_likely_seeds(how: str, m
         assert main([*how.split(), str(seed), str(seed + 1)]) == 0
 
 
-@pytest.mark.proof
 def test_every_mutant_fits_the_sources() -> None:
     """This test compiles nothing, so it runs with all other tests.
 
