@@ -10,7 +10,6 @@ import socket
 import sys
 from collections.abc import Awaitable, Callable
 
-import asyncpg
 import uvicorn
 import uvloop
 from fastapi import FastAPI
@@ -51,6 +50,8 @@ def with_node(node: paxos.Node) -> int:
 
 
 async def with_postgresql(sockets: str) -> None:
+    import asyncpg  # only `make peers` installs it, and a test reads the class of this module
+
     async def no_reset(connection: asyncpg.Connection) -> None:
         """The default would cost each booking a second round trip."""
 
