@@ -23,7 +23,7 @@
 #   make site         the documentation site, in build/site; a broken link fails it
 #   make debug-test   unit tests on a build with sanitizers and with checks of bounds, overflow and None
 #   make sim-coverage what simulations alone reach of protocol and log                ARGS="--seeds 300"
-#   make bench        `pytest --benchmark`: about 8 minutes                           ARGS="-m long" runs the others
+#   make bench        `pytest --benchmark`: about 4 minutes                           ARGS="-m long" runs the others
 #   make instructions instructions per value against the baseline; needs valgrind     ARGS=--record
 #   make peers        the library beside dragonboat, etcd, PostgreSQL and others      ARGS=--help
 #   make django-suite Django's own tests, on a plain file and on three nodes          ARGS="schema migrations"
