@@ -5,23 +5,29 @@ from __future__ import annotations
 import json
 import sys
 import tempfile
+import time
 from collections.abc import Sequence
-from contextlib import redirect_stdout
+from contextlib import redirect_stdout, suppress
 from dataclasses import asdict
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
 import click
 
-from paxos import ConfigError, PaxosError
-from paxos.cli.config_option import app_of, config_options, revision_of, setting
+from paxos import ConfigError, PaxosError, UnknownGroup
+from paxos.cli.config_option import app_of, config_options, has_config, revision_of, setting
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import json_option
-from paxos.errors import group_title
-from paxos.offline import ArchiveInfo, StoppedNode, StoredGroup, list_archive, restore
-from paxos.offline.archive_catalog import choose_cluster
+from paxos.cli.target import Operator, RequestFailed, own_node
+from paxos.errors import group_title, listed
+from paxos.offline import ArchiveInfo, StoppedNode, StoredGroup, id_of, list_archive, restore
+from paxos.offline.archive_catalog import choose_cluster, has_cluster
 from paxos.offline.moments import time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
+
+#: Seconds in which a chosen value must reach the archive, and in which it shows in the archive lag of its nodes.
+ARRIVES_WITHIN, NOTICED_WITHIN = 10.0, 2.0
 
 
 @click.command("list", epilog="\b\nExamples:\n  paxos backup list -c node.toml\n  paxos backup list s3://backups/shop")
@@ -56,17 +62,82 @@ def print_archive(clusters: Sequence[ArchiveInfo], as_json: bool) -> None:
 def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: bool) -> None:
     """Raises PaxosError if an object is damaged, or a newest state cannot be restored."""
     with refusing(), showing_progress() as progress:
+        running, lacking = _compare_with_node(archive, cluster_id)
         if trial:  # it needs one cluster, so ask for that before hours of reading
-            cluster_id = choose_cluster(archive, cluster_id)
+            cluster_id = choose_cluster(archive, cluster_id or running)
         found = list_archive(archive, cluster_id=cluster_id, verify=True, progress=progress)
     print_archive(found, as_json)
     if any(each.damage for each in found):
         raise PaxosError("the archive is damaged. Make a single backup now: paxos backup create")
+    if lacking:
+        raise PaxosError(
+            f"after {ARRIVES_WITHIN:g} s, the archive is still behind the running cluster in {listed(lacking)}. "
+            "`paxos status` says why. Until it has caught up, make single backups: paxos backup create"
+        )
     if not all(group.current for each in found for group in each.groups):
         raise PaxosError("the archive cannot restore the newest state of each group. `paxos status` says why")
     click.echo("good: all objects verify", err=True)
+    for each in found:
+        verdict = "the archive has all that its node knew as chosen" if each.cluster_id == running else _age(each)
+        click.echo(f"cluster {each.cluster_id}: {verdict}", err=True)
     if trial:
         try_restore(archive, cluster_id)
+
+
+def _age(cluster: ArchiveInfo) -> str:
+    newest = max((period.last_time for group in cluster.groups for period in group.periods), default=0)
+    age = timedelta(seconds=max(time.time_ns() - newest, 0) // 10**9)
+    return (f"the newest write is {age} old" if newest else "no writes") + ". Only its nodes know of later writes"
+
+
+def _compare_with_node(archive: str, cluster_id: str | None) -> tuple[str | None, list[str]]:
+    """Returns the cluster of the node in the settings, and the groups whose chosen values do not reach the archive in time."""
+    try:
+        node = own_node()
+        running, chosen = node.run(_chosen)
+    except (RequestFailed, ConfigError, click.UsageError) as error:
+        why = str(error).partition(". ")[0] if has_config() else "give -c FILE with the settings of a running node"
+        click.echo(f"the archive is not compared with a node: {why}", err=True)
+        return None, []
+    if not running or cluster_id not in (None, running):
+        return None, []
+    begun = time.monotonic()
+    while True:
+        is_last = time.monotonic() - begun >= ARRIVES_WITHIN
+        if has_cluster(archive, running):
+            unconfirmed = node.run(partial(_unconfirmed, begun))
+            (found,) = list_archive(archive, cluster_id=running)
+            ends = {each.id: each.periods[-1].last for each in found.groups if each.periods}
+            lacking = [name for (id_, name), end in chosen.items() if ends.get(id_, 0) < end or id_ in unconfirmed]
+            if is_last or not lacking:
+                return running, [*map(group_title, lacking)]
+        elif is_last:
+            raise PaxosError(
+                f"the archive has nothing of the running cluster {running}. If that cluster should use it, "
+                "`paxos status` says why. To check another cluster, give --cluster-id"
+            )
+        time.sleep(ARRIVES_WITHIN / 20)
+
+
+async def _chosen(client: Operator) -> tuple[str, dict[tuple[int, str], int]]:
+    """Returns the id of the cluster, and a chosen watermark for the id and the name of each group."""
+    chosen = {(0, ""): (await client.status()).chosen}
+    for each in await client.groups():
+        with suppress(UnknownGroup):  # it has just been dropped
+            chosen[each.id, each.name] = 1 if each.instance is None else (await client.group(each.name).status()).chosen
+    return id_of(await client.signature()), chosen
+
+
+async def _unconfirmed(begun: float, client: Operator) -> set[int]:
+    """Returns the groups of other nodes for which no voter says that it has seen its writes from before ``begun`` archived."""
+    if not (elsewhere := [each for each in await client.groups() if each.instance is None]):
+        return set()
+    waited = time.monotonic() - begun - NOTICED_WITHIN
+    lags = {
+        each["node_id"]: each["archive_lag"] for each in (await client.ask("OVERVIEW", every_group=False))["members"]
+    }
+    current = {node for node, lag in lags.items() if lag is not None and lag <= waited}
+    return {each.id for each in elsewhere if current.isdisjoint(each.voters)}
 
 
 def try_restore(place: str, cluster_id: str | None) -> None:

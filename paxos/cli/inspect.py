@@ -26,7 +26,6 @@ from paxos.cli.inspect_sources import (
     cluster_id_option,
     group_before,
     node_options,
-    running_cluster,
 )
 from paxos.cli.params import NO_END, Commands, before_option, json_option, parse_moment, parsed
 from paxos.errors import group_title, listed
@@ -337,11 +336,9 @@ def verify_(place: str | None, trial: bool, cluster_id: str | None, as_json: boo
     \b
     Exit status:
       0  nothing is damaged; an incomplete last write is no damage
-      1  something is damaged
+      1  something is damaged, or after 10 s an archive still lacks writes of the node in the settings
       2  DIR cannot be checked, for example because a node runs on it
     """
-    if trial and not place:  # after a restore, the archive also has the old cluster
-        cluster_id = cluster_id or running_cluster()
     place = place or (setting("archive", "ARCHIVE or FILE") if trial or cluster_id else str(data_directory(None)))
     if is_archive(place):
         verify_archive(place, cluster_id, trial, as_json)

@@ -106,6 +106,10 @@ class Located(NamedTuple):
         return [pack_name(self.volume, number) for number in self.span.numbers()]
 
 
+def has_cluster(archive: ArchivePlace, id_: str) -> bool:
+    return id_ in Archive.at(archive).clusters()
+
+
 def choose_cluster(archive: ArchivePlace, id_: str | None) -> str:
     """Returns the id of the named cluster, or of the only one. Raises ConfigError."""
     archive = Archive.at(archive)
@@ -168,6 +172,8 @@ class Catalog:
         unnamed = [f"checkpoints/{saved.name}" for id_ in idle for saved in self.checkpoints[id_]]
         for head in in_parallel(archive.store, lambda name: archive.sound_head(name, Index, self.damage), unnamed):
             self._note(head or Index())
+        for saved in self.checkpoints[0][-1:]:  # the values that have marked a copy may have expired
+            self.copy |= (archive.sound_head(f"checkpoints/{saved.name}", Index, []) or Index()).copy
 
     def _note(self, index: Index) -> None:
         self.copy |= index.copy

@@ -12,7 +12,9 @@ import pytest
 
 import paxos
 from archives import Notes
-from paxos.cli import main
+from paxos.archive.stores import Folder
+from paxos.cli import archive_listing, main
+from paxos.errors import group_title
 from paxos.offline import list_archive
 from paxos.signatures import age_of, id_of
 from ports import free_port
@@ -27,10 +29,11 @@ archive = "archive"
 """
 
 
-def opened(folder: Path, path: str, **options: Any) -> paxos.SyncNode:
+def opened(folder: Path, path: str, id_: int = 1, cluster: Any = None, **options: Any) -> paxos.SyncNode:
+    options = {"archive": folder / "archive", "serve": f"unix:{folder}/node.sock" if id_ == 1 else None} | options
     return paxos.SyncNode.open(
-        folder / path / "1", node_id=1, cluster={1: f"127.0.0.1:{free_port()}"}, state_machine=Notes, mirror=False,
-        kinds={"notes": Notes}, archive=folder / "archive", serve=f"unix:{folder}/node.sock", **options,
+        folder / path / str(id_), node_id=id_, cluster=cluster or {1: f"127.0.0.1:{free_port()}"}, state_machine=Notes,
+        mirror=False, kinds={"notes": Notes}, **options,
     )  # fmt: skip
 
 
@@ -108,11 +111,62 @@ def test_mistakes_are_named(tool: Tool) -> None:
 def test_verify_builds_each_group_and_finds_damage(tool: Tool) -> None:
     tool("inspect verify archive")
     assert "trial" not in tool.err
+    assert re.search(
+        r"(?s)not compared with a node: .* nothing listens.* the newest write is 0:\d\d:\d\d old", tool.err
+    )
     tool("inspect verify --trial")
     assert tool.err.count("the trial restore has succeeded") == 2
     pack = min(file for file in Path("archive").glob("*/values/**/*") if file.is_file())
     pack.write_bytes(pack.read_bytes()[:-1])
     assert "DAMAGED" in tool("inspect verify archive", 1)
+
+
+def refuse(*_: object) -> None:
+    raise paxos.StorageError("the login has expired")
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("group", ["", "here", "elsewhere"])
+def test_verify_fails_while_the_archive_lacks_chosen_writes(
+    tool: Tool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, group: str
+) -> None:
+    monkeypatch.setattr(archive_listing, "ARRIVES_WITHIN", 60)
+    cluster = {id_: f"127.0.0.1:{free_port()}" for id_ in (1, 2)}
+    with opened(tmp_path, "new", cluster=cluster) as node, opened(tmp_path, "new", 2, cluster) as other:
+        node.wait_ready()
+        node.create_group("here", kind="notes")
+        other.create_group("elsewhere", kind="notes", voters=[2])
+        writer = other.group(group) if group == "elsewhere" else node.group(group) if group else node
+        writer.execute(Notes.add(1))
+        tool("inspect verify archive")
+        assert "has all that its node knew" in tool.err
+        with monkeypatch.context() as outage:
+            outage.setattr(Folder, "put", refuse)
+            outage.setattr(archive_listing, "ARRIVES_WITHIN", 3)
+            writer.execute(Notes.add(2))
+            tool("inspect verify --trial", 1)
+            assert group_title(group) in tool.err.partition("still behind")[2]
+        tool("inspect verify --trial")
+
+
+def test_verify_fails_if_only_an_older_cluster_is_archived(
+    tool: Tool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (old,) = list_archive("archive")
+    monkeypatch.setattr(archive_listing, "ARRIVES_WITHIN", 0)
+    with opened(tmp_path, "new", archive=None) as node:
+        node.execute(Notes.add(1))
+        assert "has nothing of the running cluster" in tool.refusal("inspect verify archive", 1)
+        tool(f"inspect verify --cluster-id {old.cluster_id}")
+
+
+@pytest.mark.proof
+def test_a_copy_stays_marked_after_its_values_have_expired(tool: Tool, tmp_path: Path) -> None:
+    tool("backup restore --copy --to new")
+    with opened(tmp_path, "new", archive=f"{tmp_path}/brief?days=0.0001"):
+        wait_until(lambda: [*Path("brief").glob("*/checkpoints/0-*")], "a checkpoint of the first group")
+    shutil.rmtree(*Path("brief").glob("*/values"))
+    assert "as a COPY" in tool("backup list brief")
 
 
 @pytest.mark.parametrize("mode", ["--copy", pytest.param("--replace", marks=pytest.mark.proof)])
