@@ -92,7 +92,7 @@ HELP: Final[dict[str, Help]] = {
         "Correct the function that has raised the exception",
     ),
     "certificate": Help(
-        "A certificate expires soon, or a new certificate or secret cannot be used",
+        "A certificate expires soon or has expired, or a new certificate or secret cannot be used",
         "Replace the files that the alarm names; see docs/how-to/security.md",
     ),
     "checkpoint-failed": Help(
@@ -109,8 +109,7 @@ HELP: Final[dict[str, Help]] = {
     ),
     "data-damaged": Help(
         "The log, a checkpoint or a state on disk is damaged, is an old copy, or differs from the majority's",
-        "Check the disk, unless the node was started on an old data directory. "
-        "The node repairs itself, unless the alarm says otherwise; see docs/how-to/repair.md",
+        "Check the disk, unless the node was started on an old data directory. Delete nothing; see docs/how-to/repair.md",
     ),
     "disk-full": Help(
         "The disk has no room for the log or a state on disk, or the process has too many open files",
@@ -134,8 +133,8 @@ HELP: Final[dict[str, Help]] = {
         "Use TLS and passwords, and no auto_init; see docs/how-to/security.md",
     ),
     "log-lost": Help(
-        "The earlier log of this node is gone, or was set aside. The node joins the cluster again",
-        "Unless you have replaced the disk, look for the old data directory: a volume may not be mounted",
+        "The earlier log of this node is gone, or was set aside. The node asks to join the cluster again",
+        "Unless the disk is new or the log was set aside, look for the old data directory: a volume may not be mounted",
     ),
     "majority-lost": Help(
         "A named group has lost at least half of its voters for good. It can never elect a leader again",

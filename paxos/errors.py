@@ -107,13 +107,23 @@ class AccessDenied(Refused):
     """The node does not accept the user name and the password of this client, or the user lacks the right for the call."""
 
 
+#: The way out for a cluster that cannot repair itself. The log, the alarms and the status share it.
+IF_MAJORITY_LOST = (
+    "If the cluster stays down because at least half of the voters have lost their log for good, or have set it aside, stop all "
+    "nodes, and give all data directories to `paxos recover`. If none is left, restore a backup; see docs/how-to/backup.md"
+)
+
+
 def no_cluster_advice(knows_cluster: bool) -> str:
-    """Returns the advice of a node that has not formed or joined a cluster."""
+    """Returns the advice of a node that has not formed or joined a cluster, for its log, its status and its errors."""
     if knows_cluster:
-        return "Its cluster exists. Run each id only once. Start the nodes that have the data, or else restore a backup"
+        return (
+            "Its cluster exists. If another process has its id, stop this one. Otherwise start the members. If they run, restart "
+            "this node with the address of one in join=. If none of them has a sound log, see docs/how-to/repair.md"
+        )
     return (
-        "A new cluster waits for all its nodes, and then for `paxos init`, unless it has auto_init. If there was data, do not "
-        "run init: start the nodes that have it, or use `paxos backup restore`. The log of this node says more"
+        "A new cluster waits for all its nodes. Then run `paxos init` once, unless it has auto_init. If there was data, do not "
+        "run init: start the nodes that have it, and name one in join=. Only if none is left, use `paxos backup restore`"
     )
 
 

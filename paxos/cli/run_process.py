@@ -16,6 +16,8 @@ import paxos
 from paxos.cli.node_settings import Settings
 from paxos.cli.output import Output
 from paxos.errors import WAS_REMOVED
+from paxos.node.overview import take_overview
+from paxos.node.runtime import RUNTIMES
 
 logger = logging.getLogger("paxos")
 
@@ -183,7 +185,7 @@ async def keep_running(
     node: paxos.Node, settings: Settings, ends: Sequence[asyncio.Event], *beside: Coroutine[Any, Any, None]
 ) -> None:
     """Watches the node, and runs the tasks ``beside``, until one of the events is set or a task raises an error."""
-    tasks = [asyncio.create_task(work) for work in (_watch(node, settings), *beside)]
+    tasks = [asyncio.create_task(work) for work in (_watch(node), *beside)]
     try:
         await until(ends, asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION))
         logger.info("stopping")
@@ -206,33 +208,20 @@ def _watch_stdin(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:
     loop.add_reader(descriptor, readable)
 
 
-async def _watch(node: paxos.Node, settings: Settings) -> None:
-    """Logs a warning while there is no leader. The node itself logs alarms, and each change of the leader and of the
-    connections."""
+async def _watch(node: paxos.Node) -> None:
+    """Logs the problems of the status while there is no leader. The node itself logs alarms, and each change of the leader."""
     loop = asyncio.get_running_loop()
     since = loop.time()
     patience = _LONELY
     while True:
         status = await node.status()
-        if status.leader_id:
+        if status.leader_id or not status.formed:  # a node without a cluster itself logs what it waits for
             since = loop.time()
             patience = _LONELY
         elif loop.time() - since > patience:
-            down = [
-                f"{peer} ({settings.cluster.get(peer, '?')})" for peer, up in sorted(status.peers.items()) if not up
-            ]
-            if down:
-                text = (
-                    "no leader, and no connection to node %s. It may not run, its address in cluster= may be wrong, "
-                    "or it refuses this node; a message above says so then"
-                )
-                logger.warning(text, ", ".join(down))
-            elif status.formed:  # otherwise the node itself says what it waits for
-                logger.warning(
-                    "no leader, although this node reaches all others. `paxos status` tells whether a majority can vote. "
-                    "If this node has a new address, name this address in cluster= of all nodes, or move it: "
-                    "paxos member move %d HOST:PORT", settings.node_id,
-                )  # fmt: skip
+            seen = await asyncio.to_thread(take_overview, RUNTIMES[node])
+            for problem in seen.problems if seen else ():
+                logger.warning("no leader: %s. %s", problem.text, problem.advice)
             # The time between two warnings doubles.
             patience = (loop.time() - since) * 2
         await asyncio.sleep(WATCH_PERIOD)

@@ -42,6 +42,9 @@ _WHICH_ADDRESS: Final = "Name the address that a running node has as serve, not 
 _ADVICE: Final = {
     "needs TLS": "Give --tls-ca FILE",
     "password": "Give the password with --password-file FILE or in PAXOS_PASSWORD, and its user with --user",
+    "alert certificate expired": "Renew --tls-cert, or its authority in access.client_ca. If both are valid, correct the clocks",
+    "has expired": "Renew the certificate in access.tls of the node, or --tls-ca. If both are valid, correct the clocks",
+    "not yet valid": "Correct the clocks",
 }
 _TLS_ADVICE: Final = (
     "The node must have access.tls, with a certificate that names this host and comes from an authority in --tls-ca. If it "

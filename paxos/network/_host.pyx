@@ -6,7 +6,7 @@ Each pass of the loop is a round. _round contains the steps of a round.
 from libc.signal cimport SIGALRM, SIG_DFL, signal
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fflush, fprintf, snprintf, stderr
-from libc.string cimport memcpy, memset, strerror, strlen, strncmp
+from libc.string cimport memcpy, memset, strdup, strerror, strlen, strncmp
 from paxos._kernel cimport TcpState, tcp_waits
 from paxos.protocol._codec cimport crc32c
 from paxos.network._conn cimport (
@@ -48,6 +48,12 @@ from paxos.protocol._types cimport (
     FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, MAX_MEMBERS, Member, Membership,
     NOWHERE, PeerMessage, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
 )
+
+from paxos.errors import no_cluster_advice
+
+# The sentences of the status, for the log. These are copies, because the thread of an engine may outlive Python.
+cdef const char *KNOWS_CLUSTER = strdup(f"this node has no cluster yet. {no_cluster_advice(True)}".encode())
+cdef const char *KNOWS_NONE = strdup(f"this node has no cluster yet. {no_cluster_advice(False)}".encode())
 
 cdef extern from "<unistd.h>" nogil:
     void _exit(int status)
@@ -537,14 +543,12 @@ cdef void tell_missing(Native *n) noexcept nogil:
             or (net.told_missing and net.now - net.told_missing < 60 * <int64_t>SECOND)):
         return
     net.told_missing = net.now
-    if f.state != STATE_FORMING and not f.lost and counted:
-        queues_log(&n.host.queues, 30, "this node is empty, but a cluster counts it as a member. If another process has its "
-                   "id, stop this one. Otherwise it waits for a member that it knows: "
-                   "start that one, or restart this node with the address of a member in join=")
-        return
-    if f.state != STATE_FORMING and not f.lost and not f.fresh_lo:
-        queues_log(&n.host.queues, 30, "this node has an empty data directory, and waits for a cluster. For a new one, run "
-                   "`paxos init` once. If there was data, start the nodes that have it, or use `paxos backup restore`")
+    if f.state != STATE_FORMING and (f.lost or counted):
+        queues_log(&n.host.queues, 30, KNOWS_CLUSTER)
+        if not f.lost:
+            return
+    elif f.state != STATE_FORMING and not f.fresh_lo:
+        queues_log(&n.host.queues, 30, KNOWS_NONE)
     if not missing:
         return
     size = <size_t>snprintf(text, sizeof(text), "%s. It waits for node",

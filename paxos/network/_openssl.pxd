@@ -35,7 +35,7 @@ cdef extern from "<openssl/x509v3.h>" nogil:
     ctypedef struct GENERAL_NAME
     ctypedef struct GENERAL_NAMES
     enum:
-        NID_subject_alt_name, GEN_URI, X509_V_ERR_CERT_REJECTED
+        NID_subject_alt_name, GEN_URI, X509_V_ERR_CERT_REJECTED, X509_V_ERR_CERT_HAS_EXPIRED, X509_V_ERR_CERT_NOT_YET_VALID
         X509_V_FLAG_NO_CHECK_TIME, X509_V_FLAG_PARTIAL_CHAIN, X509_PURPOSE_SSL_CLIENT, X509_PURPOSE_SSL_SERVER
     void X509_free(X509 *certificate)
     void EVP_PKEY_free(EVP_PKEY *key)
@@ -63,6 +63,7 @@ cdef extern from "<openssl/x509v3.h>" nogil:
     int X509_STORE_CTX_get_error(const X509_STORE_CTX *check)
     void X509_STORE_CTX_set_error(X509_STORE_CTX *check, int error)
     X509 *X509_STORE_CTX_get0_cert(const X509_STORE_CTX *check)
+    X509 *X509_STORE_CTX_get_current_cert(const X509_STORE_CTX *check)
     Chain *X509_STORE_CTX_get0_chain(const X509_STORE_CTX *check)
     void *X509_STORE_CTX_get_ex_data(const X509_STORE_CTX *check, int index)
     int X509_verify_cert(X509_STORE_CTX *check)

@@ -15,18 +15,24 @@ from libc.errno cimport EAGAIN, EINTR, EPROTO, errno
 from libc.stdint cimport UINT32_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
-from libc.string cimport memcmp, memcpy, memset, strcmp
+from libc.string cimport memcmp, memcpy, memset, strcmp, strdup, strstr
 from libc.time cimport time_t, tm
 from paxos.network cimport _openssl as o
 from paxos.network._obstacle cimport (
-    OBSTACLE_ITS_CERTIFICATE, OBSTACLE_LACKS_TLS, OBSTACLE_NO_NODE, OBSTACLE_OWN_CERTIFICATE, OBSTACLE_SECRET, TLS_ALERT,
-    TLS_BEGINS,
+    OBSTACLE_EXPIRED, OBSTACLE_ITS_CERTIFICATE, OBSTACLE_LACKS_TLS, OBSTACLE_NO_NODE, OBSTACLE_NOT_YET_VALID,
+    OBSTACLE_OWN_CERTIFICATE, OBSTACLE_OWN_EXPIRED, OBSTACLE_SECRET, TLS_ALERT, TLS_BEGINS,
 )
 from paxos.network._sockets cimport MSG_NOSIGNAL, iovec, recv, send
 from paxos.protocol._formation cimport REFUSE_NOT_FOR_ME
 from paxos.protocol._types cimport FRAME_MAGIC, xrealloc, xzalloc
 
 from paxos.errors import ConfigError
+from paxos.network.obstacles import explain
+
+# The sentences of the status, for the log. These are copies, because the thread of an engine may outlive Python.
+cdef const char *SENTENCES[OBSTACLE_OWN_EXPIRED + 1]
+for cause in (OBSTACLE_EXPIRED, OBSTACLE_NOT_YET_VALID, OBSTACLE_OWN_EXPIRED):
+    SENTENCES[cause] = strdup(". ".join(explain("this node", cause)).encode())
 
 cdef extern from "<time.h>" nogil:
     time_t timegm(tm *time)
@@ -165,9 +171,14 @@ cdef int _check_peer(o.X509_STORE_CTX *check, void *unused) noexcept nogil:
         <o.SSL *>o.X509_STORE_CTX_get_ex_data(check, o.SSL_get_ex_data_X509_STORE_CTX_idx()))
     cdef char cluster[256]
     cdef uint32_t node
+    cdef int error
     if o.X509_verify_cert(check) != 1:
-        snprintf(t.why, sizeof(t.why), "its certificate is not trusted (%s); compare ca.crt and the clocks of both nodes",
-                 o.X509_verify_cert_error_string(o.X509_STORE_CTX_get_error(check)))
+        error = o.X509_STORE_CTX_get_error(check)
+        if error in (o.X509_V_ERR_CERT_HAS_EXPIRED, o.X509_V_ERR_CERT_NOT_YET_VALID):
+            t.obstacle = OBSTACLE_EXPIRED if error == o.X509_V_ERR_CERT_HAS_EXPIRED else OBSTACLE_NOT_YET_VALID
+            return 0
+        snprintf(t.why, sizeof(t.why), "its certificate is not trusted (%s); compare ca.crt of both nodes",
+                 o.X509_verify_cert_error_string(error))
         t.obstacle = OBSTACLE_ITS_CERTIFICATE
         return 0
     node = _named(o.X509_STORE_CTX_get0_cert(check), cluster)
@@ -321,10 +332,14 @@ cdef int _check_own(TlsContext *c, object credentials, int purpose, dict trusted
         if o.X509_verify_cert(check) != 1:
             why = o.X509_verify_cert_error_string(o.X509_STORE_CTX_get_error(check)).decode()
             if not c.cluster[0]:
-                raise ConfigError(f"clients would refuse {credentials.certificate.path}: {why}. Get a certificate for "
-                                  "servers that is valid now")
-            raise ConfigError(f"other nodes would refuse {credentials.certificate.path}: {why}. Get a certificate for "
-                              f"servers and clients that is valid now, from an authority in {credentials.authorities.path}")
+                raise ConfigError(f"clients would refuse {credentials.certificate.path}: {why}. Check the clock, or get a "
+                                  "certificate for servers that is valid now")
+            refused = o.X509_STORE_CTX_get_current_cert(check)
+            if refused != NULL and _facts(refused)[0] in trusted:
+                raise ConfigError(f"other nodes would refuse the authority in {credentials.authorities.path}: {why}. Check "
+                                  "the clock, or replace the authority; see docs/how-to/security.md")
+            raise ConfigError(f"other nodes would refuse {credentials.certificate.path}: {why}. Check the clock, or get a valid "
+                              f"certificate for servers and clients, from an authority in {credentials.authorities.path}")
         chain = o.X509_STORE_CTX_get0_chain(check)
         for i in range(o.sk_X509_num(chain)):
             holder, times = _facts(o.sk_X509_value(chain, i))
@@ -509,6 +524,10 @@ cdef void _fail(Tls *t) noexcept nogil:
     t.failed = True
     if not t.obstacle and not t.closed:
         t.obstacle = OBSTACLE_OWN_CERTIFICATE if t.context.cluster[0] else OBSTACLE_SECRET
+        if strstr(reason, "alert certificate expired") != NULL:
+            t.obstacle = OBSTACLE_OWN_EXPIRED
+    if OBSTACLE_EXPIRED <= t.obstacle <= OBSTACLE_OWN_EXPIRED:
+        snprintf(t.why, sizeof(t.why), "%s", SENTENCES[t.obstacle])
     if not t.why[0] and not t.closed:
         snprintf(t.why, sizeof(t.why), "TLS has failed (%s); compare tls= and secret= of both nodes, and read both logs",
                  reason)

@@ -35,7 +35,8 @@ class Expiry(NamedTuple):
     what: str
 
     def __str__(self) -> str:
-        return f"{self.what} is valid until {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(self.expires))}"
+        verb = "is valid until" if time.time() < self.expires else "expired on"
+        return f"{self.what} {verb} {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(self.expires))}"
 
 
 @dataclass(frozen=True)
@@ -72,7 +73,7 @@ class Credentials:
             if file is not None:
                 every = [Expiry(*one, f"a certificate in {file.path}") for one in holders(file).values()]
                 if not enough(one.expires > now for one in every):
-                    raise ConfigError(f"{min(every)}, which is in the past. Replace it")
+                    raise ConfigError(f"{min(every)}. Replace it")
                 found += [one for one in every if one.expires > now]
         if self.authorities is not None and not _any_valid(self.authorities, now):
             raise ConfigError(

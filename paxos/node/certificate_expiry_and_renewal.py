@@ -67,7 +67,7 @@ class Renewal(ABC):
                 self.expiry = self._used.judge(self._node)
         if self.expiry is not None and expires_soon(self.expiry, time.time()):
             troubles.append(
-                f"{self.expiry}. After that, {self._who} cannot connect, and this node cannot start. Replace the files; "
+                f"{self.expiry}. From then on, {self._who} cannot connect, and this node cannot start. Replace the files; "
                 "the node reads them without a restart"
             )
         self.troubles = troubles

@@ -14,11 +14,11 @@ from msgspec import Struct
 
 from paxos.alarm import HELP, Help, kind_of
 from paxos.cluster.groups import Groups
-from paxos.errors import NodeClosed, group_title, no_cluster_advice
+from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, no_cluster_advice
 from paxos.group.slow import CAUSES
 from paxos.members.member_table import Member, node_names
 from paxos.members.wait_reasons import waits_for
-from paxos.node.obstacles import explain
+from paxos.network.obstacles import explain
 from paxos.node.runtime import NodeRuntime
 from paxos.node.survey import FAILED, HANGS, MAX_LAG, NO_VOTE, printable
 from paxos.signatures import age_of, id_of
@@ -226,7 +226,7 @@ def _outages(
         )
     elif not voters:
         advice = no_cluster_advice(runtime.engine.knows_cluster())
-        yield Problem(f"node {own} has not formed or joined a cluster yet", advice)
+        yield Problem(f"node {own} has not formed or joined a cluster yet", f"{advice}. Its log may say more")
     elif runtime.first.state.outside is not None:
         yield Problem(f"node {own} is not a member of the cluster", "Ask a member")
     elif 2 * len(lost) >= len(voters):
@@ -234,7 +234,8 @@ def _outages(
             f"node {own} reaches no majority of the voters",
             "Mend the problems below"
             if facts[own].obstacles.keys() & lost
-            else f"Ask another node. If it answers, node {own} is cut off: check its network. Otherwise start {node_names(lost)}",
+            else f"Ask another node. If it answers, node {own} is cut off: check its network. "
+            f"Otherwise start {node_names(lost)}. {IF_MAJORITY_LOST}",
         )
     elif full := _too_many_full(voters, facts):
         yield Problem(
@@ -244,8 +245,7 @@ def _outages(
         yield Problem(
             f"no majority can vote: {node_names(voteless)} lost data or must catch up",
             (f"Bring back {node_names(lost)}. " if lost else "")
-            + "If this stays, look for the old data directories: a volume may not be mounted. If those of a majority are "
-            "lost for good, keep all others, and see docs/how-to/backup.md",
+            + f"Check that all volumes are mounted. {IF_MAJORITY_LOST}",
         )
     elif leader is None:
         yield Problem(
@@ -274,7 +274,9 @@ def _problems(
     for node, its in facts.items():
         for obstacle in its.obstacles.items():
             hindered[obstacle].append(node)
-    yield from (Problem(*explain(nodes, *obstacle)) for obstacle, nodes in sorted(hindered.items()))
+    for (peer, cause), nodes in sorted(hindered.items()):
+        why, advice = explain(node_names(nodes), cause)
+        yield Problem(f"{node_names(nodes)} cannot connect to node {peer}: {why}", advice)
     # Something answers for these nodes, so nobody must be told to replace them.
     alive = {peer for peer, _ in hindered} | {link.to for its in facts.values() for link in its.links}
     for member in members:
@@ -287,13 +289,13 @@ def _problems(
             yield Problem(
                 f"node {node} is down or cut off: {node_names(also or [own])} cannot reach it",
                 "Start it. If it runs, check the network and the firewall, and read its log. "
-                "If its machine is lost, use `paxos member replace`",
+                "If its machine is lost, and a majority still votes, use `paxos member replace`",
             )
         elif told is None and not (native or python):
             yield Problem(
                 f"node {node} has a connection, but does not answer",
                 f"It is paused, its event loop, apply() or disk hangs, or it cannot connect to node {own}. "
-                "Ask it, or read its log",
+                f"Ask it, or read its log. If node {own} has a new address: paxos member move {own} HOST:PORT",
             )
         elif told is not None:
             yield from _problems_of(node, told, facts.keys() - {own}, slow_disk)

@@ -55,7 +55,7 @@ class Platform:
     free_space: Callable[[], int] = lambda: 0
     """Returns the free bytes on the volume of the data directory."""
     obstacles: Callable[[], dict[int, int]] = dict
-    """Returns why nodes that answer have no connection; see :mod:`paxos.node.obstacles`."""
+    """Returns why nodes that answer have no connection; see :mod:`paxos.network.obstacles`."""
     shared: Mapping[str, SharedFolder] = field(default_factory=dict)
     """The folders of the option ``share``, by the name of the group."""
     salt: bytes = b""

@@ -20,7 +20,7 @@ from paxos.cluster.cluster import Cluster
 from paxos.cluster.groups import SLICE, Groups
 from paxos.cluster.lookups import Lookups
 from paxos.engine.engine_events import Event, ReadAnswer
-from paxos.errors import NodeClosed, error_repr
+from paxos.errors import IF_MAJORITY_LOST, NodeClosed, error_repr
 from paxos.group.applier import LEFT_BEHIND
 from paxos.group.group import Group
 from paxos.group.slow import SlowCalls
@@ -140,9 +140,9 @@ class NodeRuntime:
         if status.quarantined is not None:
             self.first.alarms.sound(
                 "log-set-aside",
-                "%s. The log was moved to %s; nothing was deleted. This node fetches its data from the other nodes. "
-                "It votes again after the other nodes have accepted it as a new incarnation and it has caught up",
-                status.damage, status.quarantined, path=status.quarantined,
+                "%s. The log was moved to %s; nothing was deleted. If a majority of the voters runs without this node, it "
+                "fetches its data from them, and then votes again. %s",
+                status.damage, status.quarantined, IF_MAJORITY_LOST, path=status.quarantined,
             )  # fmt: skip
         self.cluster.start()
 

@@ -21,8 +21,8 @@ from paxos.group.group import Group
 from paxos.group.slow import CONVERSION
 from paxos.machine.deploy.schema import CODE
 from paxos.members.member_table import node_names
+from paxos.network.obstacles import OTHER_CLUSTER
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
-from paxos.node.obstacles import OTHER_CLUSTER
 from paxos.node.room_to_grow import Room
 from paxos.release import __version__
 from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact

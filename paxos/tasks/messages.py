@@ -341,7 +341,7 @@ class Facts(Message, frozen=True):
     #: The checksums of the user's code that its next start may need. None: it cannot tell.
     code: Annotated[list[Text], Meta(max_length=MOST_FACTS)] | None
     links: Annotated[list[LinkFact], Meta(max_length=1 << 8)]  # to the connected members
-    obstacles: Annotated[dict[U32, U32], Meta(max_length=1 << 8)]  # by node; see paxos.node.obstacles
+    obstacles: Annotated[dict[U32, U32], Meta(max_length=1 << 8)]  # by node; see paxos.network.obstacles
     paused: Annotated[list[U64], Meta(max_length=MOST_FACTS)] = []  # the ids of its first paused groups
     archive_lag: Seconds | None = None  # see `NodeStatus.archive_lag`
     archive_id: U64 | None = None  # see `Uploaders.archive`

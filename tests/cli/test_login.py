@@ -16,6 +16,7 @@ from paxos import Access, SyncNode
 from paxos.cli import main
 from paxos.cli.app import cli
 from paxos.kv import KvServer
+from paxos.offline.authority import Authority
 from paxos.recipes import Dict
 from paxos.server import tls_transport
 from ports import free_ports
@@ -69,6 +70,16 @@ def test_a_command_logs_in_or_names_what_is_missing(
 def test_the_certificate_must_name_the_host(capsys: pytest.CaptureFixture[str]) -> None:
     checkpoint(Access(tls="other"), "--tls-ca other/tls.crt", 1)
     assert "mismatch" in capsys.readouterr().err
+
+
+def test_an_expired_certificate_is_called_so(capsys: pytest.CaptureFixture[str]) -> None:
+    authority = Authority(Path("certs"))
+    node, client = authority.issue(1, 100), authority.issue(2, -0.01)
+    options = f"--tls-ca certs/ca.crt --tls-cert {client}/tls.crt --tls-key {client}/tls.key"
+    checkpoint(Access(tls=node, client_ca="certs/ca.crt"), options, 1)
+    # A reset of the connection may overtake the alert that has the reason.
+    said = capsys.readouterr().err
+    assert ("Renew --tls-cert" if "certificate expired" in said else "give --tls-cert") in said
 
 
 def test_mistakes_do_not_reveal_the_password(

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import shutil
 import socket
 import socketserver
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,7 +18,8 @@ import pytest
 
 import frames
 import paxos
-from nodes import DEADLINE, Journal, book
+from nodes import DEADLINE, Journal, book, flip, until
+from paxos.cli import main, run_process
 from paxos.config import parse_address
 from paxos.node import overview
 from paxos.offline import doctor
@@ -247,9 +250,77 @@ def test_an_old_copy_is_named_by_the_others(site: Site, caplog: pytest.LogCaptur
 def test_a_second_process_is_not_told_to_init(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     site.heals(1, 2)
     site.start(3, node_id=2, bind=book(1)[1], auto_init=False)
-    wait_until(lambda: "paxos init" in caplog.text or "a cluster counts it" in caplog.text, "the advice")
+    wait_until(lambda: "paxos init" in caplog.text or "Its cluster exists" in caplog.text, "the advice")
     twin = site.nodes[3]
     for call in (twin.propose, twin.read, lambda _, timeout: twin.wait_ready(timeout)):
         with pytest.raises(paxos.NotAvailable, match="Its cluster exists"):
             call(b"a", timeout=0.05)
     assert "paxos init" not in caplog.text + site.look(3).problems[0].advice
+
+
+@proof
+def test_a_first_node_without_its_disk_is_told_to_join(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    places = book(3)
+    site.heals(1, cluster={1: places[1]}, **SECRET)
+    for id_ in (2, 3):
+        site.heals(id_, cluster={id_: places[id_]}, join=places[1], **SECRET)
+    wait_until(
+        lambda: all(node.status().votes for node in site.nodes.values()) and not site.look(1).pending, "three voters"
+    )
+    empty: Any = {"path": "empty", "cluster": {1: places[1]}, "auto_init": False, **SECRET}
+    site.start(1, **empty)
+    site.says(1, "has not formed or joined", "the address of one in join=")
+    site.says(2, "does not know", "has lost its disk")
+    advice = site.look(1).problems[0].advice.removesuffix(". Its log may say more")
+    assert "backup" not in advice
+    wait_until(lambda: advice in caplog.text, "the same advice in the log")
+    site.heals(1, join=places[2], **empty)
+
+
+@proof
+def test_an_expired_certificate_is_called_so_on_both_sides(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    authority, seconds = Authority(Path("certs")), 1
+    while 2 not in site.nodes:  # on a slow machine, the certificate may end before the node has started
+        seconds *= 2
+        assert seconds < DEADLINE
+        with contextlib.suppress(paxos.ConfigError):
+            site.start(2, tls=authority.issue(2, seconds / 86_400))
+    wait_until(lambda: time.time() > site.nodes[2].status().certificate_expires + 1, "the end of the certificate")
+    site.start(1, tls=(own := authority.issue(1, 100)))
+    site.says(1, (said := "its certificate or its authority has expired"), "renew")
+    site.says(2, "of node 2 has expired", "renew")
+    assert said in site.doctor(tls=own)
+    wait_until(lambda: said in caplog.text and "of this node has expired" in caplog.text, "the same in the logs")
+    authority.issue(2, 100)
+    site.heals()
+
+
+@proof
+def test_two_damaged_logs_need_a_recovery(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    site.cluster = book(3)
+    site.heals(1, 2, 3)
+    for value in (b"damage this", b"two", b"three"):
+        for node in site.nodes.values():
+            node.propose(value, timeout=DEADLINE)
+    site.stop(1, 2, 3)
+    for id_ in (1, 2):
+        segment = min(Path(f"{id_}/log").glob("*.seg"))
+        flip(segment, segment.read_bytes().index(b"damage this"))
+    site.start(1, 2)
+
+    async def run() -> None:
+        async with paxos.Node.open("3", node_id=3, cluster=site.cluster, state_machine=Journal, mirror=False) as third:
+            watching = asyncio.create_task(run_process._watch(third))
+            await until(lambda: "no leader: no majority can vote" in caplog.text, "`paxos run` logs the status")
+            watching.cancel()
+            await asyncio.to_thread(site.says, 1, "no majority can vote", "`paxos recover`")
+
+    asyncio.run(run())
+    alarm = next(each for each in site.look(1).alarms if each.kind == "data-damaged")
+    assert "`paxos recover`" in alarm.text
+    assert "repairs itself" not in alarm.advice
+    site.stop(1, 2)
+    assert main(["recover", "1", "2", "3", "--new-cluster", "--to", "new", "--yes"]) == 0
+    for id_ in (1, 2, 3):
+        site.start(id_, path=f"new/{id_}")
+    site.heals()

@@ -335,7 +335,7 @@ async def test_a_majority_without_its_disks_is_named_also_after_a_restart(sim: S
                 "down",
                 ["no majority can vote: nodes 1, 2 lost data or must catch up"],
             )
-            assert "docs/how-to/backup.md" in seen.problems[0].advice
+            assert "`paxos recover`" in seen.problems[0].advice
 
 
 @simulated

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import queue
+import socket
 import ssl
 import time
 from contextlib import suppress
@@ -21,8 +22,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 import paxos
 from kv_wire import DEADLINE, until
-from nodes import book, free_port
+from nodes import DEADLINE, book, free_port
 from paxos import Access
+from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
 from paxos.network.credentials import Credentials, Sources, read_for_clients
 from paxos.node import certificate_expiry_and_renewal as renewal
@@ -30,6 +32,7 @@ from paxos.node.certificate_expiry_and_renewal import CertificateAlarms, NodeCer
 from paxos.node.overview import take_overview
 from paxos.rpc.tls_contexts import client_context
 from paxos.server import tls_transport
+from process_cluster import wait_until
 
 DAY = 86_400
 
@@ -154,7 +157,7 @@ def test_a_good_certificate_is_not_swapped_for_a_bad_one(tmp_path: Path, kind: s
     assert ["goes on with what it has read before" in text for text in port.alarms()] == [True]
     assert port.days_left() == 100
     assert getattr(port.used, "context", None) is context
-    with pytest.raises(paxos.ConfigError, match=r"would refuse|in the past|is valid yet"):
+    with pytest.raises(paxos.ConfigError, match=r"would refuse|expired on|is valid yet"):
         Port(kind, tmp_path)
 
 
@@ -190,6 +193,44 @@ def test_the_alarm_names_the_file_that_expires(tmp_path: Path, kind: str, soon: 
     root = make("root", days=days["ca.crt"])
     (text,) = Port(kind, put(tmp_path, [make("node", root, days["tls.crt"])], [root])).alarms()
     assert f"{tmp_path / soon} is valid until" in text
+
+
+@ports
+def test_a_new_alarm_says_that_the_certificate_has_expired(
+    tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    root = make("root")
+    port = Port(kind, put(tmp_path, [make("node", root, (-300, 5))], [root]))
+    end = time.time() + 5 * DAY
+    for now, words in ((end - 600, "tls.crt is valid until"), (end, "tls.crt expired on")):
+        monkeypatch.setattr(time, "time", lambda now=now: now)
+        assert [words in text for text in port.alarms()] == [True]
+
+
+@pytest.mark.parametrize("wrong", ["tls.crt", "ca.crt"])
+@pytest.mark.parametrize(("days", "words"), [((-9, -1), "has expired"), ((1, 9), "is not yet valid")])
+def test_a_start_names_the_file_that_is_not_valid(
+    tmp_path: Path, wrong: str, days: tuple[int, int], words: str
+) -> None:
+    valid = {"tls.crt": (-9, 9), "ca.crt": (-9, 9), wrong: days}
+    root = make("root", days=valid["ca.crt"])
+    with pytest.raises(paxos.ConfigError, match=f"{wrong}: certificate {words}"):
+        Port("nodes", put(tmp_path, [make("node", root, valid["tls.crt"])], [root]))
+
+
+def test_the_log_says_that_a_peer_is_not_valid_yet(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    root, cluster = make("root"), book(1)
+    own = put(tmp_path / "own", [make("node", root)], [root])
+    early = put(tmp_path / "early", [make("node", root, (1, 9))], [root])
+    context = client_context(early / "ca.crt", early / "tls.crt", early / "tls.key")
+    with (
+        paxos.SyncNode.open(
+            tmp_path / "1", node_id=1, cluster=cluster, tls=own, state_machine=KvStateMachine, mirror=False
+        ),
+        socket.create_connection(parse_address(cluster[1]), DEADLINE) as sock,
+        context.wrap_socket(sock, server_hostname="localhost"),
+    ):
+        wait_until(lambda: "is not valid yet. Correct the clocks" in caplog.text, "the line in the log")
 
 
 def test_files_that_change_after_they_were_judged_are_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""Explains why a node has no connection to a peer that answers. The keys are the causes of ``network/_obstacle.pxd``.
+"""Explains why a node has no connection to a peer that answers. The keys are the causes of ``_obstacle.pxd``.
 
 All texts are constants, so nobody who answers at an address can put advice into the status.
 """
@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos.members.member_table import node_names
-
 OTHER_CLUSTER: Final = 2
 _ADDRESS: Final = (
     "Correct node_id= or cluster= of the wrong node, and restart it. If a member has moved: `paxos member move`"
@@ -16,6 +14,9 @@ _ADDRESS: Final = (
 _CERTIFICATES: Final = (
     "Give each node its own valid certificate from the same authority, and restart those that you change. "
     "Check the clocks. `paxos doctor` and the logs have the details"
+)
+_RENEW: Final = (
+    "Run `paxos doctor` on both nodes, and renew the file that it names. If it names none, correct the clocks"
 )
 _TLS: Final = "Give all nodes the same secret= or tls=, and restart those that you change; see docs/how-to/security.md"
 _TWICE: Final = "Make sure that only one process has the id of the refused node, and follow its alarm"
@@ -28,14 +29,14 @@ _CAUSES: Final = {
     ),
     3: (
         "it does not know {own} as a member",
-        "Compare node_id= and cluster=. A new node needs join=. Stop a removed node",
+        "Compare node_id= and cluster=. A node that is new, or has lost its disk, needs a member in join=. Stop a removed node",
     ),
     4: ("one side knows the other with another data directory", _TWICE),
     5: ("it has other nodes in cluster=", "Give all nodes the same cluster=, and restart those that you change"),
     6: ("its release has no version of the protocol in common", "Run the same release; see docs/how-to/deploy.md"),
     7: ("it knows a newer process or data directory of {own}", _TWICE),
     100: ("it does not have the secret of {own}", _TLS),
-    101: ("its certificate is not valid now, or is of another authority or cluster", _CERTIFICATES),
+    101: ("its certificate is of another authority or cluster, or is unfit for a node", _CERTIFICATES),
     102: ("it refuses the certificate of {own}, or has only a secret", _CERTIFICATES),
     103: ("it uses no TLS", _TLS),
     104: ("it demands TLS, which is not set on {own}", _TLS),
@@ -52,10 +53,13 @@ _CAUSES: Final = {
         "Check its address, its bind= and the firewall. If it has moved: `paxos member move`",
     ),
     108: ("it is refused, because it runs on an old copy of its data directory", "Ask it, and follow its alarm"),
+    109: ("its certificate or its authority has expired", _RENEW),
+    110: ("its certificate or its authority is not valid yet", "Correct the clocks of both nodes"),
+    111: ("it says that the certificate or the authority of {own} has expired", _RENEW),
 }
 
 
-def explain(nodes: list[int], peer: int, cause: int) -> tuple[str, str]:
-    """Returns the problem that ``nodes`` have with ``peer``, and the advice."""
+def explain(own: str, cause: int) -> tuple[str, str]:
+    """Returns why the nodes with the name ``own`` cannot connect to a peer, and the advice."""
     why, advice = _CAUSES.get(cause, ("it refuses for a reason that this release does not know", "Read both logs"))
-    return f"{node_names(nodes)} cannot connect to node {peer}: {why.format(own=node_names(nodes))}", advice
+    return why.format(own=own), advice
