@@ -16,8 +16,7 @@ import paxos
 from paxos.cli.node_settings import Settings
 from paxos.cli.output import Output
 from paxos.errors import WAS_REMOVED
-from paxos.node.overview import take_overview
-from paxos.node.runtime import RUNTIMES
+from paxos.server.verb_handlers import problems_of
 
 logger = logging.getLogger("paxos")
 
@@ -219,8 +218,7 @@ async def _watch(node: paxos.Node) -> None:
             since = loop.time()
             patience = _LONELY
         elif loop.time() - since > patience:
-            seen = await asyncio.to_thread(take_overview, RUNTIMES[node])
-            for problem in seen.problems if seen else ():
+            for problem in await asyncio.to_thread(problems_of, node):
                 logger.warning("no leader: %s. %s", problem.text, problem.advice)
             # The time between two warnings doubles.
             patience = (loop.time() - since) * 2

@@ -15,7 +15,8 @@ from paxos.calls.local import LocalGroup, LocalNode
 from paxos.errors import ConfigError, NodeClosed, PaxosError
 from paxos.members.member_table import ChangeKind, MembershipChange
 from paxos.members.wait_reasons import waits_for
-from paxos.node.overview import take_overview
+from paxos.node.overview import Problem, take_overview
+from paxos.node.runtime import RUNTIMES
 from paxos.rpc.verbs import HOLD, Scope, Verb
 from paxos.server.permits import shown_to
 from paxos.server.users import User
@@ -87,6 +88,12 @@ def _waiting(calls: LocalNode, done: Completion, timeout: float) -> None:
     engine = calls.runtime.engine
     reached = {engine.node_id, *(peer for peer, up in engine.peers().items() if up)}
     complete(done, waits_for(calls.group.members.present(), calls.runtime.groups.infos(), reached))
+
+
+def problems_of(node: object) -> list[Problem]:
+    """Returns the problems in the answer to OVERVIEW, for a node of this process. Blocks."""
+    seen = take_overview(runtime) if (runtime := RUNTIMES.get(node)) is not None else None
+    return [] if seen is None else seen.problems
 
 
 def _overview(calls: LocalNode, done: Completion, every_group: bool, timeout: float) -> None:

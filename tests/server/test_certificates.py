@@ -22,7 +22,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 import paxos
 from kv_wire import DEADLINE, until
-from nodes import DEADLINE, book, free_port
+from nodes import book, free_port
 from paxos import Access
 from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
