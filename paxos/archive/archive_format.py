@@ -11,6 +11,8 @@ import io
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
@@ -38,6 +40,7 @@ USUAL_HEAD: Final = 1 << 16
 #: The floor of a dropped group that has left the window.
 GONE: Final = 1 << 62
 _NONCE: Final = 12  # bytes
+_CONTENT: Final = 24  # so many digits name the content of an identity or of schemas. The time of the copy follows
 _HEAD_AT: Final = len(MAGIC) + 2
 
 
@@ -249,7 +252,7 @@ class ClusterArchive:
     # -- any object
 
     def put(self, name: str, head: object, body: object = None) -> None:
-        """Makes an object, unless the name exists."""
+        """Makes an object. Other content needs another name, because a store may overwrite."""
         name = f"{self.id}/{name}"
         parts = [MAGIC + bytes([VERSION, self._cipher is not None])]
         framer = Framer(parts[0] + name.encode())
@@ -322,25 +325,40 @@ class ClusterArchive:
 
     # -- the kinds of objects
 
-    def identity(self) -> tuple[str, int] | None:
-        """Returns the signature of the cluster, and a number that no other archive of it has."""
-        try:
-            return self.head("identity", tuple[str, int])
-        except DamagedBackup as error:
-            raise DamagedBackup(f"{error}. Unless the key is wrong, delete this object. A node replaces it") from error
+    def identities(self, damage: list[str] | None = None) -> dict[int, str]:
+        """Returns the numbers that name only this archive, with their signature. Without ``damage``, damage raises."""
+        noted = [] if damage is None else damage
+        found = {number: signature for signature, number in self._heads("identities", tuple[str, int], noted).values()}
+        if noted and damage is None:
+            raise DamagedBackup(f"{noted[0]}. Unless the key is wrong, delete this object. A node replaces it")
+        if len({*found.values()}) > 1:
+            raise self.damaged("identities", "it names several clusters. Give each of them a new place")
+        return found
 
-    def claim(self, signature: str, unique: int) -> int:
-        """Returns the number of :meth:`identity`. A new archive gets ``unique``."""
-        if (found := self.identity()) is None:
-            self.put("identity", (signature, unique))
-            found = self.identity()
-        if found is None or found[0] != signature:
-            raise self.damaged("identity", "it does not name this cluster")
-        return found[1]
+    def claim(self, signature: str, unique: int, now: Date) -> list[int]:
+        """Returns the sorted numbers of the archive. A new one gets ``unique``, and those of nodes that begin with it."""
+        if not (found := self.identities()):
+            self.put(f"identities/{unique:0{_CONTENT}x}{now.wall:012x}", (signature, unique))
+            found = self.identities()
+        if signature not in found.values():
+            raise self.damaged("identities", "it does not name this cluster. Give this cluster a new place")
+        return sorted(found)
 
-    def put_schemas(self, schemas: Schemas) -> None:
+    def put_schemas(self, schemas: Schemas, now: Date) -> None:
         order = sum(map(schemas.newest, schemas.bound))
-        self.put(f"schemas/{order:08x}{hashlib.sha256(msgspec.msgpack.encode(schemas)).hexdigest()[:16]}", schemas)
+        content = f"{order:08x}{hashlib.sha256(msgspec.msgpack.encode(schemas)).hexdigest()}"[:_CONTENT]
+        self.put(f"schemas/{content}{now.wall:012x}", schemas)
+
+    def renew_descriptions(self, now: Date) -> None:
+        """Copies the identities and schemas that are older than the window, by the clock that the rules of a bucket use."""
+        for folder in "identities", "schemas":
+            heads, time_at = self._heads(folder, object, []), len(f"{folder}/") + _CONTENT
+            for content, copies in groupby(heads, itemgetter(slice(time_at))):
+                ages = {name: (now.wall - int(name[time_at:] or "0", 16)) / 1000 for name in copies}
+                if not any(0 <= age <= self.window for age in ages.values()):
+                    self.put(f"{content}{now.wall:012x}", heads[max(ages)])
+                # One old copy stays, because a restore may have listed the folder before the new one came.
+                self.delete([name for name, age in ages.items() if age > self.window][:-1])
 
     def schemas(self, damage: list[str]) -> Schemas:
         """Returns all versions that the cluster has had. The cluster itself forgets old ones."""

@@ -240,20 +240,22 @@ class Archiver:
     # -- the archive as a whole
 
     async def _claim(self) -> None:
-        signature, unique = self._engine.signature(), self._requests.unique()
-        number = await self._requests.make(lambda archive: archive.claim(signature, unique), 0)
-        self._claim_at = self._tasks.now() + CLAIM_EVERY
-        if number == self._uploaders.archive:
+        signature, unique, date = self._engine.signature(), self._requests.unique(), self._uploaders.date()
+        numbers = await self._requests.make(lambda archive: archive.claim(signature, unique, date), 0)
+        if numbers[0] == self._uploaders.archive:  # else it looks again soon: another node may just add a lower number
+            self._claim_at = self._tasks.now() + CLAIM_EVERY
             return
+        with suppress(StorageError):  # the audit reports it. But this process may end before its first audit
+            await self._requests.once(lambda archive: archive.renew_descriptions(date))
         coverage, steady = await self._requests.make(read_coverage)
-        if self._uploaders.archive is not None:
+        if self._uploaders.archive not in (None, *numbers):
             self._checkpoints.cancel()
             self.backlog.reset()
             self._tail, self._volumes = None, {}
             self._requests.forget_schemas()
             self._report_gap(self.backlog.groups, "its place was emptied, or is another volume now")
         suspects = self._note_all(coverage)
-        self._uploaders.enter(number, steady)
+        self._uploaders.enter(numbers[0], steady)
         self._uploaders.tell()
         self._checkpoints.consider(self.backlog.groups)
         await self._find_gaps(suspects)
@@ -273,6 +275,7 @@ class Archiver:
             if 0 in believed:
                 damage = await self._requests.once(lambda archive: prune(archive, date, unique, table.was_dropped))
                 self._report_gap(damage, listed(list(damage.values())))
+                await self._requests.once(lambda archive: archive.renew_descriptions(date))
             if believed:
                 found = (await self._requests.once(read_coverage))[0]
                 lost = [id_ for id_, end in believed.items() if found.get(id_, Coverage()).restorable < end]

@@ -92,7 +92,8 @@ class Requests:
         schemas = self._first.agreed.versions.schemas
         if schemas.bound and (self._schemas is None or self._schemas.bound != schemas.bound):
             own = replace(with_leave(schemas, self._first.engine.files(), self._engine.signature()), stopped={})
-            await self.make(lambda archive: archive.put_schemas(own), 0)
+            date = self._uploaders.date()
+            await self.make(lambda archive: archive.put_schemas(own, date), 0)
             self._schemas = schemas
 
     def forget_schemas(self) -> None:

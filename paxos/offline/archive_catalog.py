@@ -140,7 +140,7 @@ class Catalog:
         #: Both are ordered by instance.
         self.spans: dict[int, list[Located]] = defaultdict(list)
         self.checkpoints: dict[int, list[Saved]] = defaultdict(list)
-        self.signature = (archive.sound_head("identity", tuple[str, int], self.damage) or [""])[0]
+        self.signature = next(iter(archive.identities(self.damage).values()), "")
         self._floors = next(reversed(archive.notices(self.damage).values()), Notice()).floors
         progress("reading the index of the archive", 0, 1)
         known = len(self.damage)

@@ -161,7 +161,7 @@ class Doctor:
         try:
             store = (archive := archive_beside(self._data, self._options.archive)).store
             for newest in archive.clusters()[-1:]:
-                ClusterArchive(archive, newest).identity()  # fails with a wrong key
+                ClusterArchive(archive, newest).identities()  # fails with a wrong key
             if isinstance(store, Folder):  # a node makes the folder, but not its parents
                 place = store.place if os.path.lexists(store.place) else os.path.dirname(store.place)
                 with tempfile.TemporaryDirectory(prefix="paxos-doctor-", dir=place) as trial:

@@ -13,11 +13,12 @@ from typing_extensions import override
 import paxos
 from archives import Archiving, Notes, notes_in, scene
 from campaign.brought_back import call
-from paxos.archive.archive_format import ClusterArchive, Saved
+from paxos.archive.archive_format import ClusterArchive, Date, Saved
 from paxos.offline import StoppedNode, StoredGroup, group_in_archive, restore
 from paxos.offline.moments import cut, time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.seed import GroupRestore
+from paxos.system.deploy.schemas import Schemas
 
 
 def objects_of(sim: Archiving) -> ClusterArchive:
@@ -134,8 +135,8 @@ async def test_the_longest_window_of_the_nodes_counts(sim: Archiving) -> None:
 
 @scene(nodes=1)
 async def test_the_advice_for_a_damaged_identity_works(sim: Archiving) -> None:
-    await sim.add(1, pause=31)
-    sim.damage(name := f"{objects_of(sim).id}/identity")
+    await sim.add(1, pause=35)
+    sim.damage(name := sim.names("identities")[0])
     await sim.add(2, pause=5)
     assert "delete this object" in str(sim.alarms)
     del sim.objects[name]
@@ -190,6 +191,55 @@ async def test_lost_schemas_are_replaced(sim: Archiving) -> None:
     del sim.objects[name]
     await sim.sleep(15)
     assert sim.names("schemas")
+
+
+@scene()
+async def test_nodes_that_have_raced_for_the_identity_agree_without_an_alarm(sim: Archiving) -> None:
+    await sim.add(1, pause=31)
+    (signature,) = objects_of(sim).identities().values()
+    objects_of(sim).put(f"identities/{1:024x}{0:012x}", (signature, 1))  # a slow upload arrives
+    await sim.add(*range(2, 10), pause=2)
+    assert [each.runtime.archiver.archive_id() for each in sim.cluster.replicas] == [1, 1, 1]
+    await sim.uploader()
+    assert (notes_in(sim.archive), sim.alarms) == ([*range(1, 10), 0], [])
+
+
+@scene(nodes=1)
+async def test_a_conflict_of_identities_raises_an_alarm_and_no_restore_guesses(sim: Archiving) -> None:
+    await sim.add(1, pause=35)
+    objects_of(sim).put(f"identities/{1:024x}{0:012x}", ("another signature", 1))
+    await sim.add(2, pause=5)
+    assert "several clusters" in str(sim.alarms)
+    with pytest.raises(paxos.StorageError, match="several clusters"):
+        notes_in(sim.archive)
+
+
+@pytest.mark.parametrize("rule", [False, True])
+@scene(nodes=1, window=14)
+async def test_an_idle_cluster_renews_its_identity_and_all_schemas(sim: Archiving, rule: bool) -> None:
+    await sim.add(1, pause=2)
+    archive, born = objects_of(sim), {}
+    archive.put_schemas(Schemas(texts={"forgotten by the cluster": {}}), Date(wall=1 << 47))  # by a wrong clock
+    before = archive.identities(), archive.schemas([])
+    for second in range(70):
+        for name in sim.names("identities") + sim.names("schemas"):
+            if rule and second - born.setdefault(name, second) > 20:
+                del sim.objects[name]
+        assert (archive.identities(), archive.schemas([])) == before
+        await sim.sleep(1)
+    assert rule or len(sim.names("identities")) == 2
+    assert not sim.alarms
+
+
+@scene(nodes=1)
+async def test_a_process_renews_old_schemas_before_its_first_audit(sim: Archiving) -> None:
+    await sim.add(1, pause=2)
+    await sim.crash(1)
+    objects_of(sim).put_schemas(Schemas(texts={"old": {}}), Date())
+    await sim.start(1)
+    await sim.caught_up()
+    del sim.objects[sim.names("schemas")[0]]
+    assert "old" in objects_of(sim).schemas([]).texts
 
 
 class SelfStoring(Notes):

@@ -52,6 +52,7 @@ async def test_busy_groups_share_requests_and_idle_ones_make_none(sim: Archiving
     names = [f"g{n}" for n in range(8)]
     for name in names:
         await sim.nodes[0].create_group(name, kind="notes")
+    await sim.sleep(2)  # each node looks at the identities twice
     await sim.caught_up()
     before, begun = requests(), sim.now
     await asyncio.gather(*[sim.add(*range(10), group=name, pause=0.5) for name in names])

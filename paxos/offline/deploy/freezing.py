@@ -65,9 +65,9 @@ def code_to_keep(
         for id_ in archive.clusters() or [choose_cluster(archive, None)]:
             catalog = Catalog(archive, id_, silent)
             needed.setdefault(f"the archive {archive.store.place}", set()).update(_code_in_archive(catalog))
-            if (found := catalog.archive.identity()) and found[1] in used.values():
+            if found := catalog.archive.identities().keys() & used.values():
                 ours.append(catalog)
-                missing -= {node for node in used if used[node] == found[1]}
+                missing -= {node for node in used if used[node] in found}
     if missing:
         raise ConfigError(
             f"the archive of node {min(missing)} may need old copies, so no copy was removed. Name that archive, or a new copy "
