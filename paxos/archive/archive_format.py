@@ -198,12 +198,12 @@ class Archive:
         self.cipher = None if key is None else _Cipher(key)
 
     @classmethod
-    def at(cls, url: str | os.PathLike[str] | Archive) -> Archive:
-        """Returns the archive with this URL, without a request. Raises ConfigError."""
+    def at(cls, url: str | os.PathLike[str] | Archive, *, patient: bool = True) -> Archive:
+        """Returns the archive with this URL, without a request; see :func:`open_store`. Raises ConfigError."""
         if isinstance(url, Archive):
             return url
         parsed = ArchiveUrl.parse(url)
-        return cls(open_store(parsed), parsed.days, parsed.key)
+        return cls(open_store(parsed, patient=patient), parsed.days, parsed.key)
 
     def clusters(self) -> list[str]:
         """Returns the ids of the clusters, the oldest first."""
@@ -246,8 +246,9 @@ class ClusterArchive:
     They raise DamagedBackup if an object is damaged or missing, and StorageError if the store fails.
     """
 
-    def __init__(self, archive: Archive, id_: str) -> None:
+    def __init__(self, archive: Archive, id_: str, undeleted: list[str] | None = None) -> None:
         self.store, self.window, self._cipher, self.id = archive.store, archive.window, archive.cipher, id_
+        self._undeleted = undeleted
 
     # -- any object
 
@@ -308,7 +309,13 @@ class ClusterArchive:
         return [name for name in self.store.names(f"{self.id}/{folder}") if re.fullmatch(pattern, name)]
 
     def delete(self, names: Iterable[str]) -> None:
-        self.store.delete([f"{self.id}/{name}" for name in names])
+        """Only adds a failure to ``undeleted``, if that was given. A locked object must not stop the rest of an audit."""
+        try:
+            self.store.delete([f"{self.id}/{name}" for name in names])
+        except StorageError as error:
+            if self._undeleted is None:
+                raise
+            self._undeleted.append(str(error))
 
     def _heads(self, folder: str, kind: type[T], damage: list[str]) -> dict[str, T]:
         names = [f"{folder}/{name}" for name in self.names(folder)]

@@ -269,6 +269,7 @@ class Archiver:
     async def _audit(self) -> None:
         """Deletes what has expired. Replaces what the archive has lost, for example by a rule of the bucket."""
         self._checkpoints.consider(self.backlog.groups)
+        self._requests.undeleted.clear()
         believed = {id_: self.backlog.of(id_).restorable for id_ in self.backlog.groups if self._uploaders.uploads(id_)}
         date, unique, table = self._uploaders.date(), self._requests.unique(), self._groups.table
         try:
@@ -284,6 +285,8 @@ class Archiver:
                     self._requests.forget_schemas()
                     await self._requests.put_schemas()
                 self._claim_at = 0  # an idle cluster would never notice that its place was emptied
+            if undeleted := self._requests.undeleted:
+                raise StorageError(f"{undeleted[0]}. If the bucket locks its objects, set ?days= to at least that time")
         except StorageError as error:
             self._alarms.sound("archive-unpruned", "the archive could not be pruned: %s", error, level=logging.ERROR)
         else:

@@ -32,11 +32,14 @@ def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable
         if index.spans and all(span.end <= floors.get(id_, -1) for id_, spans in index.spans.items() for span in spans):
             _delete_folder(archive, f"values/{volume}")
     staying = {saved for saved in checkpoints if saved.instance >= floors.get(saved.group, 0)}
-    archive.delete(f"checkpoints/{saved.name}" for saved in checkpoints if saved not in staying)
+    expired = sorted({*checkpoints} - staying, key=lambda saved: saved.date)  # a lock frees the oldest first
+    archive.delete(f"checkpoints/{saved.name}" for saved in expired)
+    staying.update(archive.checkpoints())  # a checkpoint that could not be deleted keeps its parts
     for saved in archive.checkpoints("parts"):
         if saved not in staying and now.since(saved.date) > archive.window:  # else its upload may be under way
             _delete_folder(archive, f"parts/{saved.name}")
-    archive.delete(ripe[:-1])
+    # A lock of the bucket may last for a whole window.
+    archive.delete(name for name in ripe[:-1] if now.since(notices[name].date) > archive.window)
 
     last = next(reversed(notices.values()), Notice())
     dropped = {group: last.dropped.get(group, now) for group in skips if group in last.dropped or was_dropped(group)}

@@ -45,6 +45,8 @@ class Requests:
         self.window = archive.window
         #: The error of each request that has raised the alarm, and is still repeated.
         self.failing: dict[object, str] = {}
+        #: The errors of the deletions since the last audit began.
+        self.undeleted: list[str] = []
         self._hanging: set[object] = set()
 
     @property
@@ -58,7 +60,7 @@ class Requests:
 
     async def once(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
         """Makes one attempt. ``size`` is the number of bytes; None: it may take any time. Raises StorageError."""
-        archive = ClusterArchive(self._archive, id_of(self._engine.signature()))
+        archive = ClusterArchive(self._archive, id_of(self._engine.signature()), self.undeleted)
         archive.window = max(self._uploaders.windows.values())
         ended: Future[T] = Future()
         self._run(lambda: request(archive), ended.settle)

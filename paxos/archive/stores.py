@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
@@ -18,13 +18,16 @@ from paxos.checkpoints.backup_file import new_file
 from paxos.config import ArchiveUrl
 from paxos.errors import ConfigError, StorageError
 from paxos.log._data_dir import sync_directory
+from paxos.logger import logger
 from paxos.tasks.background import Background
 
 T = TypeVar("T")
 R = TypeVar("R")
 
-#: A folder leaves a quarter of its volume free, or so many bytes if that is less. A node may use the same volume.
-RESERVE: Final = 8 << 30
+#: A folder leaves a quarter of its volume free, or so many bytes and inodes if that is less. A node may use the same volume.
+RESERVE, RESERVED_INODES = 8 << 30, 1 << 18
+#: A patient reader repeats a request for so many seconds, with this pause. It says so once in ``TELL_EVERY`` seconds.
+OUTAGE, PAUSE, TELL_EVERY = 900.0, 2.0, 30.0
 #: The variables of the environment that configure the connections to a bucket, without a prefix such as ``AWS_``.
 CLIENT_OPTIONS: Final = (
     "ALLOW_HTTP",
@@ -34,6 +37,17 @@ CLIENT_OPTIONS: Final = (
     "PROXY_CA_CERTIFICATE",
     "PROXY_EXCLUDES",
 )
+# obstore has one class for most errors, so only their texts tell them apart.
+_TRANSIENT: Final = re.compile(
+    r"status code: (408|429|5(?!01))|HTTP error: (?!builder)(?!.*kind: InvalidData)", re.DOTALL
+)
+_NO_CREDENTIALS: Final = re.compile(
+    r"/latest/(api/token|meta-data/)|/computeMetadata/|/metadata/identity/|Missing (AccessKeyId|SecretAccessKey)"
+)
+
+
+class _Away(StorageError):
+    """The same request may succeed later."""
 
 
 class Store(Protocol):
@@ -45,7 +59,7 @@ class Store(Protocol):
     """The number of requests that are worth making at the same time."""
 
     def put(self, name: str, data: bytes) -> None:
-        """Makes an object durable. Does nothing if the name exists."""
+        """Makes an object durable. If the name exists, it must have the same content."""
 
     def get(self, name: str, most: int) -> bytes | None:
         """Returns up to ``most`` bytes of an object, or None if it does not exist."""
@@ -57,9 +71,9 @@ class Store(Protocol):
         """Deletes those of the objects that exist."""
 
 
-def open_store(url: ArchiveUrl) -> Store:
-    """Returns the store without using it. Raises ConfigError."""
-    return Folder(Path(url.place)) if url.is_folder else Bucket(url.place)
+def open_store(url: ArchiveUrl, *, patient: bool) -> Store:
+    """Returns the store without using it. ``patient``: reads wait for a bucket that is away. Raises ConfigError."""
+    return Folder(Path(url.place)) if url.is_folder else Bucket(url.place, patient=patient)
 
 
 class Folder:
@@ -81,21 +95,30 @@ class Folder:
     def put(self, name: str, data: bytes) -> None:
         path = self._path / name
         with self._request():
+            self._check_room(name, len(data))
             for folder in reversed(path.parents[: name.count("/") + 1]):
                 with suppress(FileExistsError):
                     folder.mkdir(0o700)
                     sync_directory(folder.parent)
-            usage = shutil.disk_usage(path.parent)
-            if usage.free - len(data) < (reserve := min(usage.total // 4, RESERVE)):
-                raise StorageError(
-                    f"{self.place} is full, because an archive leaves {reserve:,} bytes of its volume free"
-                )
             try:
                 with new_file(path) as file:
                     file.write(data)
             except ConfigError:
                 path.stat()  # raises if the folder is gone
                 sync_directory(path.parent)  # an earlier attempt may have failed just before this step
+
+    def _check_room(self, name: str, size: int) -> None:
+        volume = os.statvfs(next(filter(Path.exists, (self._path / name).parents)))
+        for unit, total, left, most in (
+            ("bytes", volume.f_blocks * volume.f_frsize, volume.f_bavail * volume.f_frsize - size, RESERVE),
+            ("inodes", volume.f_files, volume.f_favail - len(Path(name).parts), RESERVED_INODES),
+        ):
+            reserve = min(total // 4, most)
+            # A full archive shrinks only after a notice. Some file systems do not count, and give a total of 0.
+            if total and left < (reserve // 2 if "/expired/" in name else reserve):
+                raise StorageError(
+                    f"{self.place} is full, because an archive leaves {reserve:,} {unit} of its volume free. Enlarge the volume"
+                )
 
     def get(self, name: str, most: int) -> bytes | None:
         with self._request(), suppress(FileNotFoundError), open(f"{self.place}/{name}", "rb") as file:
@@ -123,29 +146,40 @@ class Bucket:
 
     parallel = 16
 
-    def __init__(self, place: str) -> None:
-        self.place = place
+    def __init__(self, place: str, *, patient: bool = False) -> None:
+        self.place, self._patient = place, patient
+        self._has_read, self._tell_at = False, 0.0
         try:
             import obstore
         except ImportError as error:
             raise ConfigError(f"the archive {place} needs the package obstore: install the extra `archive`") from error
         self._errors = obstore.exceptions
+        # Object lock needs a checksum header, and some stores refuse one. A deletion in bulk always has one.
+        s3 = {"disable_bulk_delete": True}
+        configs: Any = [s3, s3 | {"checksum_algorithm": "sha256"}] if place.startswith("s3") else [{}]
+        retries: Any = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
         try:
             with self._request():
-                self._store = obstore.store.from_url(
-                    place,
-                    client_options=_client_options(place),
-                    retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=10)},
-                )
+                self._clients = [
+                    obstore.store.from_url(place, client_options=_client_options(place), retry_config=retries, **config)
+                    for config in configs
+                ]
         except StorageError as error:
             raise ConfigError(f"the archive cannot be used: {error}") from None
+        self._store = self._clients[0]  # the one that has made the last upload
 
     @contextmanager
     def _request(self) -> Iterator[None]:
         try:
             yield
         except (self._errors.BaseError, OSError, ValueError) as error:
-            raise StorageError(f"{self.place}: {_explained(str(error))}") from None
+            text = _explained(str(error))
+            if not self._has_read and _NO_CREDENTIALS.search(text):
+                raise StorageError(
+                    f"{self.place}: the credentials are missing. Give this machine a role, or set variables such as "
+                    f"AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. The search for them has ended with: {text}"
+                ) from None
+            raise (_Away if _TRANSIENT.search(str(error)) else StorageError)(f"{self.place}: {text}") from None
         except BaseException as error:
             if type(error).__name__ != "PanicException":  # no module has this class of Rust
                 raise
@@ -155,25 +189,58 @@ class Bucket:
             ) from None
 
     def put(self, name: str, data: bytes) -> None:
-        with self._request():
+        refusals = []
+        for client in sorted(self._clients, key=lambda each: each is not self._store):
             try:
-                self._store.put(name, data, mode="create", use_multipart=False)
-            except self._errors.AlreadyExistsError:
-                self._store.head(name)  # S3 gives the same answer while an earlier attempt is under way, which may fail
+                with self._request():
+                    client.put(name, data, use_multipart=False)
+            except _Away:
+                raise
+            except StorageError as error:
+                refusals.append(str(error))
+            else:
+                self._store = client
+                return
+        if self.get(name, 1) is None:  # a lock may refuse the repetition of an upload whose answer was lost
+            raise StorageError(". Then: ".join(dict.fromkeys(refusals)))
+
+    def _read(self, request: Callable[[], R]) -> R:
+        deadline = time.monotonic() + OUTAGE
+        while True:
+            attempt = _in_thread(request)  # Ctrl-C does not interrupt obstore
+            while self._patient and not wait([attempt], TELL_EVERY).done:
+                self._tell(f"{self.place}: it is slow, or does not answer")
+            try:
+                with self._request():
+                    answer = attempt.result()
+                self._has_read = True
+                return answer
+            except _Away as error:
+                if not self._patient or time.monotonic() > deadline:
+                    raise
+                self._tell(f"{error}. Trying again for {deadline - time.monotonic():.0f} s")
+            time.sleep(PAUSE)
+
+    def _tell(self, why: str) -> None:
+        if (now := time.monotonic()) >= self._tell_at:
+            self._tell_at = now + TELL_EVERY
+            logger.warning("waiting for the archive %s", why)
 
     def get(self, name: str, most: int) -> bytes | None:
-        with self._request(), suppress(FileNotFoundError):
+        def get() -> bytes | None:
             try:
                 return bytes(self._store.get_range(name, start=0, end=most))
+            except FileNotFoundError:
+                return None
             except self._errors.GenericError as error:
                 if "416 Range Not Satisfiable" not in str(error):
                     raise
                 return b""  # an empty object is damage, and no failure of the store
-        return None
+
+        return self._read(get)
 
     def names(self, folder: str) -> list[str]:
-        with self._request():
-            found = self._store.list_with_delimiter(folder)
+        found = self._read(lambda: self._store.list_with_delimiter(folder))
         paths = [*found["common_prefixes"], *(each["path"] for each in found["objects"])]
         return sorted(path.rpartition("/")[2] for path in paths)
 
@@ -202,8 +269,15 @@ def _explained(error: str) -> str:
         if len(value) > 3 and re.match("(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN)", name):
             error = error.replace(value, f"${name}")
     text = re.sub(r"(status code: [^:]*).*", r"\1", re.split(r"[<{\n]", error)[0])
+    text = re.sub(r"\?\S*|(?<=//)[^/\s]*@| in [\d.]+.?s\b.*?(?= - )", "", text)
     cause = re.search(r"(?<=<Code>)\w+(?=</Code>)|ConnectionRefused|InvalidCertificate|TimedOut|dns error", error)
-    return re.sub(r"\?\S*|(?<=//)[^/\s]*@", "", text) + (f": {cause[0]}" if cause else "")
+    message = re.search(r"(?<=<Message>)[^<\x00-\x1f]{1,300}", error)
+    # The credentials of a role are not in the environment. They follow a label, or they are long and no words.
+    labelled = r"(?i:authorization|credential|token|sig|signature)['\"]?[=:,].*"
+    random = r"(?=[\w+/=%.~-]*[A-Z\d]{2})[\w+/=%.~-]{20,}"
+    return ": ".join(
+        filter(None, [text, cause and cause[0], message and re.sub(f"{labelled}|{random}", "...", message[0])])
+    )
 
 
 def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:

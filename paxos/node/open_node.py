@@ -166,7 +166,7 @@ def archive_beside(path: str | os.PathLike[str], url: str | os.PathLike[str]) ->
         raise ConfigError(
             f"option archive: {parsed.place} would be lost with the data directory: name a place outside it"
         )
-    return Archive.at(url)
+    return Archive.at(url, patient=False)  # a node repeats its requests itself, and raises an alarm
 
 
 def _check_surroundings(path: str | os.PathLike[str], options: Options) -> None:

@@ -7,6 +7,9 @@ import contextlib
 import itertools
 import logging
 import os
+import signal
+import subprocess
+import sys
 import traceback
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,6 +20,7 @@ import paxos
 from archives import Notes, notes_in
 from buckets import HIDDEN, Proxy, s3_server
 from nodes import Cluster, archived, book, run, until
+from paxos.archive import stores
 from paxos.archive.stores import Bucket
 from paxos.errors import ConfigError, StorageError
 from paxos.offline import list_archive, restore
@@ -56,9 +60,9 @@ async def add(cluster: Cluster, *items: int) -> None:
         await archived(cluster.nodes[1])
 
 
-def test_a_bucket_never_overwrites(url: str) -> None:
+def test_a_bucket_puts_gets_lists_and_deletes(url: str) -> None:
     store = Bucket(url)
-    for name, data in ("a/b/c", b"first"), ("a/b/c", b"second"), ("a/empty", b""):
+    for name, data in ("a/b/c", b"first"), ("a/b/c", b"first"), ("a/empty", b""):
         store.put(name, data)
     assert (store.get("a/b/c", 99), store.get("a/b/c", 2), store.get("a/d", 99)) == (b"first", b"fi", None)
     assert store.get("a/empty", 99) == b""
@@ -71,6 +75,72 @@ def test_a_conflict_does_not_count_as_an_upload(url: str, proxy: Proxy) -> None:
     proxy.fault = {"PUT": 409}.get
     with pytest.raises(StorageError):
         Bucket(url).put("a", b"1")
+
+
+def test_a_bucket_may_demand_or_refuse_checksums_and_needs_no_conditions(url: str, proxy: Proxy) -> None:
+    store = Bucket(url)
+    for rule in (
+        lambda method, headers: 400 if method == "PUT" and "x-amz-checksum" not in headers else None,
+        lambda method, headers: 501 if "checksum" in headers or "if-none-match" in headers else None,
+    ):
+        proxy.rule = rule
+        store.put("a", b"1")
+        proxy.requests.clear()
+        store.put("b", b"2")
+        assert len(proxy.requests) == 1
+        assert store.names("") == ["a", "b"]
+        store.delete(["a", "b"])
+        assert not store.names("")
+
+
+def test_a_lock_may_refuse_the_repetition_of_an_upload(url: str, proxy: Proxy) -> None:
+    (store := Bucket(url)).put("a", b"1")
+    proxy.fault = {"PUT": 403}.get
+    store.put("a", b"1")
+
+
+def test_an_error_has_the_code_and_the_message_once(url: str, proxy: Proxy) -> None:
+    proxy.fault = {"PUT": 400}.get
+    proxy.refusal = "<Code>Bad</Code><Message>ASIAIOSFODNN7EXAMPLE needs x-amz-server-side-encryption</Message>"
+    with pytest.raises(StorageError) as raised:
+        Bucket(url).put("a", b"1")
+    assert str(raised.value).count("400 Bad Request: Bad: ... needs x-amz-server-side-encryption") == 1
+
+
+def test_missing_credentials_are_called_so_at_once(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_METADATA_ENDPOINT", "http://127.0.0.1:1")
+    for name in "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY":
+        monkeypatch.delenv(name)
+        with pytest.raises(paxos.PaxosError, match="the credentials are missing"):
+            list_archive(url)
+
+
+@pytest.mark.parametrize("fault", [429, 503, "lost", "cut"])
+def test_a_reader_waits_for_a_bucket_that_is_away(
+    url: str, proxy: Proxy, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, fault: int | str
+) -> None:
+    monkeypatch.setattr(stores, "PAUSE", 0)
+    Bucket(url).put("a", data := os.urandom(1000))
+    proxy.fault = lambda method: None if "waiting for the archive" in caplog.text else fault
+    assert Bucket(url, patient=True).get("a", 9999) == data
+    caplog.clear()
+    assert Bucket(url, patient=True).names("") == ["a"]
+    caplog.clear()
+    fault = 403
+    with pytest.raises(StorageError, match="403 Forbidden"):
+        list_archive(url)
+
+
+@pytest.mark.parametrize("fault", [503, "hang"])
+def test_ctrl_c_ends_the_wait_of_a_command(url: str, proxy: Proxy, fault: int | str) -> None:
+    proxy.fault = lambda method: fault
+    with subprocess.Popen([sys.executable, "-m", "paxos", "backup", "list", url], stderr=subprocess.PIPE) as process:
+        try:
+            assert proxy.hangs.wait(DEADLINE) if fault == "hang" else b"waiting for" in process.stderr.readline()
+            process.send_signal(signal.SIGINT)
+            assert process.wait(DEADLINE) == 130
+        finally:
+            process.kill()
 
 
 def test_errors_lost_answers_and_delays_lose_nothing(tmp_path: Path, url: str, proxy: Proxy) -> None:
@@ -115,11 +185,13 @@ def test_a_wrong_setup_is_named_and_stops_no_write(
         monkeypatch.setenv(name, value)
     alarms: list[paxos.Alarm] = []
     run(tmp_path, story, machine=Notes, count=1, archive="s3://missing", on_alarm=alarms.append)
+    if message == "ConnectionRefused":  # a reader waits for none of the others
+        monkeypatch.setattr(stores, "OUTAGE", 0)
     with pytest.raises(StorageError, match=message):
         list_archive("s3://missing")
 
 
-@pytest.mark.parametrize("refusal", ["<Error><Code>Denied</Code>{}</Error>", "denied: {}"], ids=["XML", "text"])
+@pytest.mark.parametrize("refusal", ["<Code>Denied</Code><Message>{}</Message>", "denied: {}"], ids=["XML", "text"])
 def test_credentials_reach_no_log_alarm_or_status(
     tmp_path: Path, url: str, proxy: Proxy, caplog: pytest.LogCaptureFixture, refusal: str
 ) -> None:

@@ -98,7 +98,8 @@ def test_a_folder_leaves_room_and_no_half_file(tmp_path: Path, monkeypatch: pyte
         raise OSError(errno.ENOSPC, "No space left")
 
     store = Folder(tmp_path)
-    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=400, free=110))
+    volume = SimpleNamespace(f_frsize=2, f_blocks=200, f_bavail=55, f_files=0, f_favail=0)
+    monkeypatch.setattr(os, "statvfs", lambda path: volume)
     store.put("fits", bytes(10))
     with pytest.raises(StorageError, match="is full"):
         store.put("large", bytes(11))
@@ -106,6 +107,18 @@ def test_a_folder_leaves_room_and_no_half_file(tmp_path: Path, monkeypatch: pyte
     with pytest.raises(StorageError, match="No space left"):
         store.put("late", b"1")
     assert store.names("") == ["fits"]
+
+
+def test_a_folder_leaves_inodes_but_can_still_be_pruned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    volume = SimpleNamespace(f_frsize=4096, f_blocks=400, f_bavail=400, f_files=400, f_favail=100)
+    monkeypatch.setattr(os, "statvfs", lambda path: volume)
+    with pytest.raises(StorageError, match="leaves 100 inodes"):
+        opened(tmp_path).put("values/a/0001", 1)
+    assert not os.listdir(tmp_path)
+    opened(tmp_path).put("expired/0001", Notice())
+    volume.f_favail = 50
+    with pytest.raises(StorageError, match="is full"):
+        opened(tmp_path).put("expired/0002", Notice())
 
 
 def test_pruning_leaves_foreign_files(tmp_path: Path) -> None:

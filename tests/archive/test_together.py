@@ -13,7 +13,9 @@ from typing_extensions import override
 import paxos
 from archives import Archiving, Notes, notes_in, scene
 from campaign.brought_back import call
+from paxos.archive import checkpoint_uploads
 from paxos.archive.archive_format import ClusterArchive, Date, Saved
+from paxos.errors import StorageError
 from paxos.offline import StoppedNode, StoredGroup, group_in_archive, restore
 from paxos.offline.moments import cut, time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
@@ -240,6 +242,30 @@ async def test_a_process_renews_old_schemas_before_its_first_audit(sim: Archivin
     await sim.caught_up()
     del sim.objects[sim.names("schemas")[0]]
     assert "old" in objects_of(sim).schemas([]).texts
+
+
+@scene(nodes=1, window=9)
+async def test_locked_objects_stop_no_audit(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    def delete(names: list[str]) -> None:
+        if any("/parts/" not in name for name in names):
+            raise StorageError("it is locked")
+        unlocked(names)
+
+    monkeypatch.setattr(checkpoint_uploads, "PART", 100)
+    unlocked, sim.stores[1].delete = sim.stores[1].delete, delete
+    await sim.add(1, 2, 3, pause=13)
+    assert sim.causes() == {"archive-unpruned"}
+    assert "it is locked. If the bucket" in str(sim.alarms)
+    notices, oldest = sim.names("expired"), objects_of(sim).checkpoints()[0]
+    await sim.add(4, pause=16)
+    assert sim.names("expired") != notices
+    objects_of(sim).checkpoint(oldest).verify()
+    sim.stores[1].delete = unlocked
+    await sim.sleep(3)
+    sim.alarms.clear()
+    await sim.sleep(3)
+    assert oldest not in objects_of(sim).checkpoints()
+    assert (notes_in(sim.archive), sim.alarms) == ([1, 2, 3, 4], [])
 
 
 class SelfStoring(Notes):

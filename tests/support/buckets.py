@@ -49,6 +49,8 @@ class Proxy(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.port = port
         self.fault: Callable[[str], int | str | None] = lambda method: None
+        #: Is like ``fault``, and also gets the names of the headers in lower case.
+        self.rule: Callable[[str, str], int | None] = lambda method, headers: None
         #: The body that comes with a status. Like a real server, it repeats the headers of the request.
         self.refusal = "<Error><Code>Refused</Code><Request>{}</Request></Error>"
         self.requests: list[tuple[str, str]] = []
@@ -80,7 +82,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         proxy, body = self.server, self.rfile.read(int(self.headers.get("content-length", 0)))
         proxy.requests.append((self.command, self.path))
-        if (fault := proxy.fault(self.command)) == "hang":
+        if (fault := proxy.rule(self.command, " ".join(self.headers).lower()) or proxy.fault(self.command)) == "hang":
             proxy.hangs.set()
             proxy.ended.wait()
             fault = 403  # the client would repeat a request without an answer
