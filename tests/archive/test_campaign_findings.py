@@ -23,7 +23,7 @@ from paxos.system.records import Tombstone
 @pytest.mark.parametrize(
     ("workload", "spares", "seeds"),
     [
-        ("archives", 0, 1),
+        ("archives", 0, 2),
         *proofs(("archives", 0, 25), ("archives", 2, 5), ("sql", 0, 4)),
         *nightly(("service", 0, 4), ("mixed", 0, 40)),
     ],
