@@ -6,14 +6,16 @@ import logging
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Final, Literal, NamedTuple, cast
+from typing import Annotated, Final, Literal, NamedTuple, cast
 
-from paxos.errors import error_repr
+from msgspec import Meta, Struct
+
+from paxos.errors import WHY_LITTLE_ROOM, error_repr
 from paxos.logger import logger
 
-__all__ = ["HELP", "Alarm", "Alarms", "Help", "Kind", "Raised", "ends_process", "kind_of", "text_of_peer"]
+__all__ = ["HELP", "LIMITS", "Alarm", "Alarms", "Help", "Kind", "Limit", "Raised", "ends_process", "kind_of", "text_of_peer"]  # fmt: skip
 
 #: The kinds of alarms. ``HELP`` explains each.
 Kind = Literal[
@@ -44,6 +46,22 @@ Kind = Literal[
     "wrong-code",
 ]
 
+_FEWER_CLIENTS: Final = "Use fewer clients and shorter timeouts. Later calls free the places whose time is over"
+#: What each limit refuses, and the way out; see :mod:`paxos.node.limits`. Its name is also the cause of its alarm.
+LIMITS: Final = {
+    "callers": f"the group refuses new clients. {_FEWER_CLIENTS}",
+    "database-bytes": f"this node has no room for larger databases, because {WHY_LITTLE_ROOM}. "
+    "Enlarge the volume, or delete rows and run VACUUM",
+    "groups": "the cluster refuses new groups. Drop those that you do not need",
+    "inodes": "the node can make no files. Enlarge the volume, or delete files outside the data directory",
+    "keys": "the group refuses new keys of execute(). Raise the limit with admin.set_key_limit(); a key takes 76 bytes "
+    "on each node. Later writes free the keys whose lifetime is over",
+    "memory-bytes": "commands that add data are refused. Delete keys, or raise the limit with CONFIG SET maxmemory",
+    "open-calls": f"each client can have only one batch of calls under way. {_FEWER_CLIENTS}",
+    "quota-bytes": "the database cannot grow. Raise the quota with `paxos sql quota`, or delete rows and run VACUUM",
+    "user-groups": "the user with the most groups gets no new one. Let an operator make groups, or drop unused ones",
+}
+
 #: Causes that ask for the same action share a kind. The node keeps them apart, so that one never ends or hides another.
 _KIND_OF: Final[dict[str, Kind]] = {
     "group-failed": "apply-failed",
@@ -61,7 +79,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "state-set-aside": "data-damaged",
     "newer-members": "duplicate-node",
     "replaced": "duplicate-node",
-    "many-keys": "state-warning",
+    **dict.fromkeys(LIMITS, "state-warning"),
     "old-copy": "restart-needed",
     "place-taken": "restart-needed",
     "value-skipped": "restart-needed",
@@ -154,9 +172,7 @@ HELP: Final[dict[str, Help]] = {
         "The data directory is an old copy, another one has taken its place, or the cluster has skipped a value",
         "Restart the node; see docs/how-to/repair.md",
     ),
-    "state-warning": Help(
-        "A state machine reports a problem, such as a long transaction, `maxmemory`, or too many keys"
-    ),
+    "state-warning": Help("A limit is 80 % used, or a state machine reports a problem, such as a long transaction"),
     "stuck": Help(
         "A state machine or other code has not returned for `stuck_limit`",
         "Correct the code that does not return, and restart the node",
@@ -176,6 +192,8 @@ HELP: Final[dict[str, Help]] = {
 }
 #: A node remembers this number of alarms, and this number of characters of each, and of its exception.
 _KEPT, _LONGEST_TEXT, _LONGEST_ERROR = 1000, 2000, 300
+#: The alarm of a limit begins at the first percentage, and ends below the second. A user's share of keys or callers is larger.
+_HIGH, _LOW = 80, 70
 
 
 def kind_of(cause: str) -> Kind:
@@ -242,6 +260,16 @@ class Raised:
     ended: bool = False
 
 
+class Limit(Struct, frozen=True, gc=False):
+    """The use of one of ``LIMITS``."""
+
+    name: str
+    group: str  #: empty for the first group, and for the whole node
+    used: int
+    allowed: Annotated[int, Meta(ge=1)]
+    near: bool  #: whether its alarm is active
+
+
 class Alarms:
     """Raises the alarms of one node.
 
@@ -269,6 +297,7 @@ class Alarms:
         self.by_cause: dict[str, int] = {}  # the number of alarms since the start
         self._group: str | None = None
         self._group_id = 0
+        self.limits: list[Limit] = []  # of this group; any thread may read them
 
     def of_group(self, name: str, id_: int) -> Alarms:
         """Returns an object that raises the alarms of a group of this node. They name the group."""
@@ -295,6 +324,22 @@ class Alarms:
         """Notes that the cause of an alarm is gone, for ``paxos status``. Does nothing if there was no such alarm."""
         if (raised := self._raised.get((cause, self._group))) is not None:
             raised.ended = True
+
+    def note_limits(self, measured: Iterable[tuple[str, int, int]]) -> None:
+        """Takes the name, the use and the end of each limit, and raises or ends its alarm. A limit of 0 is not in force."""
+        before = {limit.name for limit in self.limits if limit.near}
+        self.limits = [
+            Limit(name, self._group or "", used, allowed, 100 * used >= (_LOW if name in before else _HIGH) * allowed)
+            for name, used, allowed in measured
+            if allowed
+        ]
+        near = {limit.name: limit for limit in self.limits if limit.near}
+        for name, advice in LIMITS.items():
+            if (limit := near.get(name)) is None:
+                self.end(name)
+            elif name not in before:
+                text = f"the use of the limit {name} has reached {limit.used:,} of {limit.allowed:,}. At the limit, {advice}"
+                self.sound(name, text, level=logging.WARNING)
 
     def log(self, level: int, text: str, *arguments: object) -> None:
         """Logs a message that is no alarm. The message names the group, as the alarms do."""

@@ -44,6 +44,8 @@ __all__ = [
     "VersionRefused",
 ]
 
+WHY_LITTLE_ROOM = "most of a volume is reserved for the log and for full copies: checkpoints and large changes"
+
 
 def error_parts(error: BaseException) -> tuple[object, ...]:
     """Is ``__reduce__`` for exceptions. The usual one calls ``__init__`` with ``args``, which may not fit its parameters."""

@@ -13,6 +13,7 @@ import click
 from paxos.cli.output import columns, member_cells
 from paxos.cli.params import json_option
 from paxos.cli.target import RequestFailed, Target, at_option
+from paxos.errors import WHY_LITTLE_ROOM
 
 #: The exit statuses. 1 and 2 have the same meaning as in all commands.
 EXIT: Final = {"healthy": 0, "degraded": 3, "down": 4}
@@ -34,6 +35,7 @@ def _lines(told: dict[str, Any], every: bool) -> Iterator[str]:
         yield ""
         yield from _members(told)
         yield from _links(told["members"])
+        yield from _limits(told["members"], every)
         yield from _expiring(told)
     if told["problems"] or told["waiting"]:
         yield ""
@@ -108,6 +110,22 @@ def _links(members: list[dict[str, Any]]) -> list[str]:
     return ["", *columns([["round trip, queue", *(f"to {to}" for to in ids)], *rows])] if rows else []
 
 
+def _limits(members: list[dict[str, Any]], every: bool) -> Iterator[str]:
+    """Shows each limit where it is fullest. The room of databases always appears, because the free bytes promise much more."""
+    found = [{**limit, "node": member["node_id"]} for member in members for limit in member["limits"] or ()]
+    rows: dict[str, list[str]] = {}
+    for limit in sorted(found, key=lambda each: -each["used"] / each["allowed"]):
+        name, used, allowed = limit["name"], limit["used"], limit["allowed"]
+        if every or 10 * used >= allowed or name == "database-bytes":
+            amounts = [f"{n / 2**20:,.1f} MiB" if name.endswith("-bytes") else f"{n:,}" for n in (used, allowed)]
+            place = f"node {limit['node']}" + f", group {limit['group']!r}" * bool(limit["group"])
+            rows.setdefault(name, [name, f"{100 * used // allowed} %", *amounts, place])
+    if rows:
+        yield from ["", *columns([["limit", "full", "used", "allowed", "fullest at"], *rows.values()])]
+    if "database-bytes" in rows:
+        yield f"note: databases get no more, because {WHY_LITTLE_ROOM}"
+
+
 def _slow(slow: list[dict[str, str]], most: int | None) -> Iterator[str]:
     if not slow:
         return
@@ -176,7 +194,7 @@ Examples:
 """,
 )
 @at_option
-@click.option("--all", "every", is_flag=True, help="Show all alarms, and also the groups that need no attention.")
+@click.option("--all", "every", is_flag=True, help="Show all alarms, limits and groups, also those that are fine.")
 @click.option("--watch", is_flag=True, help="Ask again every 2 seconds, until Ctrl-C. With --json: one line each time.")
 @json_option
 def command(at: Target, every: bool, watch: bool, as_json: bool) -> int:

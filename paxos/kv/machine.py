@@ -161,14 +161,8 @@ class KvStateMachine(StateMachine):
         keys = {key: value for key, value in state.data.items() if key in deadlines or key not in state.deadlines}
         return {"keys": keys, "deadlines": deadlines}
 
-    def local_status(self) -> tuple[dict[str, float], str | None]:
-        """Warns while the memory limit refuses writes. So ``paxos status`` does not call such a cluster healthy."""
-        if self._used < self._state.limit:
-            return {}, None
-        return {}, (
-            f"the data has reached the memory limit of {self._state.limit} bytes, so commands that add data are refused. "
-            "Delete keys, or raise the limit with CONFIG SET maxmemory"
-        )
+    def _paxos_limits(self) -> list[tuple[str, int, int]]:
+        return [] if self._state.limit == NO_LIMIT else [("memory-bytes", self._used, self._state.limit)]
 
     def digest(self) -> tuple[int, int, int]:
         """Returns the number of keys, their memory, and the memory limit. Nodes compare these, because most replies are OK."""

@@ -265,6 +265,10 @@ class StateMachine:
     ) -> None:
         """Gets a timer of the node, and a way to propose what only this node sees. Use both on the applying thread."""
 
+    def _paxos_limits(self) -> Sequence[tuple[str, int, int]]:
+        """Returns the limits that only this state machine knows; see :mod:`paxos.node.limits`."""
+        return ()
+
     def _paxos_scrub(self, piece: int) -> Callable[[], int] | None:
         """Returns a function that verifies a piece of the files on any thread, and returns its size. None: no more pieces."""
         return None
@@ -394,6 +398,11 @@ def has_snapshot(machine: StateMachine) -> bool:
 def unwrapped(machine: StateMachine) -> StateMachine:
     """Returns the state machine of the user. The simulator wraps state machines."""
     return getattr(machine, "__wrapped__", machine)
+
+
+def limits_of(machine: StateMachine) -> Sequence[tuple[str, int, int]]:
+    """Returns the name, the use and the end of each limit of a state machine."""
+    return unwrapped(machine)._paxos_limits()
 
 
 def start_hook(machine: StateMachine) -> Callable[..., None]:

@@ -62,6 +62,8 @@ OF_GROUP: Final = {
     "retained_events_bytes": "Size of the events that the group keeps for late subscribers.",
     "retained_events_limit_bytes": "The limit for that size.",
     "subscribers": "Subscriptions that wait for the next event at this node, with those of its clients.",
+    "limit_used": "The use of a `limit`, such as keys. The first group also has the limits of the whole node.",
+    "limit_allowed": "The use at which that `limit` refuses writes.",
     "state_figure": "A `figure` from `local_status` of the state machine, such as store_bytes of a database.",
     "checkpoint_instances": "Instances in the newest checkpoint on this node.",
     "checkpoint_size_bytes": "Size of the newest checkpoint on this node.",

@@ -142,7 +142,8 @@ def _add_groups(samples: _Samples, groups: dict[int, GroupSnapshot], missing: di
         states[_state(group)].append(id_)
     oldest = set(sorted(groups)[: 1 + most])
     troubled = [id_ for state in _STATES if state != "ok" for id_ in states[state] if id_ not in oldest]
-    troubled += [id_ for id_ in states["ok"] if id_ in missing and id_ not in oldest]
+    near = {id_ for id_, group in groups.items() for limit in group.limits if limit.near}
+    troubled += [id_ for id_ in states["ok"] if (id_ in missing or id_ in near) and id_ not in oldest]
     shown = sorted([*oldest, *troubled[:most]])
     samples.add(
         pending_proposals=sum(group.pending for group in groups.values()),
@@ -177,6 +178,8 @@ def _add_group(samples: _Samples, group: GroupSnapshot, missing_voters: int) -> 
         samples.where(role=role).add(role=status.role == role)
     for name, value in group.figures().items():
         samples.where(figure=name).add(state_figure=value)
+    for limit in group.limits:
+        samples.where(limit=limit.name).add(limit_used=limit.used, limit_allowed=limit.allowed)
     samples.add(
         leader_id=status.leader_id,
         ballot_round=status.leader_round,

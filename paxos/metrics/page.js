@@ -112,6 +112,13 @@ function draw(facts) {
     "From": (m) => make("b", {}, m.node_id),
     ...Object.fromEntries(facts.members.map(({ node_id }) => [`To ${node_id}`, (m) => link(m.links.find((l) => l.to === node_id))])),
   }));
+  const limits = facts.members.flatMap((m) => (m.limits ?? []).map((l) => ({ ...l, node: m.node_id })));
+  fill("limits", table(limits.filter((l) => 10 * l.used >= l.allowed || l.name === "database-bytes"), {
+    "Limit": (l) => bold(l.near ? "degraded" : "", l.name),
+    "Node": (l) => String(l.node),
+    "Group": (l) => l.group || NONE,
+    "Used": (l) => [l.used, l.allowed].map(l.name.endsWith("-bytes") ? size : number).join(" of "),
+  }));
   fill("waiting", facts.waiting.map((text) => make("li", {}, sentence(text))));
   fill("plots", [
     plot("Writes", facts.points, 1, 10, (n) => `${number(n)}/s`),

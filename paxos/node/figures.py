@@ -36,6 +36,7 @@ class GroupSnapshot:
         self.failed = group.error is not None
         self.outside = group.state.outside is not None
         self.needs_checkpoint = group.state.needs_checkpoint
+        self.limits = group.alarms.limits
         self.members = group.members.now
         self.reads = group.reads.answered
         self.checkpoint, self.checkpoint_size = group.checkpoints.newest, group.checkpoints.size

@@ -11,8 +11,9 @@ from collections.abc import Collection, Iterator
 from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from paxos.alarm import HELP, Help, kind_of
+from paxos.alarm import HELP, Help, Limit, kind_of
 from paxos.cluster.groups import Groups
 from paxos.errors import NodeClosed, group_title, no_cluster_advice
 from paxos.group.slow import CAUSES
@@ -60,6 +61,7 @@ class MemberView(Struct, frozen=True):
     archive_lag: float | None = None  #: seconds; also None without an archive
     archive_id: int | None = None  #: equal for members that share an archive; also None until it has reached one
     comparison_lag: float | None = None  #: seconds
+    limits: list[Limit] | None = None  #: each for the group that has used the largest part of it
 
 
 class GroupView(Struct, frozen=True):
@@ -195,6 +197,7 @@ def _member(member: Member, configured: str, connected: bool, facts: Facts | Non
         *known, True, printable(facts.release), facts.lag, facts.leads, facts.disk_free, facts.log_write,
         facts.certificate_expires or None, facts.code and [*map(printable, facts.code)], facts.links, facts.archive_lag,
         facts.archive_id, facts.comparison_lag,
+        [replace(limit, name=printable(limit.name), group=printable(limit.group)) for limit in facts.limits],
     )  # fmt: skip
 
 

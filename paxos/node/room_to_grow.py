@@ -15,6 +15,13 @@ RESERVE: Final = 64 << 20
 _SUM_LASTS: Final = 500_000
 
 
+def largest_states(room: int, policy: CheckpointPolicy) -> int:
+    """Returns the bytes that all states on disk may have, if they share ``room`` bytes with their checkpoints and the log."""
+    # Besides the old checkpoints: the next one, the state, and its second copy during a large change or a long read.
+    copies, shared = policy.kept + 3, room - RESERVE
+    return max(shared // (copies + 1), (shared - policy.budget) // copies, 0)  # the log: one more, or its budget
+
+
 class Room:
     """The room of this node, and the last report of each other one. Any thread may call :meth:`of`."""
 
@@ -39,12 +46,14 @@ class Room:
     def _own(self) -> RoomLeft:
         size, saved = self._stored()
         free = self._free() + self._engine.log_used()  # the log gives way on a small volume
-        # Besides the old checkpoints: the next one, the state, and its second copy during a large change or a long read.
-        copies = self._policy.kept + 3
-        shared = free + size + saved - RESERVE
-        most = max(shared // (copies + 1), (shared - self._policy.budget) // copies)  # the log: one more, or its budget
+        most = largest_states(free + size + saved, self._policy)
         # A change takes room in the state and in the log. It may be a deletion, so it can use all reserves.
         return RoomLeft(max(most - size, 0), free // 2)
+
+    def limit(self) -> tuple[int, int]:
+        """Returns the bytes of the states on the disk of this node, and up to how many they can grow. Both are 0 without any."""
+        size = self._stored()[0]
+        return size, size and size + self._own().grow
 
     def _note(self, node: int, room: RoomLeft) -> None:
         self._heard[node] = room, self._stored()[0]

@@ -28,8 +28,8 @@ from paxos.group.state import node_closed
 from paxos.node.checkpoint_scheduler import CheckpointScheduler
 from paxos.node.comparisons import Comparisons
 from paxos.node.hangs import Hangs
-from paxos.node.key_alarms import KeyAlarms
 from paxos.node.last_checkpoints import Closing
+from paxos.node.limits import Limits
 from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
 from paxos.node.shutdown_checksums import ShutdownChecksums
@@ -124,7 +124,7 @@ class NodeRuntime:
         self._shutdown_checksums = shutdown_checksums
         self._closing = closing
         self._comparisons = comparisons
-        self._key_alarms = KeyAlarms(groups.running)
+        self._limits = Limits(groups, survey.room, None if platform.simulated else platform.directory)
         self.reports = Reports(upkeep)
         # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
         self._unhandled: deque[tuple[int, list[Event] | None]] = deque()
@@ -274,7 +274,8 @@ class NodeRuntime:
                 group.guard(group.publisher.check)
             changed = self._active | self._written
             self.cluster.versions.timestamps.check_clocks(changed)
-            self._upkeep.add(self._key_alarms.check, changed)
+            self._upkeep.add(self._limits.check, [0], urgent=True)  # other programs can fill the volume of an idle node
+            self._upkeep.add(self._limits.check, filter(None, changed))
             self.reports.check(changed)
             self._comparisons.continue_with(changed)
             if self.archiver is not None:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from paxos.alarm import Raised, text_of_peer
+from paxos.alarm import LIMITS, Raised, text_of_peer
 from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.cluster.groups import Groups
 from paxos.cluster.missing_voters import MissingVoters
@@ -22,6 +22,7 @@ from paxos.group.slow import CONVERSION
 from paxos.machine.deploy.schema import CODE
 from paxos.members.member_table import node_names
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
+from paxos.node.limits import fullest
 from paxos.node.obstacles import OTHER_CLUSTER
 from paxos.node.room_to_grow import Room
 from paxos.release import __version__
@@ -40,8 +41,8 @@ EVENT_LASTS, SHOWN = 10 * MINUTE, 60 * MINUTE
 FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
-    "certificate", "clock-wrong", "insecure", "log-too-long", "many-keys", "newer-members", "old-copy", "state-warning",
-    "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned",
+    "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning",
+    "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned", *LIMITS,
 }  # fmt: skip
 #: These alarms are active as long as their group is failed.
 _WHILE_FAILED: Final = {
@@ -177,6 +178,7 @@ class Survey:
             {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(), self._code(),
             [LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
             self._obstacles(), sorted(paused)[:MOST_FACTS], self.archive_lag(), self._archive_id(), self._comparison_lag(),
+            limits=fullest(self._groups.snapshot().values()),
         )  # fmt: skip
 
     def _code(self) -> list[str] | None:

@@ -23,8 +23,9 @@ from paxos.alarm import text_of_peer
 from paxos.api.node import Node
 from paxos.archive.archive_format import ClusterArchive
 from paxos.archive.stores import Folder
+from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.config import KEY, Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
-from paxos.errors import ConfigError, PaxosError, StorageError
+from paxos.errors import WHY_LITTLE_ROOM, ConfigError, PaxosError, StorageError
 from paxos.kernel import clock_is_synchronized
 from paxos.log._segments import LogStore
 from paxos.machine.statemachine import StateMachine
@@ -33,6 +34,9 @@ from paxos.network._join_request import ask
 from paxos.network.credentials import CLIENTS, Sources, read_for_clients
 from paxos.node.certificate_expiry_and_renewal import expires_soon
 from paxos.node.open_node import archive_beside
+from paxos.node.room_to_grow import largest_states
+from paxos.offline.survivors import QUARANTINE
+from paxos.system.folders import SET_ASIDE
 from paxos.system.shared_folders import shared_folders
 
 #: Seconds of each measurement, unless it has its samples earlier. So a node on the same disk hardly notices it.
@@ -122,6 +126,19 @@ class Doctor:
             yield Finding("room", "warning", f"{text}: use a larger volume, or lower the option log_budget")
         else:
             yield Finding("room", "ok", f"{text}; checkpoints come on top")
+        most = largest_states(free + self._bytes_in_use(), CheckpointPolicy.of(self._options))
+        yield Finding("databases", "ok", f"all together can have about {most >> 20:,} MiB; {WHY_LITTLE_ROOM}")
+
+    def _bytes_in_use(self) -> int:
+        """Returns the bytes of the log, the states and the checkpoints that are there already."""
+        sizes = {}  # by inode, because a file may have several names
+        for folder, folders, names in os.walk(self._data):
+            folders[:] = set(folders) - {QUARANTINE, SET_ASIDE}
+            for name in names:
+                with contextlib.suppress(FileNotFoundError):  # a running node deletes files
+                    found = Path(folder, name).lstat()
+                    sizes[found.st_ino] = found.st_blocks * 512
+        return sum(sizes.values())
 
     def disk(self) -> Iterator[Finding]:
         """Measures a sync, with the code that writes the log."""

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 import paxos
-from paxos.errors import ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
+from paxos.errors import WHY_LITTLE_ROOM, ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
 from paxos.kernel import boot_name, has_greenlets
 from paxos.rpc.missing_rights import SHARE, missing_right
 from paxos.sql.commit_chain import Chain
@@ -163,8 +163,9 @@ class _Shared:
         for verb, pages, room in ("add", added, status.room_to_grow), ("rewrite", written - max(added, 0), writable):
             if pages * PAGE > room:
                 raise _full(
-                    f"the transaction has yet to {verb} {pages * PAGE:,} bytes, but the nodes have room for {room:,}, because "
-                    "they also need it for checkpoints. Enlarge the volumes, or delete rows in small transactions. "
+                    f"the transaction has yet to {verb} {pages * PAGE:,} bytes, but the nodes have room for {room:,}. "
+                    f"This database can have about {(status.stored_bytes + status.room_to_grow) >> 20:,} MiB, because "
+                    f"{WHY_LITTLE_ROOM}. Enlarge the volumes, or delete rows in small transactions. "
                     "After PRAGMA secure_delete=fast, a DELETE or a DROP needs little room"
                 )
 

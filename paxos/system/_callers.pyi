@@ -46,6 +46,9 @@ class Caller:
 class CallerStore:
     """The native part of ``CallerTable``. Its method ``repeat(stored, count)`` returns the answer to a late copy of a batch."""
 
+    batches: Final[int]
+    most_callers: Final[int]
+    most_batches: Final[int]
     def __init__(self, budget: int, most_callers: int, most_batches: int) -> None: ...
     @property
     def callers(self) -> dict[bytes, Caller]: ...

@@ -105,8 +105,8 @@ cdef class CallerStore:
     """See the stub _callers.pyi."""
 
     cdef readonly dict callers
-    cdef readonly Py_ssize_t size
-    cdef Py_ssize_t batches, budget, most_callers, most_batches
+    cdef readonly Py_ssize_t size, batches, most_callers, most_batches
+    cdef Py_ssize_t budget
     cdef dict shares
     cdef list queue                 # a heap with (due, id) of each caller
     cdef list entered

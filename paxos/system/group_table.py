@@ -173,12 +173,22 @@ class GroupTable:
         count, own = len(self.rows), self._owned[owner]
         if count >= MAX_GROUPS:
             return f"there are {MAX_GROUPS} groups already, which is the limit"
-        free = min(USER_GROUPS - count + self._owned[""], MAX_GROUPS - RESERVED - count)
-        if owner and own >= 3 * free:  # each user leaves a quarter of its room to the others
+        if owner and not self._room_of_user(own):
             return (
                 f"the user {owner} has its share of {own} groups. Ask an operator to make this group, or to drop others"
             )
         return ""
+
+    def _room_of_user(self, own: int) -> int:
+        """Returns how many more groups a user with ``own`` groups may make."""
+        free = min(USER_GROUPS + self._owned[""], MAX_GROUPS - RESERVED) - len(self.rows)
+        return max(free - (free + own) // 4, 0)  # each user leaves a quarter of its room to the others
+
+    def limits(self) -> list[tuple[str, int, int]]:
+        """Returns the name, the use and the end of each limit. That of the users ends where the first of them is refused."""
+        of_users = len(self.rows) - self._owned[""]
+        room = self._room_of_user(max([own for owner, own in self._owned.items() if owner], default=0))
+        return [("groups", len(self.rows), MAX_GROUPS), ("user-groups", of_users, of_users + room)]
 
     def nodes_with(self, kind: str) -> list[int]:
         """Returns the nodes that have reported this kind."""

@@ -15,6 +15,8 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from paxos.alarm import Limit
+
 U32 = Annotated[int, Meta(ge=0, le=0xFFFF_FFFF)]
 U64 = Annotated[int, Meta(ge=0)]  # MessagePack has no larger numbers
 #: A time in ns.
@@ -346,6 +348,7 @@ class Facts(Message, frozen=True):
     archive_lag: Seconds | None = None  # see `NodeStatus.archive_lag`
     archive_id: U64 | None = None  # see `Uploaders.archive`
     comparison_lag: Seconds = 0  # see `NodeStatus.comparison_lag`
+    limits: Annotated[list[Limit], Meta(max_length=MOST_FACTS)] = []  # each for its fullest group
 
 
 class RoomLeft(Message, frozen=True):

@@ -112,6 +112,12 @@ def test_equal_alarms_are_printed_once_and_each_certificate_that_ends_soon_is_na
             "archive_lag": None,
             "archive_id": None,
             "comparison_lag": 0,
+            "limits": [
+                {"name": name, "group": group, "used": node % 4 * unit, "allowed": allowed}
+                for name, group, unit, allowed in [
+                    ("keys", "a", 1, 5), ("groups", "", 1, 99), ("database-bytes", "", 2**20, 2**30),
+                ]
+            ],
             "certificate_expires": time.time() + days * 86400,
             "links": [{"to": 2, "round_trip": 0.04 if node == 1 else None, "queued": 3072}],
         }
@@ -132,7 +138,10 @@ def test_equal_alarms_are_printed_once_and_each_certificate_that_ends_soon_is_na
     assert "note: a certificate of node 3 expires in 5 d\n" in said
     assert "alarm certificate at nodes 1, 2, 1 s ago" in said
     assert said.count("it ends") == 1
-    assert "queue to 1 to 2 to 3 to 4 from 1 - 40.0 ms, 3 KiB - - note" in " ".join(said.split())
+    assert "queue to 1 to 2 to 3 to 4 from 1 - 40.0 ms, 3 KiB - - limit" in " ".join(said.split())
+    assert "keys 60 % 3 5 node 3, group 'a' database-bytes 0 % 3.0 MiB 1,024.0 MiB node 3 note" in " ".join(
+        said.split()
+    )
 
 
 @pytest.mark.proof

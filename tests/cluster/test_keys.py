@@ -86,7 +86,7 @@ async def test_a_call_that_may_have_been_executed_is_never_called_refused(world:
 @simulate(Bank, seeds=1, faults="none")
 async def test_the_limit_is_replicated_and_an_alarm_comes_before_it(world: SimCluster) -> None:
     one, two, _ = world.nodes
-    assert (await one.status()).key_limit * 0.75 >= 500 * (await one.status()).key_lifetime, (
+    assert (await one.status()).key_limit * 0.8 >= 500 * (await one.status()).key_lifetime, (
         "500 keys a second raise no alarm"
     )
     await one.admin.set_key_lifetime(60)
@@ -95,7 +95,7 @@ async def test_the_limit_is_replicated_and_an_alarm_comes_before_it(world: SimCl
         for count in range(1, 9):
             await two.execute(Bank.deposit(1), key=f"{turn} {count}")
             await world.sleep(2.5)
-            assert causes(one).get("many-keys", 0) == turn - (count < 6)
+            assert causes(one).get("keys", 0) == turn - (count < 7)
         for call in (two.execute(Bank.deposit(1), key="new"), two.abandon("new")):
             with pytest.raises(paxos.Overloaded, match="set_key_limit"):
                 await call

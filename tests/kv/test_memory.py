@@ -46,15 +46,6 @@ def limited(limit: int) -> KvStateMachine:
     return machine
 
 
-def test_the_state_warns_exactly_while_it_refuses_writes() -> None:
-    machine, write = limited(1000), v.encode_set(b"a", bytes(1000), 0)
-    assert (machine.local_status()[1], machine.apply(1, write)) == (None, OK)
-    assert "CONFIG SET maxmemory" in (machine.local_status()[1] or "")
-    assert machine.apply(2, write) == FULL
-    machine.apply(3, v.encode_bare(v.OP_FLUSHDB))
-    assert machine.local_status()[1] is None
-
-
 @given(st.lists(WRITES, max_size=40))
 def test_the_count_of_bytes_depends_on_the_data_only(writes: list[bytes]) -> None:
     machine = KvStateMachine()

@@ -153,6 +153,7 @@ def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
                 figure(collector, "role", role="leader", node_id=at) == figure(collector, "led_groups", node_id=at) == 1
             )
             assert figure(collector, "applied_instances", node_id=at) == (await leader.status()).applied
+            await until(lambda: b"paxos_limit_used" in generate_latest(registry), "the limits are measured")
             page = generate_latest(registry).decode()
             assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == [
                 "commands_total",

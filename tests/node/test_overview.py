@@ -249,7 +249,7 @@ async def test_the_alarms_of_many_groups_hide_no_alarm_of_the_node_and_fit_into_
 async def test_a_cause_neither_hides_nor_ends_another_of_its_kind(sim: SimCluster) -> None:
     await sim.sleep(3)  # the keys are counted after each write
     own = runtime(sim, 1).first.alarms
-    own.sound("many-keys", "keys")
+    own.sound("keys", "keys")
     own.sound("state-warning", "memory")
     own.end("state-warning")
     shown = [(alarm.kind, alarm.text, alarm.active) for alarm in (await look(sim)).alarms]

@@ -15,6 +15,7 @@ from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.node.room_to_grow import RESERVE, Room
 from paxos.sql.protocol import PAGE, ZEROS, Outcome, following, pack
 from paxos.tasks.messages import RoomLeft
+from process_cluster import wait_until
 from sql_site import Site
 
 MIB = 1 << 20
@@ -45,6 +46,16 @@ def test_a_full_database_refuses_to_grow_but_can_shrink(site: Site, limit: str) 
     group.admin.set_quota(1, timeout=DEADLINE)
     db.executescript("delete from t where rowid > 10; insert into t values (zeroblob(50000)); vacuum; drop table t")
     assert foreign.execute("pragma integrity_check").fetchall() == [("ok",)]
+
+
+@pytest.mark.proof
+def test_an_alarm_comes_before_the_refusal_which_names_the_size(site: Site) -> None:
+    site.patch.setattr("paxos.node.room_to_grow.largest_states", lambda *_: 5 * MIB // 2)
+    (db := site.connect()).execute("create table t as select zeroblob(2100000) x")
+    wait_until(lambda: "state-warning" in site.node.status().alarms, "the node warns")
+    db.execute("insert into t values (zeroblob(300000))")
+    with pytest.raises(paxos.sql.NotCommitted, match="can have about 2 MiB, because most of a volume is reserved"):
+        db.execute("insert into t values (zeroblob(300000))")
 
 
 def test_an_upload_ends_when_others_take_its_room(site: Site) -> None:
@@ -108,6 +119,7 @@ def test_the_room_of_a_majority_counts() -> None:
     )
     room = Room({0: group}, CheckpointPolicy(1 << 30), lambda: RESERVE + 570 * MIB)
     assert room.of(group) == (90 * MIB, 317 * MIB)
+    assert room.limit() == (10 * MIB, 100 * MIB)
     room._note(2, RoomLeft(0, 0))
     room._note(3, RoomLeft(50 * MIB, 60 * MIB))
     size += MIB

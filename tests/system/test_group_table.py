@@ -205,7 +205,9 @@ def test_each_user_leaves_groups_to_the_others_and_to_operators(monkeypatch: pyt
     for name, value in {"MAX_GROUPS": 30, "USER_GROUPS": 16, "RESERVED": 4}.items():
         monkeypatch.setattr(f"paxos.system.group_table.{name}", value)
     table = table_with("ledger")
+    assert table.limits() == [("groups", 0, 30), ("user-groups", 0, 12)]
     assert fill("greedy") == 12
+    assert table.limits() == [("groups", 12, 30), ("user-groups", 12, 12)]
     table = copy_of(table)
     table.change(9, DropGroup("g0"))
     assert [fill(owner) for owner in ("greedy", "second", "third", "")] == [1, 3, 1, 14]
