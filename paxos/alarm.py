@@ -15,7 +15,7 @@ from msgspec import Meta, Struct
 from paxos.errors import WHY_LITTLE_ROOM, error_repr
 from paxos.logger import logger
 
-__all__ = ["HELP", "LIMITS", "Alarm", "Alarms", "Help", "Kind", "Limit", "Raised", "ends_process", "kind_of", "text_of_peer"]  # fmt: skip
+__all__ = ["HELP", "Alarm", "Alarms", "Help", "Kind", "Raised", "ends_process", "kind_of", "text_of_peer"]
 
 #: The kinds of alarms. ``HELP`` explains each.
 Kind = Literal[

@@ -186,6 +186,8 @@ class NodeRuntime:
         if (now := engine.now()) >= self._check_at and not self.first.closed:
             self._check_at = now + CHECK_EVERY
             self.first.guard(self._scheduler.start_if_due)
+            if self.survey.room.limit()[0] and not self.first.applier.applying:
+                self.first.guard(self._limits.check, self.first)  # an import fills a small volume within seconds
         return len(applied)
 
     def _in_burst(self, work: Callable[[], None]) -> None:

@@ -127,7 +127,7 @@ class Doctor:
         else:
             yield Finding("room", "ok", f"{text}; checkpoints come on top")
         most = largest_states(free + self._bytes_in_use(), CheckpointPolicy.of(self._options))
-        yield Finding("databases", "ok", f"all together can have about {most >> 20:,} MiB; {WHY_LITTLE_ROOM}")
+        yield Finding("databases", "ok", f"they can grow to a total of about {most >> 20:,} MiB; {WHY_LITTLE_ROOM}")
 
     def _bytes_in_use(self) -> int:
         """Returns the bytes of the log, the states and the checkpoints that are there already."""

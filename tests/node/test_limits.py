@@ -16,6 +16,7 @@ from paxos.kv import values
 from paxos.kv.machine import KvStateMachine
 from paxos.metrics import Collector
 from paxos.node.overview import take_overview
+from paxos.node.room_to_grow import Room
 from paxos.system.callers import client_name
 from paxos.testing import SimCluster
 from process_cluster import wait_until
@@ -63,6 +64,19 @@ def test_the_alarm_of_the_fullest_group_lasts_as_long_as_its_cause() -> None:
         assert await shown(sim, "quota-bytes") == ("a", 500, 1000, False)
 
     with SimCluster(kinds={"k": Sized}, seed=1) as sim:
+        sim.run(story())
+
+
+def test_a_fast_writer_does_not_outrun_the_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story() -> None:
+        for count in range(1, 4):
+            for used in 10, 90:
+                monkeypatch.setattr(Room, "limit", lambda _, used=used: (used, 100))
+                await sim.sleep(0.1)
+                await sim.propose(b"1")
+            assert (await sim.node(1).status()).alarms == {"state-warning": count}
+
+    with SimCluster(Sized, nodes=1, seed=1) as sim:
         sim.run(story())
 
 
