@@ -46,10 +46,6 @@ class Limits:
 
 def fullest(groups: Iterable[Group]) -> list[Limit]:
     """Returns each limit once, for the group that has used the largest part of it. Any thread may call this."""
-    found: dict[str, Limit] = {}
-    for group in groups:
-        for limit in group.alarms.limits:
-            known = found.get(limit.name)
-            if known is None or limit.used * known.allowed > known.used * limit.allowed:
-                found[limit.name] = limit
-    return list(found.values())
+    limits = [limit for group in groups for limit in group.alarms.limits]
+    rising = sorted(reversed(limits), key=lambda limit: limit.used / limit.allowed)  # among equals, the first one wins
+    return list({limit.name: limit for limit in rising}.values())

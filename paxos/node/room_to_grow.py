@@ -30,6 +30,7 @@ class Room:
         self._engine, self._peers = running[0].engine.node, running[0].peers
         self._sums, self._summed_until = (0, 0), 0
         self._heard: dict[int, tuple[RoomLeft, int]] = {}  # each with the size of the own states at its arrival
+        self.has_states = False  # at the last sum
         self._peers.on(RoomLeft, self._note)
 
     def _stored(self) -> tuple[int, int]:
@@ -40,6 +41,7 @@ class Room:
             # A state that has shrunk still has its large checkpoints for a while. They count like foreign files.
             saved = sum([min(stored, self._policy.kept * size) for size, stored in found])
             self._sums = sum([size for size, _ in found]), saved
+            self.has_states = bool(self._sums[0])
             self._summed_until = now + _SUM_LASTS * (len(self._running) - 2)
         return self._sums
 

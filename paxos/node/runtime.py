@@ -186,7 +186,7 @@ class NodeRuntime:
         if (now := engine.now()) >= self._check_at and not self.first.closed:
             self._check_at = now + CHECK_EVERY
             self.first.guard(self._scheduler.start_if_due)
-            if self.survey.room.limit()[0] and not self.first.applier.applying:
+            if self.survey.room.has_states and not self.first.applier.applying:
                 self.first.guard(self._limits.check, self.first)  # an import fills a small volume within seconds
         return len(applied)
 

@@ -69,6 +69,8 @@ def test_the_alarm_of_the_fullest_group_lasts_as_long_as_its_cause() -> None:
 
 def test_a_fast_writer_does_not_outrun_the_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
+        sim.node(1)._local.runtime.survey.room.has_states = True
+        monkeypatch.setattr(Room, "_stored", lambda _: (1, 0))
         for count in range(1, 4):
             for used in 10, 90:
                 monkeypatch.setattr(Room, "limit", lambda _, used=used: (used, 100))

@@ -119,7 +119,7 @@ def test_the_room_of_a_majority_counts() -> None:
     )
     room = Room({0: group}, CheckpointPolicy(1 << 30), lambda: RESERVE + 570 * MIB)
     assert room.of(group) == (90 * MIB, 317 * MIB)
-    assert room.limit() == (10 * MIB, 100 * MIB)
+    assert (room.has_states, *room.limit()) == (True, 10 * MIB, 100 * MIB)
     room._note(2, RoomLeft(0, 0))
     room._note(3, RoomLeft(50 * MIB, 60 * MIB))
     size += MIB
