@@ -15,6 +15,13 @@ RESERVE: Final = 64 << 20
 _SUM_LASTS: Final = 500_000
 
 
+def largest_states(room: int, policy: CheckpointPolicy) -> int:
+    """Returns the bytes that all states on disk may have, if they share ``room`` bytes with their checkpoints and the log."""
+    # Besides the old checkpoints: the next one, the state, and its second copy during a large change or a long read.
+    copies, shared = policy.kept + 3, room - RESERVE
+    return max(shared // (copies + 1), (shared - policy.budget) // copies, 0)  # the log: one more, or its budget
+
+
 class Room:
     """The room of this node, and the last report of each other one. Any thread may call :meth:`of`."""
 
@@ -23,6 +30,7 @@ class Room:
         self._engine, self._peers = running[0].engine.node, running[0].peers
         self._sums, self._summed_until = (0, 0), 0
         self._heard: dict[int, tuple[RoomLeft, int]] = {}  # each with the size of the own states at its arrival
+        self.has_states = False  # at the last sum
         self._peers.on(RoomLeft, self._note)
 
     def _stored(self) -> tuple[int, int]:
@@ -33,18 +41,21 @@ class Room:
             # A state that has shrunk still has its large checkpoints for a while. They count like foreign files.
             saved = sum([min(stored, self._policy.kept * size) for size, stored in found])
             self._sums = sum([size for size, _ in found]), saved
+            self.has_states = bool(self._sums[0])
             self._summed_until = now + _SUM_LASTS * (len(self._running) - 2)
         return self._sums
 
     def _own(self) -> RoomLeft:
         size, saved = self._stored()
         free = self._free() + self._engine.log_used()  # the log gives way on a small volume
-        # Besides the old checkpoints: the next one, the state, and its second copy during a large change or a long read.
-        copies = self._policy.kept + 3
-        shared = free + size + saved - RESERVE
-        most = max(shared // (copies + 1), (shared - self._policy.budget) // copies)  # the log: one more, or its budget
+        most = largest_states(free + size + saved, self._policy)
         # A change takes room in the state and in the log. It may be a deletion, so it can use all reserves.
         return RoomLeft(max(most - size, 0), free // 2)
+
+    def limit(self) -> tuple[int, int]:
+        """Returns the bytes of the states on the disk of this node, and up to how many they can grow. Both are 0 without any."""
+        size = self._stored()[0]
+        return size, size and size + self._own().grow
 
     def _note(self, node: int, room: RoomLeft) -> None:
         self._heard[node] = room, self._stored()[0]
