@@ -208,11 +208,13 @@ def _after(first: Moment, last: Moment | None) -> Moment | None:
 
 
 def _without_pages(entry: Entry) -> Entry:
-    """Replaces the bytes in a write of a database with the numbers that tell a large change from a small one."""
+    """Replaces the bytes in a write of a database with its summary, and numbers that tell a large change from a small one."""
     match entry.command, entry.arguments:
         case "write", {"onto": bytes(), "packed": bytes(packed), "size": size, "owner": owner}:
-            # For the count, see paxos.sql.protocol.unpack. An import of it would load SQLite.
-            shown = {"pages_changed": int.from_bytes(packed[:4], "little"), "pages_after": size, "owner": owner}
+            from paxos.sql.protocol import summary_of  # other groups need not load SQLite
+
+            shown: dict[str, object] = {} if size is None else {"statements": summary_of(packed)}
+            shown |= {"pages_changed": int.from_bytes(packed[:4], "little"), "pages_after": size, "owner": owner}
             return replace(entry, arguments=shown, notes=entry.notes + ["its transaction goes on"] * (size is None))
     return entry
 
@@ -225,7 +227,7 @@ Examples:
   paxos inspect history --app bank:Bank --at 10.0.0.1:7201 --group europe --command transfer --text alice
   paxos inspect history --app bank:Bank --path /var/lib/paxos --from 1003 --to 1003 --json
   paxos inspect history -c node.toml --group redis --command set
-  paxos inspect history -c node.toml --group shop --command write --from '2h ago'   # the commits of a database
+  paxos inspect history -c node.toml --group shop --text 'DELETE orders' --from '2h ago'   # in a database
 """,
 )
 @app_option
@@ -250,7 +252,7 @@ def history_(
     are decoded. A command may have raised an exception, or may have been refused: the log does not say so. This command changes
     nothing. At a running node, the user needs the right +backup. See docs/how-to/inspect.md.
     """
-    first, count = first or 0, 0
+    first, count, unknown = first or 0, 0, 0
     end = _after(first, last)
     wanted = {name.rpartition(".")[2].lower() for name in names}  # the line of a slow call and the metrics say Shop.pay
     seen: set[str | None] = set()
@@ -273,6 +275,10 @@ def history_(
                 click.echo(_line(entry, call, as_json), out)
                 if (count := count + 1) == limit:
                     break
+            elif call.startswith("write(statements=[") and '"unknown"]' in call:
+                unknown += 1
+    if unknown:
+        click.echo(f"--text may have missed commits with unknown statements: {unknown:,}. See --text unknown", err=True)
     if not count:
         others = listed(sorted(_json_text(name) for name in seen if name))
         click.echo("found no such command" + (f". These instances have {others}" if others else ""), err=True)

@@ -86,3 +86,5 @@ cdef struct Api:        # from sqlite3_api_routines; ROUTINES in _vfs.pyx has th
     int64_t (*last_insert_rowid)(void *db) noexcept nogil
     void (*set_last_insert_rowid)(void *db, int64_t rowid) noexcept nogil
     int (*db_config)(void *db, int option, ...) noexcept nogil
+    int (*set_authorizer)(void *db, void *callback, void *argument) noexcept nogil
+    void *(*update_hook)(void *db, void *callback, void *argument) noexcept nogil

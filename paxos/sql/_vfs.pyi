@@ -11,6 +11,16 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 ROUTINES: dict[str, int]
 
 @disjoint_base
+class Summary:
+    """The kinds of statements and the tables of the open transaction, as in ``DELETE orders``. SQLite's authorizer names them."""
+
+    @property
+    def noted(self) -> dict[str, None]: ...
+    def names(self) -> set[str]: ...
+    def authorize(self, callback: Callable[..., int], action: int, *arguments: str | None) -> int:
+        """Notes an action, and asks the program's authorizer. SQLite has room for only one."""
+
+@disjoint_base
 class Pages:
     """One state of the store, and the changes of one connection. Codes are the result codes of SQLite.
 
@@ -51,6 +61,10 @@ class Pages:
     @property
     def owner(self) -> int:
         """The same number for all files of one connection."""
+    @property
+    def summary(self) -> Summary: ...
+    def watch_statements(self) -> None:
+        """Sets the authorizer that fills ``summary``. Use it only for the main file of an open connection."""
     def enforce_foreign_keys(self, enforced: bool) -> None:
         """Is ``PRAGMA foreign_keys``, but also works in a transaction. Use it only while the connection is open."""
     def attach(self, store: Trees) -> None: ...

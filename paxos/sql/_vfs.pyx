@@ -5,9 +5,12 @@ A connection sees one state of the node's store, and its own changes above it.
 
 import functools
 import gc
+import re
 import sqlite3
 import threading
 import weakref
+
+from paxos.sql.protocol import UNKNOWN
 
 cimport cython
 from cpython.exc cimport PyErr_Fetch, PyErr_Restore
@@ -69,12 +72,13 @@ cdef enum:
     EPOCH = 8               # the first bytes of a base
     IN_MEMORY = 4194304     # bytes of changes, and bytes of the journal, that need no temporary file
     BLOCK = 256             # entries in a block of the table of changed pages
+    REMEMBERED = 1024       # statements for each connection; sqlite3 caches 128 by default
 
 #: The places of the members of ``Api`` in ``sqlite3_api_routines``.
 ROUTINES = {
     "mprintf": 69, "mutex_alloc": 130, "mutex_leave": 133, "mutex_try": 134, "vfs_find": 141, "vfs_register": 142,
     "db_filename": 180, "errstr": 183, "uri_parameter": 189, "last_insert_rowid": 65, "set_last_insert_rowid": 216,
-    "db_config": 163,
+    "db_config": 163, "set_authorizer": 91, "update_hook": 100,
 }
 
 cdef Api api
@@ -223,6 +227,91 @@ spool_methods.read, spool_methods.write, spool_methods.truncate = spool_read, sp
 spool_methods.size, spool_methods.close = spool_size, spool_close
 
 
+# -- the summary of a transaction, for the history
+
+#: By action of the authorizer: the kind of statement, and the places of the table and the database among the arguments.
+cdef dict ACTIONS = {
+    1: ("CREATE INDEX ON", 1, 2), 2: ("CREATE", 0, 2), 7: ("CREATE TRIGGER ON", 1, 2), 8: ("CREATE", 0, 2), 9: ("DELETE", 0, 2),
+    10: ("DROP INDEX ON", 1, 2), 11: ("DROP", 0, 2), 16: ("DROP TRIGGER ON", 1, 2), 17: ("DROP", 0, 2), 18: ("INSERT", 0, 2),
+    23: ("UPDATE", 0, 2), 26: ("ALTER", 1, 0), 28: ("ANALYZE", 0, 2), 29: ("CREATE", 0, 2), 30: ("DROP", 0, 2),
+}
+cdef int64_t ACTION_BITS = sum([2 ** action for action in ACTIONS])
+cdef object EXECUTE = sqlite3.Cursor.execute, MANY = sqlite3.Cursor.executemany, SCRIPT = sqlite3.Cursor.executescript
+# A virtual table may compile its own writes during such a statement. They do not belong to its later runs.
+cdef object names_no_write = re.compile(r"\s*(s|begin|commit|end|release|rollback|explain)", re.IGNORECASE).match
+
+
+cdef class Summary:
+    cdef readonly dict noted    # an ordered set, like `running`
+    cdef dict running           # the writes of the statement that runs, or None
+    cdef dict remembered        # the same for earlier statements, by the hash of their text; the oldest comes first
+    cdef bint compiled          # the authorizer has named a write of the statement that runs
+    cdef bint expected          # a change of a row is no surprise now
+    cdef bint incomplete        # this connection has made writes that are not noted
+
+    def __cinit__(self):
+        self.noted, self.remembered = {}, {}
+
+    def names(self):
+        names = {*self.noted, *(self.running or ())}
+        return names if names and not self.incomplete else names | {UNKNOWN}
+
+    def authorize(self, callback, action, *arguments):
+        if action in ACTIONS:
+            self.note(action, arguments)
+        return callback(action, *arguments)
+
+    cdef note(self, action, arguments):
+        kind, table, database = ACTIONS[action]
+        if arguments[database] != "main" or arguments[table] == "sqlite_master":
+            return
+        if self.running is None:
+            self.incomplete |= not self.expected
+            return
+        name = f"{kind} {arguments[table]}"
+        if not self.compiled and name == next(iter(self.running), None):
+            self.running.clear()    # SQLite compiles the statement again, perhaps with other triggers
+        self.running[name], self.compiled, self.expected = None, True, True
+
+    cdef object run(self, Pages file, method, tuple arguments, dict keywords):
+        """Calls a method of sqlite3. The authorizer is silent for a cached statement, so its earlier words count."""
+        cdef bint compiled = self.compiled, expected = self.expected
+        outer, key, writes = self.running, None, self.noted if method is SCRIPT else None
+        sql = arguments[1] if (method is EXECUTE or method is MANY) and len(arguments) > 1 else None
+        if isinstance(sql, str) and not (<str>sql).startswith(("s", "S")) and not names_no_write(sql):
+            key = hash(sql)
+            writes = self.remembered.pop(key, {})
+        self.running, self.compiled, self.expected = writes, key is None, writes is None or bool(writes)
+        try:
+            return method(*arguments, **keywords)
+        finally:
+            self.running, self.compiled, self.expected = outer, compiled, expected
+            if key is not None and writes:
+                self.noted.update(writes)   # also after an error, because OR FAIL leaves the rows so far
+                self.remembered[key] = writes
+                if len(self.remembered) > REMEMBERED:
+                    del self.remembered[next(iter(self.remembered))]
+            if file.level < LOCK_RESERVED:
+                self.noted.clear()
+
+
+cdef object text_of(const char *text):
+    return None if text == NULL else text.decode("utf-8", "replace")
+
+
+cdef int on_action(void *summary, int action, char *first, char *second, char *database, char *trigger) noexcept nogil:
+    if ACTION_BITS >> action & 1:
+        with gil:
+            (<Summary>summary).note(action, (text_of(first), text_of(second), text_of(database)))
+    return OK
+
+
+cdef void on_row(void *summary, int action, char *database, char *table, int64_t rowid) noexcept nogil:
+    """This hook cannot replace the authorizer: it misses a DELETE without WHERE, a DROP, and tables without rowid."""
+    if not (<Summary>summary).expected and strcmp(database, b"main") == 0:
+        (<Summary>summary).incomplete = True
+
+
 # -- a replicated database, as one connection sees it
 
 cdef struct Entry:
@@ -258,6 +347,7 @@ cdef class Pages:
     cdef public int lease_file
     cdef public int64_t watermark
     # The changes.
+    cdef readonly Summary summary
     cdef Spool spool
     cdef Entry **blocks
     cdef int64_t block_count
@@ -293,6 +383,13 @@ cdef class Pages:
     @plain.setter
     def plain(self, db):
         self.borrowed = <PyObject *>db
+
+    def __cinit__(self):
+        self.summary = Summary()
+
+    def watch_statements(self):
+        api.set_authorizer(self.connection[0], <void *>on_action, <void *>self.summary)
+        api.update_hook(self.connection[0], <void *>on_row, <void *>self.summary)
 
     def enforce_foreign_keys(self, bint enforced):
         api.db_config(self.connection[0], DBCONFIG_ENABLE_FKEY, <int>enforced, NULL)
@@ -860,6 +957,7 @@ cdef class Gate:
         return self.forks == forks
 
     cdef object through(self, method, tuple arguments, dict keywords):
+        cdef Pages file
         if self.forks != forks and not self.adopt():
             if method.__name__ == "close":
                 return None
@@ -873,7 +971,10 @@ cdef class Gate:
                     recover(self, arguments[0])
                 if self.outdated is not None and arguments[0] in self.outdated:
                     refuse_outdated(self, arguments[0], method.__name__)
-                return method(*arguments, **keywords)
+                if self.main is None:
+                    return method(*arguments, **keywords)
+                file = self.main    # a second __init__ replaces it during the call
+                return file.summary.run(file, method, arguments, keywords)
             finally:
                 try:
                     while self.orphans and self.calls == 1:

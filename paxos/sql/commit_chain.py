@@ -12,8 +12,10 @@ from paxos.sql.protocol import Change
 class Chain:
     """The pending pages. The connection with the write lock invites one guest after the other, and then sends all."""
 
-    def __init__(self, base: bytes, size: int, changes: Sequence[Change]) -> None:
+    def __init__(self, base: bytes, size: int, changes: Sequence[Change], names: set[str]) -> None:
         self.base, self.size, self.pages = base, size, {change[0]: change for change in changes}
+        #: The summary of all its writes.
+        self.names = names
         #: The connection that may add its changes now.
         self.guest: object = None
         #: The new base, or the error of all guests.
@@ -25,7 +27,8 @@ class Chain:
     def note(self, outcome: bytes | sqlite3.Error) -> None:
         self.outcome = outcome
 
-    def add(self, size: int, changes: Sequence[Change]) -> None:
+    def add(self, size: int, changes: Sequence[Change], names: set[str]) -> None:
+        self.names |= names
         pages = self.pages.copy()
         for number, old, new in changes:
             pages[number] = number, pages[number][1] if number in pages else old, new

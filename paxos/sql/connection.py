@@ -253,6 +253,8 @@ class Connection(sqlite3.Connection):
         finally:
             opening.reset(token)
             vars(self).update(attributes)  # sqlite3 clears them if __init__ runs again
+        if not hasattr(super().__init__, "__func__"):  # else a later base class may have set its own authorizer
+            _set_authorizer(self, None)
 
     if not TYPE_CHECKING:  # the types are those of sqlite3
 
@@ -274,7 +276,10 @@ class Connection(sqlite3.Connection):
             return _cursor(self, Cursor).executescript(sql_script)
 
         def blobopen(self, table, column, row, /, *, readonly=False, name="main"):
-            return _Blob(super().blobopen(table, column, row, readonly=readonly, name=name), self)
+            blob = _Blob(super().blobopen(table, column, row, readonly=readonly, name=name), self)
+            if not readonly and name.lower() == "main" and (file := self._paxos_gate.main):
+                file.summary.noted[f"UPDATE {table}"] = None
+            return blob
 
         def deserialize(self, data, /, *, name="main"):
             if str(name).lower() == "main":
@@ -340,9 +345,20 @@ def _second(
     return db
 
 
+@functools.wraps(sqlite3.Connection.set_authorizer)
+def _set_authorizer(db: Any, /, authorizer_callback: Any) -> None:
+    file, callback = db._paxos_gate.main, authorizer_callback
+    watched = file is not None and file.owner
+    if watched and callback is not None:
+        callback = functools.partial(file.summary.authorize, callback)
+    sqlite3.Connection.set_authorizer(db, callback)
+    if watched and callback is None:
+        file.watch_statements()
+
+
 def _shared(name: str) -> Callable[..., None]:
     """A method that defines something for the connection of ``run``, too."""
-    method = getattr(sqlite3.Connection, name)
+    method = _set_authorizer if name == "set_authorizer" else getattr(sqlite3.Connection, name)
 
     @functools.wraps(method)
     def define(self: Connection, *arguments: Any, **keywords: Any) -> None:

@@ -405,6 +405,7 @@ class File(Pages):
         return taken
 
     def stop_writing(self) -> None:
+        self.summary.noted.clear()
         self._leave_chain()
         if self.writing.get(self.owner) is self:
             del self.writing[self.owner]
@@ -424,14 +425,15 @@ class File(Pages):
             raise NotCommitted("not committed: a function of `run` must not end the transaction, which others share")
         ahead, self.ahead = self.ahead, False
         try:
+            names = self.summary.names()
             if self._session.chain is not None:
-                base = self._session.commit_as_guest(self._session.chain, self.size, self._changes())
+                base = self._session.commit_as_guest(self._session.chain, self.size, self._changes(), names)
             elif self.size >= self.old_size and self._session.has_guests(self.changed):
                 ahead = True  # a guest may cause a refusal
                 self.drop_cache()
-                base = self._session.commit_chain(Chain(self.base, self.size, list(self._changes())))
+                base = self._session.commit_chain(Chain(self.base, self.size, list(self._changes()), names))
             else:
-                base = self._session.commit(self.base, self.size, self._changes(), min(self.changed, self.size))
+                base = self._session.commit(self.base, self.size, self._changes(), min(self.changed, self.size), names)
             self.committed(base)
             note_commit(self._address, self._group, Location(self._path, self.position))
         except BaseException as error:

@@ -6,7 +6,7 @@ import enum
 import hashlib
 import struct
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -24,7 +24,10 @@ MOST_WAITERS: Final = 256
 LEASES: Final = 0.1, 86400.0
 #: Seconds for each value of a large commit.
 PART_TIME: Final = 30.0
+#: In the summary of a commit: it may have further writes.
+UNKNOWN: Final = "unknown"
 
+_LONGEST_SUMMARY: Final = 2000  # bytes
 _COUNT: Final = struct.Struct("<I")
 _ENTRY: Final = struct.Struct("<II")  # the number of a page, and its new checksum
 
@@ -103,6 +106,22 @@ def unpack(packed: bytes) -> tuple[bytes, bytes] | None:
             raise MemoryError(str(error)) from error
         return None
     return (packed[_COUNT.size : start], data) if len(data) == count * PAGE else None
+
+
+def pack_summary(names: Iterable[str]) -> bytes:
+    """Returns the bytes that follow the last pages of a commit. Only the history reads them."""
+    summary = "\0".join(sorted(names)).encode()
+    if len(summary) > _LONGEST_SUMMARY:
+        return summary[: summary.rfind(0, 0, _LONGEST_SUMMARY) + 1] + UNKNOWN.encode()
+    return summary
+
+
+def summary_of(packed: bytes) -> list[str]:
+    """Returns the kinds of statements and the tables that the writer has named."""
+    stream = _zstd.decompressor.decompressobj()
+    if (changes := unpack(packed)) is not None:  # it bounds the memory
+        stream.decompress(packed[_COUNT.size + len(changes[0]) :])
+    return (stream.unused_data.decode(errors="replace") or UNKNOWN).split("\0")
 
 
 def following(onto: bytes, packed: bytes, size: int | None) -> bytes:

@@ -36,6 +36,7 @@ from paxos.sql.protocol import (
     WriteLock,
     following,
     pack,
+    pack_summary,
 )
 from paxos.sql.write_lock import UNASKED, WriteLocks
 
@@ -340,10 +341,13 @@ class Session:
         if not self._shared.closed:
             self._shared.write_locks.end(self)
 
-    def commit(self, base: bytes, size: int, changes: Iterable[Change], written: int = 0) -> bytes:
+    def commit(
+        self, base: bytes, size: int, changes: Iterable[Change], written: int = 0, names: Iterable[str] = ()
+    ) -> bytes:
         """Commits changed pages, which come in ascending order. Returns the new base, after the node's store has it.
 
         :param written: about the number of the changes.
+        :param names: the summary for the history.
         :raises NotCommitted, MayBeCommitted: with the reason.
         """
         shared, sent = self._shared, False
@@ -376,6 +380,7 @@ class Session:
                     frees = frees or _frees_pages(*part[0])
                     shared.check_room(size, added, written, frees)
                 packed, new_size = pack(part), size if len(part) == len(waiting) else None
+                packed += b"" if new_size is None else pack_summary(names)
                 command = Database.write(write_locks.owner, onto, packed, new_size, write_locks.keeps())
                 sent = new_size is not None
                 try:
@@ -428,16 +433,17 @@ class Session:
         self._shared.write_locks.gather(chain)
         chain.note(MayBeCommitted("may be committed: the connection that sent this write was interrupted"))
         try:
-            chain.note(base := self.commit(chain.base, chain.size, sorted(chain.pages.values()), len(chain.pages)))
+            pages = sorted(chain.pages.values())
+            chain.note(base := self.commit(chain.base, chain.size, pages, len(pages), chain.names))
         except (NotCommitted, MayBeCommitted) as error:
             chain.note(error)
             raise
         return base
 
-    def commit_as_guest(self, chain: Chain, size: int, changes: Iterable[Change]) -> bytes:
+    def commit_as_guest(self, chain: Chain, size: int, changes: Iterable[Change], names: set[str]) -> bytes:
         """Like :meth:`commit`, for changes to the pending pages."""
         try:
-            return self._shared.write_locks.extend(self, chain, size, list(islice(changes, UNASKED + 1)))
+            return self._shared.write_locks.extend(self, chain, size, list(islice(changes, UNASKED + 1)), names)
         except BaseException as error:
             if not isinstance(error, sqlite3.Error):
                 error.add_note("the transaction may be committed")

@@ -301,12 +301,12 @@ class WriteLocks:
                 self._changed.wait_for(lambda: chain.guest is None, until - monotonic())
                 chain.invite(None)
 
-    def extend(self, who: object, chain: Chain, size: int, changes: list[Change]) -> bytes:
+    def extend(self, who: object, chain: Chain, size: int, changes: list[Change], names: set[str]) -> bytes:
         """Adds the write of a guest, and waits for the outcome of the chain."""
         with self._lock:
             if self.invitation(who) is not chain or size < chain.size or len(changes) > UNASKED:
                 raise NotCommitted("not committed: this write is too late or too large to share a commit")
-            chain.add(size, changes)
+            chain.add(size, changes, names)
             self._changed.notify_all()
             while self._chain is chain:
                 if self._shared.closed:  # a signal handler has forked

@@ -6,7 +6,6 @@ acknowledged write. The seed chooses the distance, the order of the days, and th
 
 from __future__ import annotations
 
-import bisect
 import contextlib
 import functools
 import json
@@ -14,7 +13,6 @@ import os
 import random
 import re
 import shutil
-import sqlite3
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -236,21 +234,10 @@ def a_wrong_delete(week: Week) -> None:
         week.check_receipts()
 
     machine = week.some_machine()
-
-    @functools.cache
-    def rows_are_gone_before(instance: int) -> bool:
-        machine.run(f"paxos sql export shop {instance}.sqlite3 -c node.toml --before {instance}")
-        with contextlib.closing(sqlite3.connect(machine.folder / f"{instance}.sqlite3")) as old:
-            return not old.execute("select * from shop_order where key = 'alice-0'").fetchall()
-
-    def commits_around_the_delete() -> list[int]:
-        history = machine.run(f"paxos inspect history -c node.toml --group shop --command write --from {earlier}")
-        commits = [int(line.partition(".")[0]) for line in history.splitlines()]
-        return commits if commits and rows_are_gone_before(commits[-1]) else []  # the archive may lag
-
-    commits = wait_until(commits_around_the_delete, "the history has the DELETE")
-    # The history shows no statements. An export from any earlier moment would lack the orders just before the DELETE.
-    delete = commits[bisect.bisect_left(commits, True, key=rows_are_gone_before) - 1]
+    search = f"paxos inspect history -c node.toml --group shop --text 'DELETE shop_order' --from {earlier}"
+    delete = wait_until(lambda: machine.run(search), "the history has the DELETE").partition(".")[
+        0
+    ]  # the archive may lag
     machine.run(f"paxos sql export shop old.sqlite3 -c node.toml --before {delete}")
     missing = "select * from old.shop_order where id not in (select id from shop_order)"
     machine.run(f"paxos sql shop -c node.toml \"attach 'old.sqlite3' as old; insert into shop_order {missing}\"")

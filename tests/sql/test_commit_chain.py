@@ -71,6 +71,12 @@ def test_all_connections_of_a_chain_see_its_end(site: Site) -> None:
     assert run(site, [ADD, "insert into u values (zeroblob(20000))", ADD]) == ([1] * 4, 3)
 
 
+def test_the_summary_of_a_chain_has_its_guests(site: Site) -> None:
+    summaries = site.summaries()
+    run(site, ["insert into u values (1)"])
+    assert summaries[-1] == "INSERT u, UPDATE t"
+
+
 def test_the_writes_of_a_refused_chain_run_again(site: Site) -> None:
     assert run(site, [ADD, ADD], failing(NotCommitted)) == ([1] * 3, 3)
 

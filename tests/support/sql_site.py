@@ -18,7 +18,7 @@ import paxos
 import paxos.sql
 from nodes import DEADLINE, book
 from paxos.sql import Database, file, session, write_lock
-from paxos.sql.protocol import WriteLock
+from paxos.sql.protocol import WriteLock, following, summary_of
 from paxos.sql.session import Session
 
 C = TypeVar("C", bound=sqlite3.Connection)
@@ -72,6 +72,18 @@ class Site:
             raise error or paxos.sql.NotCommitted("not committed: the test says so")
 
         self.patch.setattr(Session, "commit", commit)
+
+    def summaries(self) -> list[str]:
+        """Returns a list that gets the summary of each later commit."""
+
+        def note(onto: bytes, packed: bytes, size: int | None) -> bytes:
+            if size is not None:
+                found.append(", ".join(summary_of(packed)))
+            return following(onto, packed, size)
+
+        found: list[str] = []
+        self.patch.setattr(session, "following", note)
+        return found
 
     def write_lock(self) -> WriteLock:
         return session._located(self.node.group("shop").read(Database.locate(), timeout=DEADLINE))[1]
