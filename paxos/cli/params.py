@@ -54,6 +54,8 @@ def parse_nodes(text: str) -> tuple[int, ...]:
 
 def parse_moment(text: str) -> int | datetime:
     """Parses an instance, an ISO time, or a text such as ``90m ago``. Says on stderr what a time without a zone means."""
+    from paxos.offline.moments import require_past  # most commands need not load the offline tools
+
     if text.isascii() and text.isdigit() and int(text) < NO_END:
         return int(text)
     try:
@@ -61,14 +63,17 @@ def parse_moment(text: str) -> int | datetime:
             time = datetime.now(UTC) - timedelta(seconds=float(ago[1]) * _SECONDS[ago[2][0]])
         elif text[4:5] != "-":  # 20261227.10 is a line of the history, but Python would read a time
             raise ValueError(text)
-        elif (time := datetime.fromisoformat(text)).tzinfo is not None:
-            return time
+        else:
+            time = datetime.fromisoformat(text)
+        has_zone = not ago and time.tzinfo is not None
         local, time = time.astimezone(), time.astimezone(UTC)
     except (ValueError, OverflowError):
         raise ValueError(f"{text!r} is no instance or time, such as 1003, 2026-12-27T09:14:03Z or '90m ago'") from None
-    click.echo(
-        f"{text!r} is taken as {local:%Y-%m-%d %H:%M:%S} local time, which is {time:%Y-%m-%dT%H:%M:%S}Z", err=True
-    )
+    if not has_zone:
+        click.echo(
+            f"{text!r} is taken as {local:%Y-%m-%d %H:%M:%S} local time, which is {time:%Y-%m-%dT%H:%M:%S}Z", err=True
+        )
+    require_past(time)
     return time
 
 

@@ -19,7 +19,7 @@ from paxos.log._files import Files
 from paxos.log._log_tail import values_of_run
 from paxos.offline.archive_catalog import ArchivePlace, Catalog
 from paxos.offline.log_records import Value
-from paxos.offline.moments import SHOWN, Moment, wall_at
+from paxos.offline.moments import SHOWN, Moment, require_past, wall_at
 from paxos.offline.replay import GroupSource, scratch_files
 from paxos.offline.stopped_node import Progress, silent
 from paxos.system.agreed import PAUSED
@@ -218,10 +218,11 @@ def group_in_archive(
 
     With ``since``, the group has no state, but all archived values from about that moment on.
 
-    :raises ConfigError: the URL or the key cannot be used, or the archive has several clusters.
+    :raises ConfigError: the URL or the key cannot be used, the archive has several clusters, or the moment is in the future.
     :raises UnknownGroup: the archive has no such group.
     :raises StorageError: the archive cannot be read. Or the moment lies in a gap, or outside of the archive.
     """
+    require_past(before if since is None else since, archive)
     catalog, limit = Catalog(archive, cluster_id, progress), Limit.of(before)
     id_ = catalog.find(name, int(limit.time) if isinstance(before, datetime) else None, group_id)
     with scratch_files() as files, tempfile.TemporaryFile() as spool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
+from os import PathLike
 from typing import Final
 
 from paxos.checkpoints.snapshot import position_of
@@ -42,6 +43,16 @@ def position_text(end: int, wall: int) -> str:
 def has_reached(moment: Moment, instance: int, wall: int) -> bool:
     """Returns whether an instance with this wall time is at a moment, or after it."""
     return instance >= moment if isinstance(moment, int) else wall >= wall_at(moment)
+
+
+def require_past(moment: Moment | None, place: object = "") -> None:
+    """Raises ConfigError for a time in the future. The state before it would still have the mistake to undo."""
+    is_real = isinstance(place, str | PathLike)  # a simulated archive has another clock
+    if is_real and isinstance(moment, datetime) and wall_at(moment) > (now := wall_at(datetime.now(UTC))):
+        raise ConfigError(
+            f"{moment.isoformat()} is in the future: this machine has the time {time_text(now)}. Check the date and the zone, "
+            "or name an instance. For the newest state, name no moment"
+        )
 
 
 def require_group(source: GroupSource, time: datetime) -> None:

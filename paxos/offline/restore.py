@@ -32,7 +32,7 @@ from paxos.mounts import has_log
 from paxos.offline.archive_catalog import ArchivePlace, Catalog, is_archive
 from paxos.offline.archive_origin import ArchivedCluster, CodeOf
 from paxos.offline.log_records import membership_fields
-from paxos.offline.moments import Moment
+from paxos.offline.moments import Moment, require_past
 from paxos.offline.newcluster import NewCluster, Origin, Recovered, building, free_place, write_nodes
 from paxos.offline.recoverable_values import beyond_lost_nodes
 from paxos.offline.stopped_node import Progress, silent
@@ -80,7 +80,7 @@ def restore(
 
     :param copy: False: the new cluster replaces the old one, whose clients move to it. True: no client moves to it, and its
         groups are paused until :meth:`paxos.Admin.resume`.
-    :param before: for an archive: a time with a zone, or an instance of ``group``, at whose time all other groups end.
+    :param before: for an archive: a past time with a zone, or an instance of ``group``, at whose time all other groups end.
         None: the newest state.
     :param cluster_id: chooses one of several clusters in an archive.
     :param code: returns the state machines of a kind, or None. The kind of the first group is empty.
@@ -97,6 +97,7 @@ def restore(
     with ExitStack() as stack:
         catalog, readers = None, []
         if len(backups) == 1 and is_archive(backups[0]):
+            require_past(before, backups[0])
             catalog = Catalog(cast("ArchivePlace", backups[0]), cluster_id, progress)
         elif before is not None or cluster_id is not None or any(map(is_archive, backups)):
             raise ConfigError("name either one archive, or backups. Only an archive has several moments and clusters")
@@ -261,7 +262,8 @@ def _table(reader: BackupReader, manifest: Manifest, read: Callable[[], GroupTab
             raise ValueError("the number of groups is wrong")
         for row in table.rows.values():
             checked_name("group", row.name)
-            checked_name("kind", row.kind)
+            if row.kind or not row.start:  # a restored copy of the first group has the empty kind
+                checked_name("kind", row.kind)
             if not row.hosts or not 0 < row.id <= table.newest:
                 raise ValueError(f"group {row.name!r} has no nodes, or a wrong id")
     except DamagedBackup:

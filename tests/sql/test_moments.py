@@ -15,9 +15,10 @@ from typing import Any
 
 import pytest
 
-from paxos import Tuning
+from paxos import ConfigError, Tuning
 from paxos.cli import main
 from paxos.cli.params import parse_moment
+from paxos.offline import group_in_archive, restore
 from paxos.sql import session
 from process_cluster import wait_until
 from sql_site import Site
@@ -77,6 +78,8 @@ def test_a_wrong_delete_is_undone_and_later_writes_are_kept(site: Site, tool: To
     db, at = mistake(site), ("--at", site.address)
     _, _, wrong, later = tool.writes(*at, "--from", "1h ago")
     assert wrong["arguments"]["pages_changed"] > 10 > later["arguments"]["pages_changed"]
+    assert tool.writes(*at, "--text", "DELETE orders") == [wrong]
+    assert "missed" not in tool.err
     assert len(json.dumps(wrong)) < 400
     assert tool.writes(*at, "--from", wrong["time"], "--to", wrong["time"]) == [wrong]
     assert "begins only with instance" in tool.refusal(*at, "--before", "1d ago")
@@ -85,6 +88,19 @@ def test_a_wrong_delete_is_undone_and_later_writes_are_kept(site: Site, tool: To
     assert tool.orders(*at, "--before", wrong["time"]) == 100
     tool("sql", "shop", f"attach '{tool.file}' as old; insert or ignore into orders select * from old.orders", *at)
     assert db.execute("select count(*), sum(item = 'later') from orders").fetchall() == [(101, 1)]
+    site.closing(sqlite3.connect(site.uri(), uri=True)).executescript("delete from orders")
+    assert tool.writes(*at, "--text", "DELETE orders") == [wrong]
+    assert "unknown statements: 1." in tool.err
+
+
+def test_a_moment_in_the_future_is_refused(tool: Tool, tmp_path: Path) -> None:
+    soon = datetime.now(UTC) + timedelta(hours=1)
+    tool("sql", "export", "shop", tool.file, "--path", tmp_path, "--before", soon.isoformat(), status=2)
+    assert "is in the future" in tool.err
+    with pytest.raises(ConfigError, match="is in the future"):
+        restore("s3://backups/shop", to=tmp_path / "new", nodes=[1], copy=True, before=soon)
+    with pytest.raises(ConfigError, match="is in the future"), group_in_archive(tmp_path, "shop", soon):
+        pass
 
 
 @pytest.mark.proof
@@ -95,7 +111,7 @@ def test_each_place_begins_at_the_right_checkpoint(site: Site, tool: Tool, tmp_p
     def look(*place: object) -> None:
         for key in "instance", "time":
             assert [tool.orders(*place, "--before", each[key]) for each in writes[1:]] == [0, 100, 1]
-        assert tool.orders(*place, "--before", "2100-01-01") == 2
+        assert tool.orders(*place, "--before", "0s ago") == 2
 
     look("--at", site.address)
     site.node.admin.backup(tmp_path / "backup")
@@ -196,10 +212,10 @@ def test_the_forms_of_a_moment(capsys: pytest.CaptureFixture[str]) -> None:
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("TZ", "EAST-2")
             time.tzset()
-            assert parse_moment("2026-12-27 09:14") == parse_moment("2026-12-27T07:14:00.000Z")
+            assert parse_moment("2024-12-27 09:14") == parse_moment("2024-12-27T07:14:00.000Z")
     finally:
         time.tzset()
-    assert "local time, which is 2026-12-27T07:14:00Z" in capsys.readouterr().err
+    assert "local time, which is 2024-12-27T07:14:00Z" in capsys.readouterr().err
     first, found = datetime.now(UTC), parse_moment("90m ago")
     assert isinstance(found, datetime)
     assert first <= found + timedelta(minutes=90) <= datetime.now(UTC)
