@@ -27,6 +27,7 @@ class GroupInfo:
 
     name: str
     kind: str
+    """Empty for a restored copy of the main state machine."""
     id: int
     """The number of the group in the log, as for ``paxos inspect log --group``."""
     voters: tuple[int, ...]

@@ -50,7 +50,7 @@ def _rehearse(
     if not (kind or names):
         return [rehearse(first, app or app_of("", here_first=True), revision)]
     wanted = [known_name(first.kinds, name) for name in dict.fromkeys(names)]
-    wanted += [name for name, each in first.kinds.items() if each == kind and name in first.held]
+    wanted += [name for name, each in first.kinds.items() if kind and each == kind and name in first.held]
     reports: list[Rehearsal] = []
     # One bar for all groups, because there may be thousands.
     with closing(

@@ -81,6 +81,7 @@ class Cluster:
         self.versions = versions
         self._tasks = tasks
         self.kinds = kinds
+        self._reported = ("", *kinds)  # only a restore makes a named group of the first group's kind
         self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
         self.missing_voters = MissingVoters(first, groups.table)
@@ -96,7 +97,7 @@ class Cluster:
         self.addresses = addresses
         admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
         self._drops = Drops(groups, tasks)
-        self.seeding = Seeding(groups, tasks, kinds, self._create, stride)
+        self.seeding = Seeding(groups, tasks, self._reported, self._create, stride)
         self.deployment = Deployment(groups, versions, tasks)
         self.rollbacks = Rollbacks(first, versions, self.deployment, tasks)
         self._reporting: Task | None = None
@@ -178,14 +179,14 @@ class Cluster:
 
     def _must_report_kinds(self) -> bool:
         """Whether the table needs the kinds of this node. A cluster without groups needs none, so ``kinds=`` is free there."""
-        if not self.steps.any() or self._table.kinds.get(self._first.node_id) == self.kinds:
+        if not self.steps.any() or self._table.kinds.get(self._first.node_id) == self._reported:
             return False
         # The versions come first, because the first group of a kind begins with the highest one that its nodes know.
         return self._first.leadership.settled and self.versions.reported
 
     async def _report_kinds(self) -> None:
         while self._must_report_kinds():
-            self.steps.propose_once(KnownKinds(self._first.node_id, self.kinds).encode())
+            self.steps.propose_once(KnownKinds(self._first.node_id, self._reported).encode())
             await self._tasks.sleep(REPORT_AGAIN)
 
     # -- calls of the program: any thread

@@ -44,6 +44,7 @@ class Kinds:
         #: The schemas of each kind; see :meth:`learn`. None: the factory has raised an exception.
         self.codes: dict[str, Code | None] = dict.fromkeys(named)
         self._spare: dict[str, dict[int, StateMachine]] = {}
+        self._of_first: set[int] = set()  # the id() of each state machine of the first group
 
     def learn_all(self) -> None:
         """Finds out the schemas of all kinds. Raises ConfigError if a typed class has a mistake."""
@@ -101,6 +102,12 @@ class Kinds:
         """Returns the state machines for the group with this id. The simulator replaces this method."""
         spare = self._spare.pop(kind, None) if factory is self._factories.get(kind) else None
         machines = spare or make_machines(factory)
+        if not group:
+            self._of_first = {*map(id, machines.values())}
+        elif kind == FIRST and self._of_first.intersection(map(id, machines.values())):
+            raise ConfigError(
+                "state_machine= must make a new object in each call, or a copy would overwrite the live state"
+            )
         self.check_versions(kind, factory, machines)
         return machines
 

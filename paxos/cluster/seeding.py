@@ -90,7 +90,7 @@ class Seeding:
         """Raises the errors that are certain before the tool begins its long work."""
         first = self._first
         if kind not in self._kinds:
-            raise ConfigError(f"this node does not know the kind {kind!r}, only {list(self._kinds)}; add it to kinds=")
+            raise ConfigError(f"this node does not know the kind {kind!r}, only {[*self._kinds[1:]]}; add it to kinds=")
         async for _ in self._tasks.attempts(deadline, first=0.02):
             if self._table.kinds.get(first.node_id) == self._kinds:  # a node reports its code before its kinds
                 break

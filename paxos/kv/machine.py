@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 from paxos import InvalidValue, SnapshotReader, SnapshotWriter, StateMachine
@@ -156,9 +157,15 @@ class KvStateMachine(StateMachine):
 
     def contents(self) -> dict[str, object]:
         """Returns the keys that have not expired, and their deadlines in ms since 1970. ``paxos inspect state`` prints this."""
+
+        def text(value: Value) -> object:  # it loses no byte, so a program can write the key back
+            return [*map(text, value)] if isinstance(value, list) else value.decode(errors="surrogateescape")
+
         state = self._state
-        deadlines = {key: at for key, at in state.deadlines.items() if at > state.time}
-        keys = {key: value for key, value in state.data.items() if key in deadlines or key not in state.deadlines}
+        deadlines = {text(key): at for key, at in state.deadlines.items() if at > state.time}
+        keys = {
+            text(key): text(value) for key, value in state.data.items() if state.deadlines.get(key, inf) > state.time
+        }
         return {"keys": keys, "deadlines": deadlines}
 
     def local_status(self) -> tuple[dict[str, float], str | None]:

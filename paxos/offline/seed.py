@@ -24,7 +24,6 @@ from paxos.offline.replay import GroupSource, Replica, machines_of, scratch_file
 from paxos.rpc.cluster_identity import ClusterIdentity
 from paxos.rpc.login import Login
 from paxos.rpc.verbs import VERBS
-from paxos.system.deploy.schemas import FIRST
 from paxos.system.records import SYSTEM, NewEpoch
 
 #: Seconds for one call.
@@ -63,7 +62,7 @@ def restore_group(
     ``factory`` is the code of the group. ``at`` is the address of one node, and ``login`` has the keywords of
     :func:`paxos.connect`. After an error or an interrupt, the unfinished group is dropped. If that fails, the error has a note.
 
-    :param kind: the kind of the new group. Default: that of the old one. The first group has none.
+    :param kind: the kind of the new group. Default: that of the old one. That of the first group is empty.
     :param voters: the nodes of the new group. Default: those of the old one.
     :param timeout: seconds for a majority of these nodes to fetch the state.
     :raises ChangeRefused: the name is taken.
@@ -101,12 +100,6 @@ class GroupRestore:
         voters: Sequence[int] | None = None,
     ) -> None:
         self._call, self._source, self._name, self._kind = call, source, name, kind or source.kind
-        if not self._kind:
-            raise ConfigError(
-                "the main state machine has no kind, but the new group needs one. Add the class of state_machine to kinds on all "
-                'nodes, as in kinds = { old = "MODULE:CLASS" }, and restart the nodes one by one. Then repeat this with '
-                "--kind old, or kind= in Python. `paxos inspect state --before MOMENT` prints the old state without a restart"
-            )
         if voters is None and source.row is not None and not source.row.everywhere:
             voters = source.row.hosts  # the data may have to stay on these nodes
         self._place = {"name": name, "kind": self._kind, "voters": None if voters is None else list(voters)}
@@ -123,8 +116,6 @@ class GroupRestore:
             if source.row is not None and end < source.row.start:
                 raise ConfigError(f"{group_title(source.name)} had no state yet. Use a later moment, or another node")
             start = ((end + 1) // plan.stride + 1) * plan.stride
-            if source.row is None:
-                self._catch_up(plan, copy)
             copy.move(self._kind, plan.schemas, self._version_in(plan, copy), plan.version, start)
             with Writing(store, Cut(start, 0, bytes(16), b"")) as writing:
                 source.progress("writing the checkpoint", 0, 1)
@@ -142,16 +133,6 @@ class GroupRestore:
                         await self._cancel(error)
                     raise
         return RestoredGroup(self._name, self._kind, epoch, end, report.replayed - report.compared, report.problem)
-
-    def _catch_up(self, plan: Plan, copy: Replica) -> None:
-        """Repeats the upgrades of the first group, up to code that the kind has. The kind may be younger than the state."""
-        agreed, bound = copy.state.agreed, plan.schemas.bound
-        versions, now = bound.get(FIRST, {}), agreed.in_force
-        if agreed.typed.begun and now in versions and versions[now] == agreed.typed.bound(now):
-            now = max(number for number, each in versions.items() if each == versions[now])
-            shared = [number for number, each in versions.items() if each in bound.get(self._kind, {}).values()]
-            if (goal := min((number for number in shared if number >= now), default=now)) > now:
-                copy.move(FIRST, plan.schemas, now, goal, copy.next + 1)
 
     def _version_in(self, plan: Plan, copy: Replica) -> int:
         """Returns the number that the version of the state has in the new group's kind. Each cluster and kind counts alone."""

@@ -165,8 +165,8 @@ class GroupTable:
         return self.rows.get(self.names.get(name, 0))
 
     def has_groups(self, kind: str) -> bool:
-        """Returns whether a group has this kind."""
-        return any(row.kind == kind for row in reversed(self.rows.values()))
+        """Returns whether a group has this kind. The first group has the empty kind, and so have its restored copies."""
+        return not kind or any(row.kind == kind for row in reversed(self.rows.values()))
 
     def lacks_room(self, owner: str) -> str:
         """Returns why this owner may have no further group, or an empty text."""
@@ -252,7 +252,8 @@ class GroupTable:
             return GroupAnswer(refusal=f"the members {voters} are not valid")
         try:
             checked_name("group", name)
-            checked_name("kind", kind)
+            if kind or not isinstance(record, r.RestoreGroup):
+                checked_name("kind", kind)
         except ConfigError as error:
             return GroupAnswer(refusal=str(error))
         if (unknown := self._check_kind(kind, [node for node, _ in voters])) is not None:

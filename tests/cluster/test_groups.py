@@ -479,7 +479,9 @@ def test_bad_requests_name_the_group(tmp_path: Path) -> None:
                 lambda: bool(c.nodes[3].groups().result()) and c.nodes[3].group("a").status() is None,
                 "node 3 knows the group",
             )
-        await until(lambda: c.nodes[1]._runtime.groups.table.kinds[3] == ("journal",), "node 3 has reported its kinds")
+        await until(
+            lambda: c.nodes[1]._runtime.groups.table.kinds[3] == ("", "journal"), "node 3 has reported its kinds"
+        )
         with pytest.raises(paxos.ChangeRefused, match=r"group 'b': the nodes \[3\] do not know .* kinds=, and restart"):
             await node.create_group("b", kind="sum", timeout=1.5)
 

@@ -253,11 +253,32 @@ def test_the_state_gets_the_code_in_force(world: World, when: str) -> None:
     world.run(main())
 
 
-def test_the_first_group_needs_a_kind_with_its_code(world: World) -> None:
+@pytest.mark.parametrize("upgrade_first", [False, *proofs(True)])
+def test_a_copy_of_the_first_group_follows_its_code(world: World, upgrade_first: bool) -> None:
     async def main() -> None:
         source = await world.source("")
-        with pytest.raises(paxos.ConfigError, match="--kind"):
+        if not upgrade_first:
             await world.restore(source)
+        for node in (1, 2, 3):
+            await world.deploy(node, FeeBank)
+        await world.node(2).admin.upgrade()
+        if upgrade_first:
+            await world.restore(source, FeeBank)
+        assert await world.node(3).group("new").execute(Bank.deposit(3)) == 9
+        await world.crash(3)
+        world.cluster.wipe(world.cluster.replicas[2])
+        await world.start(3)
+        await world.sleep(10)
+        assert await world.balances() == {9}
+        await world.node(1).drop_group("new")
+        assert await world.node(3).read(Bank.balance()) == 107
+
+    world.run(main())
+
+
+def test_another_kind_needs_the_code_of_the_first_group(world: World) -> None:
+    async def main() -> None:
+        source = await world.source("")
         with pytest.raises(paxos.ConfigError, match="no version of the kind 'interest'"):
             await world.restore(source, Bank, "interest")
         await world.restore(source, Bank, "bank")

@@ -477,7 +477,8 @@ class Versions:
             ]:
                 where = f" for the kind {kind!r}" if kind else ""
                 logger.warning("version %d of the rules is in force%s", agreed.versions.version_of(kind), where)
-            if agreed.versions.kinds != kinds:
+            table = self._first.applier.machines.system.table
+            if agreed.versions.kinds != kinds or (table and FIRST in [row.kind for row in table.rows.copy().values()]):
                 await self._wait_for_leaders(deadline)
         if nodes:
             held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind], {})]
