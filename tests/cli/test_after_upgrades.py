@@ -222,14 +222,13 @@ def test_the_code_in_force_does_not_pass_in_place_of_new_code_beside_the_setting
 def test_the_first_group_comes_back_from_before_its_upgrades(
     project: Project, tool: Tool, original: tuple[Path, list[int]]
 ) -> None:
-    with opened(till := project.load("till:Till"), kinds={"old": till}) as node:
+    with opened(till := project.load("till:Till")) as node:
         node.wait_ready(DEADLINE)
-        settings = "-c node.toml --set kinds=old=till:Till"
+        settings = "-c node.toml"
         for instance, total in zip(original[1], (701, 708, 715), strict=True):
-            tool(f"backup restore {settings} --kind old --as g{total} --before {instance + 1}")
+            tool(f"backup restore {settings} --as g{total} --before {instance + 1}")
             node.group(f"g{total}").execute(till.add(1000))
             assert int(tool(f"inspect state total {settings} --group g{total}")) == total + 1000
-        assert "restart the nodes one by one" in tool("backup restore -c node.toml --as other", 1)
 
 
 def test_advice_about_code_assumes_no_option_app(
