@@ -346,14 +346,16 @@ def _second(
 
 
 @functools.wraps(sqlite3.Connection.set_authorizer)
-def _set_authorizer(db: Any, /, authorizer_callback: Any) -> None:
-    file, callback = db._paxos_gate.main, authorizer_callback
-    watched = file is not None and file.owner
-    if watched and callback is not None:
-        callback = functools.partial(file.summary.authorize, callback)
-    sqlite3.Connection.set_authorizer(db, callback)
-    if watched and callback is None:
+def _set_authorizer(db: Any, /, *arguments: Any, **keywords: Any) -> None:
+    sqlite3.Connection.set_authorizer(db, *arguments, **keywords)  # it checks the call
+    (callback,) = *arguments, *keywords.values()
+    if (file := db._paxos_gate.main) is None or not file.owner:
+        return
+    if callback is None:
         file.watch_statements()
+    else:  # the report of an exception names the function
+        both = functools.wraps(callback, updated=())(lambda *action: file.summary.authorize(callback, *action))
+        sqlite3.Connection.set_authorizer(db, both)
 
 
 def _shared(name: str) -> Callable[..., None]:
