@@ -177,7 +177,7 @@ def test_cost(report: Report, folder: Path, tiny: bool, load: str) -> None:
     report.times("archive: cost", (1 / rate for rate in found["with: calls/s"]), figures)
 
 
-def write_a_day(folder: Path, megabytes: int, day: int) -> dict[str, tuple[int, int]]:
+def write_a_cycle(folder: Path, megabytes: int, rate: int) -> dict[str, tuple[int, int]]:
     """Makes an archive and a backup. Returns two points of the cycle of checkpoints: their instances, and the commits so far."""
     address, draw, rows = f"unix:{folder}/old.sock", random.Random(0), megabytes * 1000
     with one_node(folder / "old", paxos.sql.Database, serve=address, archive=str(folder / "archive")) as nodes:
@@ -195,15 +195,14 @@ def write_a_day(folder: Path, megabytes: int, day: int) -> dict[str, tuple[int, 
                     "with recursive n(i) as (select 1 union all select i + 1 from n where i < 1000) "
                     "insert into rows select null, 1e9, randomblob(1000) from n"
                 )
+            _, size = nodes.members[1].call(archives.upload_checkpoint, id_=1)
             # The bytes of the commits would make the cycle a little shorter.
-            cycle = rows * 1024 // (PACK_COST + INSTANCE_COST)
-            commit(0, day - cycle)
-            nodes.members[1].call(archives.upload_checkpoint, id_=1)
-            points = {"mean": commit(day - cycle, day - cycle // 2), "worst": commit(day - cycle // 2, day)}
+            cycle = rate * size // (PACK_COST + rate * INSTANCE_COST)
+            points = {"mean": commit(0, cycle // 2), "worst": commit(cycle // 2, cycle)}
             nodes.members[1].call(archives.caught_up)
             client.admin.backup(folder / "backup", timeout=LIMIT)
     shutil.rmtree(folder / "old", ignore_errors=True)
-    assert archives.spread(folder / "archive") >= day
+    assert archives.spread(folder / "archive", rate) >= cycle // rate
     return points
 
 
@@ -225,16 +224,16 @@ def time_restore(source: Path, commits: int, **moment: Any) -> tuple[float, floa
 
 
 def test_restore(report: Report, folder: Path, tiny: bool) -> None:
-    """A database of 1 GB that cannot be compressed gets 86,400 commits, each of which changes two rows.
+    """A database of 1 GB that cannot be compressed gets ten commits in a second, each of which changes two rows.
 
-    They are made at full speed, and then get a pack each. The last checkpoint is as old as the archive allows at one commit in
-    a second. A restore reads no earlier one, so those are left out. The reported time is that until the first answer.
+    They are made at full speed, and then spread over packs. The last checkpoint is as old as the archive allows.
+    A restore reads no earlier one, so those are left out. The reported time is that until the first answer.
     """
-    megabytes, day, turns = (1, 40, 1) if tiny else (1000, 86_400, 3)
-    points = write_a_day(folder, megabytes, day)
+    megabytes, rate, turns = (1, 1, 1) if tiny else (1000, 10, 3)
+    points = write_a_cycle(folder, megabytes, rate)
     found = defaultdict(list)
     for _ in range(turns):
-        found["backup"].append(time_restore(folder / "backup", day))
+        found["backup"].append(time_restore(folder / "backup", points["worst"][1]))
         for name, (instance, commits) in points.items():
             found[name].append(time_restore(folder / "archive", commits, before=instance, group=DATABASE))
     figures = {}

@@ -51,6 +51,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "archive-behind": "archive-failed",
     "archive-gap": "archive-failed",
     "archive-unpruned": "archive-failed",
+    "archive-unrenewed": "archive-failed",
     "value-too-large": "bug",  # each log that a node makes has room for any value
     "log-too-long": "checkpoint-failed",
     "time-ahead": "clock-wrong",
@@ -83,7 +84,7 @@ HELP: Final[dict[str, Help]] = {
         "Remove the cause and restart the node, or skip the value if the alarm names one; see docs/how-to/repair.md",
     ),
     "archive-failed": Help(
-        "The archive cannot be used, is two minutes behind, or has a gap. Writes go on",
+        "The archive cannot be used, is two minutes behind, has a gap, or is not renewed in time. Writes go on",
         "Remove the cause. The archive then catches up by itself; see docs/how-to/backup.md",
     ),
     "bug": Help("The library itself has an error", "Report the bug, with the log of the node"),

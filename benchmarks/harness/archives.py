@@ -114,22 +114,24 @@ class _Unsynced(Folder):
         path.write_bytes(data)
 
 
-def _single(run: Run) -> Iterator[Run]:
+def _split(run: Run, count: int) -> Iterator[Run]:
     values: list[Any] = values_of_run(run.data, run.first, run.first_chain)
     head = (len(run.data) - sum(len(each[2]) for each in values)) // max(len(values), 1)
     at, before = 0, run.first_chain
-    for instance, (_, _, data, chain, stamp, _) in enumerate(values, run.first):
-        end = at + head + len(data)
-        yield Run(run.group, instance, instance + 1, before, chain, stamp, stamp, run.data[at:end])
+    for offset in range(0, len(values), count):
+        some, first = values[offset : offset + count], run.first + offset
+        end, chain = at + sum(head + len(each[2]) for each in some), some[-1][3]
+        times = [each[4] for each in some if each[4]] or [0]
+        yield Run(run.group, first, first + len(some), before, chain, min(times), times[-1], run.data[at:end])
         at, before = end, chain
 
 
-def spread(place: Path) -> int:
-    """Gives each instance a pack of its own, as if a second lay between two writes. Returns the number of packs."""
+def spread(place: Path, rate: int) -> int:
+    """Makes new packs, as if ``rate`` instances had come in each second. Returns the number of packs."""
     catalog = Catalog(place, None, silent)
     archive = ClusterArchive(Archive(_Unsynced(place), 7), catalog.archive.id)
     old = {name for spans in catalog.spans.values() for each in spans for name in each.packs()}
-    for second, run in enumerate(each for _, whole in catalog.runs(old) for each in _single(whole)):
+    for second, run in enumerate(each for _, whole in catalog.runs(old) for each in _split(whole, rate)):
         if not second % PACKS:
             volume = Volume(0, Date(second * 1000, second * 1000))
         archive.put(*volume.add([run], Index(catalog.signature, second * 1000, rows=catalog.rows)), [run])

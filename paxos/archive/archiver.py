@@ -59,6 +59,7 @@ class Archiver:
         self._claim_at = self._stepped_at = 0
         self._audit_at = tasks.now() + int(requests.window * AUDIT_EVERY * 1e8)
         self._behind = False
+        self._unrenewed: list[int] = []  # the groups for which the alarm lasts
         self._flush: tuple[int, dict[int, int]] | None = None  # the end of the wait, and the watermarks to wait for
 
     def step(self, changed: Iterable[int]) -> None:
@@ -77,6 +78,9 @@ class Archiver:
                 self._audit_at = now + int(self._requests.window * AUDIT_EVERY * 1e9)
                 self._auditing = self._tasks.start(self._audit())
         self._check_age()
+        if not any(map(self._checkpoints.is_old, self._unrenewed)):
+            self._unrenewed = []
+            self._alarms.end("archive-unrenewed")
 
     def archive_id(self) -> int | None:
         """Returns ``Uploaders.archive``. Any thread may ask."""
@@ -257,6 +261,10 @@ class Archiver:
         self._uploaders.tell()
         self._checkpoints.consider(self.backlog.groups)
         await self._find_gaps(suspects)
+        with suppress(
+            StorageError
+        ):  # the audit repeats and reports it. But this process may end before its first audit
+            await self._checkpoints.renew()
 
     def _note_all(self, coverage: dict[int, Coverage]) -> set[int]:
         """Returns the groups that wait for a checkpoint. Their uploader may have died before it reported a gap."""
@@ -264,12 +272,27 @@ class Archiver:
             self.backlog.note(id_, has)
         return {id_ for id_, has in coverage.items() if has.first > has.checkpoint}
 
+    def _report_unrenewed(self, ids: list[int]) -> None:
+        if ids and set(ids) != set(self._unrenewed):
+            groups = [self.backlog.groups[id_].group for id_ in ids]
+            why = (
+                groups[0].checkpoints.obstacle() or self._checkpoints.obstacles.get(ids[0], ["none has arrived yet"])[0]
+            )
+            self._alarms.sound(
+                "archive-unrenewed",
+                "the renewal of %s in the archive is overdue. Turn off each rule of the bucket that deletes old objects. "
+                "The renewal of %s needs a checkpoint: %s",
+                listed([group_title(group.name) for group in groups]), group_title(groups[0].name), why, level=logging.ERROR,
+            )  # fmt: skip
+        self._unrenewed = ids
+
     async def _audit(self) -> None:
-        """Deletes what has expired. Replaces what the archive has lost, for example by a rule of the bucket."""
+        """Renews what is old, and deletes what has expired. Replaces what the archive has lost, for example by a rule of the bucket."""
         self._checkpoints.consider(self.backlog.groups)
         believed = {id_: self.backlog.of(id_).restorable for id_ in self.backlog.groups if self._uploaders.uploads(id_)}
         date, unique, table = self._uploaders.date(), self._requests.unique(), self._groups.table
         try:
+            self._report_unrenewed(await self._checkpoints.renew())
             if 0 in believed:
                 damage = await self._requests.once(lambda archive: prune(archive, date, unique, table.was_dropped))
                 self._report_gap(damage, listed(list(damage.values())))
@@ -282,6 +305,8 @@ class Archiver:
                     await self._requests.put_schemas()
                 self._claim_at = 0  # an idle cluster would never notice that its place was emptied
         except StorageError as error:
-            self._alarms.sound("archive-unpruned", "the archive could not be pruned: %s", error, level=logging.ERROR)
+            self._alarms.sound(
+                "archive-unpruned", "the archive could not be renewed or pruned: %s", error, level=logging.ERROR
+            )
         else:
             self._alarms.end("archive-unpruned")

@@ -6,13 +6,13 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from paxos.archive.archive_format import GONE, ClusterArchive, Run, Saved, Span
+from paxos.archive.archive_format import GONE, ClusterArchive, Date, Run, Saved, Span
 from paxos.cluster.seeding import CHAIN
 from paxos.group.group import Group
 from paxos.system.group_table import GroupRow, GroupTable
 
 #: For the work of a restore, an instance and a pack count as so many bytes of a checkpoint.
-INSTANCE_COST, PACK_COST = 2 << 10, 64 << 10
+INSTANCE_COST, PACK_COST = 512, 12 << 10
 
 
 class Coverage(NamedTuple):
@@ -82,6 +82,20 @@ def read_gaps(archive: ClusterArchive) -> set[int]:
             gaps.add(group)
         ends[group] = max(ends[group], end)
     return gaps
+
+
+def read_ages(archive: ClusterArchive, ids: set[int], now: Date) -> dict[int, float]:
+    """Returns the seconds since the newest checkpoint of these groups, or else since their first values.
+
+    The higher result of both clocks counts, because a bucket also counts the time for which the nodes were down.
+    Blocks, and raises StorageError.
+    """
+    dates = {saved.group: saved.date for saved in archive.checkpoints()}
+    if ids - dates.keys():
+        for volume, index in archive.volumes([]):
+            for id_ in index.spans:
+                dates.setdefault(id_, Date(index.steady, int(volume.partition("-")[0], 16)))
+    return {id_: max(now.steady - at.steady, now.wall - at.wall) / 1000 for id_, at in dates.items() if id_ in ids}
 
 
 class Tracked:

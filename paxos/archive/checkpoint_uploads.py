@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from paxos.archive.archive_format import Index, Saved
-from paxos.archive.backlog import Backlog, Tracked
+from paxos.archive.backlog import Backlog, Tracked, read_ages
 from paxos.archive.store_requests import Requests
 from paxos.archive.uploaders import DECLINED, Uploaders
 from paxos.checkpoints.backup_format import BackupHead, framed, saved_group
@@ -31,6 +31,9 @@ LEAST_COST = 64 << 20
 SOONEST: Final = 1 / 168
 #: Values expire only below a checkpoint. So each gets one after this share of the window, which is a day by default.
 LATEST: Final = 1 / 7
+#: Even an idle group gets a new checkpoint after the first share of the window. The alarm comes after the second one.
+#: So each moment has a checkpoint that is less than a window older, and a bucket may delete objects after two windows.
+RENEW_AFTER, RENEWED_WITHIN = 1 / 2, 3 / 4
 #: The number of groups whose checkpoints are under way. Most of them wait for their checks.
 AT_ONCE: Final = 16
 #: ns for which a checkpoint waits for its checks.
@@ -60,12 +63,25 @@ class CheckpointUploads:
         self._queue: dict[int, None] = {}
         self._under_way: dict[int, tuple[Task, int]] = {}  # by group: the task, and the least instance that it uploads
         self._demanded: dict[int, int] = {}  # by group: the least instance
+        self._old: dict[int, int] = {}  # by group: the instance of the checkpoint that needs a renewal
         #: By group: why its last attempt has failed, and the time of the next one.
         self.obstacles: dict[int, tuple[str, int]] = {}
 
     def demand(self, id_: int) -> None:
         """Asks for a new checkpoint, because the archive has less than its coverage says."""
         self._demanded[id_] = self._backlog.of(id_).end
+
+    async def renew(self) -> list[int]:
+        """Begins the renewals that are due. Returns the groups whose renewal is overdue. Raises StorageError."""
+        newest = {id_: self._backlog.of(id_).checkpoint for id_ in self._backlog.groups}
+        ages = await self._requests.once(partial(read_ages, ids=set(newest), now=self._uploaders.date()))
+        self._old = {id_: newest[id_] for id_, age in ages.items() if age > RENEW_AFTER * self._requests.window}
+        self._queue |= dict.fromkeys(self._old)
+        return [id_ for id_ in self._old if ages[id_] > RENEWED_WITHIN * self._requests.window and self.is_old(id_)]
+
+    def is_old(self, id_: int) -> bool:
+        """Returns whether a group still waits for its renewal."""
+        return id_ in self._backlog.groups and self._old.get(id_) == self._backlog.of(id_).checkpoint
 
     def cancel(self) -> None:
         """Ends the uploads that are under way."""
@@ -106,6 +122,8 @@ class CheckpointUploads:
         has = self._backlog.of(group.id)
         if has.first > has.checkpoint:
             return has.first
+        if self.is_old(group.id) and group.checkpoints.able:
+            return max(has.end, has.checkpoint + 1)
         if has.end == has.checkpoint or not group.checkpoints.able:
             return 0
         if group.agreed.in_force > max(has.version, 1):  # the newest state should need only the newest code
@@ -119,15 +137,20 @@ class CheckpointUploads:
     async def _attempt(self, tracked: Tracked, least: int) -> None:
         group = tracked.group
         try:
+            # A renewal needs a new instance. Its pack repeats the facts in the old heads, and the old checkpoint can expire.
+            renews = group.applied + 1 == self._backlog.of(group.id).checkpoint < least
             # An idle state may have changed since its last check. A check after the checkpoint would make another one due.
-            if group.checks.enabled and not (group.applier.machines.results.unrecorded or group.engine.alone):
+            if renews or (
+                group.checks.enabled and not (group.applier.machines.results.unrecorded or group.engine.alone)
+            ):
                 if (why := group.checkpoints.obstacle()) is not None:
                     raise StorageError(why)
                 await self._await_checks(group, group.applied + 2, ask=True)  # the request takes an instance
                 least = max(least, group.applied + 1)
             manifest = await self._checkpoint(group, least)
             with group.checkpoints.store.pinned(range(manifest.instance, manifest.instance + 1)):
-                await self._await_checks(group, manifest.instance, ask=group.applier.machines.results.unrecorded)
+                busy = group.checks.enabled and group.applier.machines.results.unrecorded
+                await self._await_checks(group, manifest.instance, ask=busy)
                 await self._upload(tracked, manifest)
         except (PaxosError, OSError) as error:
             self.obstacles[group.id] = str(error), self._tasks.now() + DECLINED
@@ -163,7 +186,7 @@ class CheckpointUploads:
         async for _ in self._tasks.attempts(deadline, first=0.1, most=0.5):
             if group.closed or applier.stopped or applier.machines.skips.contains_skipped(instance):
                 break
-            if ask and group.checks.enabled:
+            if ask:
                 await group.proposals.commit(CheckAgain().encode(), self._tasks.now() + DECLINED)
             answer: Future[bool | None] = Future()
             applier.when_idle(partial(lambda answer: answer.set_result(confirmed()), answer))

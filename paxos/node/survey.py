@@ -41,7 +41,7 @@ FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "many-keys", "newer-members", "old-copy", "state-warning",
-    "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned",
+    "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned", "archive-unrenewed",
 }  # fmt: skip
 #: These alarms are active as long as their group is failed.
 _WHILE_FAILED: Final = {

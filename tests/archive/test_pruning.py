@@ -29,10 +29,11 @@ async def test_the_window_stays_and_older_objects_go(sim: Archiving) -> None:
     assert first not in sim.objects
     with pytest.raises(paxos.StorageError, match="no such early state"):
         notes_in(sim.archive, "", times[3])
-    await sim.sleep(4 * WINDOW)
+    earlier = {*sim.names("values"), *sim.names("checkpoints"), *sim.names("expired")}
+    await sim.sleep(3 * WINDOW)
     assert foreign.keys() <= sim.objects.keys()
-    assert set(sim.names("values")) <= foreign.keys()
-    assert (len(sim.names("checkpoints")), len(sim.names("expired"))) == (2, 1)
+    assert earlier & sim.objects.keys() <= foreign.keys()
+    assert len(sim.names("checkpoints")) <= 2 * 5, "the renewals of idle groups expire, too"
     assert (notes_in(sim.archive), notes_in(sim.archive, "idle")) == ([*range(25)], [7])
     assert not sim.alarms
 
@@ -62,13 +63,14 @@ async def test_a_wrong_clock_deletes_nothing(sim: Archiving) -> None:
 @scene(window=WINDOW, nodes=1)
 async def test_nothing_expires_below_a_damaged_checkpoint(sim: Archiving) -> None:
     await sim.add(1, pause=20)
+    values = sim.names("values")
     for name in sim.names("checkpoints"):
         sim.damage(name)
     for _ in range(8):
         await sim.sleep(WINDOW / 2)
         assert notes_in(sim.archive) == [1]
     assert sim.causes() == {"archive-gap"}
-    assert not sim.names("values")
+    assert sim.objects.keys().isdisjoint(values)
 
 
 @pytest.mark.proof
@@ -82,7 +84,7 @@ async def test_a_dropped_group_stays_for_a_window_after_its_drop(sim: Archiving)
     await sim.sleep(2 * WINDOW)
     with pytest.raises(paxos.UnknownGroup):
         notes_in(sim.archive, "old")
-    assert len(sim.names("checkpoints")) == 1
+    assert all("/checkpoints/0-" in name for name in sim.names("checkpoints"))
 
 
 class NoSnapshots(paxos.StateMachine):
@@ -102,8 +104,14 @@ async def test_a_group_without_snapshots_keeps_only_its_own_values(sim: Archivin
         await plain.propose(b"x")
         await sim.add(item, pause=0.5)
     assert len(sim.names("values")) <= 2 * 3
+    early = {name.split("/")[2] for name in sim.names("values")}
     await sim.sleep(4 * WINDOW)
     archive = Catalog(sim.archive, None, silent).archive
-    assert {id_ for _, index in archive.volumes([]) for id_ in index.spans} == {sim.listed("plain").id}
+    assert {id_ for name, index in archive.volumes([]) if name in early for id_ in index.spans} == {
+        sim.listed("plain").id
+    }
+    (alarm,) = [each for each in sim.alarms if each.cause == "archive-unrenewed"]
+    assert "'plain'" in alarm.text
+    assert "has no snapshot()" in alarm.text
     assert notes_in(sim.archive) == [*range(6)]
     assert notes_in(sim.archive, "plain", factory=NoSnapshots) == [b"x"] * 6
