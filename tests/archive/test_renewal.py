@@ -43,11 +43,7 @@ def test_a_bucket_may_delete_what_is_two_windows_old(
             past.append((sim.time(), states | ({"dropped": [7]} if step < 20 else {})))
             await sim.sleep(WINDOW / 7 - 0.2)
             for name in list(sim.objects):
-                if (
-                    born.setdefault(name, begun) < sim.now - 2 * WINDOW
-                    and "identity" not in name
-                    and "schemas" not in name
-                ):
+                if born.setdefault(name, begun) < sim.now - 2 * WINDOW:
                     del sim.objects[name]
             if step >= 14:
                 moment, states = past[-7]
