@@ -12,7 +12,7 @@ from paxos.group.group import Group
 from paxos.system.group_table import GroupRow, GroupTable
 
 #: For the work of a restore, an instance and a pack count as so many bytes of a checkpoint.
-INSTANCE_COST, PACK_COST = 512, 12 << 10
+INSTANCE_COST, PACK_COST = 1 << 10, 12 << 10
 
 
 class Coverage(NamedTuple):
