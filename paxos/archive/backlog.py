@@ -11,7 +11,7 @@ from paxos.cluster.seeding import CHAIN
 from paxos.group.group import Group
 from paxos.system.group_table import GroupRow, GroupTable
 
-#: For the work of a restore, an instance and a pack count as so many bytes of a checkpoint.
+#: An instance and a pack count as so many bytes of a checkpoint. Higher weights shorten a restore, but store more checkpoints.
 INSTANCE_COST, PACK_COST = 1 << 10, 12 << 10
 
 
