@@ -289,7 +289,7 @@ class Archiver:
         self._unrenewed = ids
 
     async def _audit(self) -> None:
-        """Renews what is old, and deletes what has expired. Replaces what the archive has lost, for example by a rule of the bucket."""
+        """Renews and prunes. Replaces what the archive has lost, for example by a rule of the bucket."""
         self._checkpoints.consider(self.backlog.groups)
         self._requests.undeleted.clear()
         believed = {id_: self.backlog.of(id_).restorable for id_ in self.backlog.groups if self._uploaders.uploads(id_)}
