@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import csv
 import io
@@ -50,6 +51,7 @@ reads_option = click.option("--reads", type=click.Choice(["linearizable", "lease
 @contextlib.contextmanager
 def connected(at: Target, database: str, **options: Any) -> Iterator[sqlite3.Connection]:
     """Yields a connection that begins no transaction by itself. Errors of SQLite leave the block as RequestFailed."""
+    at.run(lambda _: asyncio.sleep(0))  # a program waits for a node that is down, but a person hears of it at once
     try:
         with contextlib.closing(
             paxos.sql.connect(at.address, database, isolation_level=None, **at.keywords(), **options)

@@ -262,8 +262,8 @@ class StateMachine:
 
     def _paxos_start(
         self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
-    ) -> None:
-        """Gets a timer of the node, and a way to propose what only this node sees. Use both on the applying thread."""
+    ) -> Callable[[bool, bool], bool] | None:
+        """Gets a timer and a way to propose what only this node sees, for the applying thread. Returns one of ``Group.stops``."""
 
     def _paxos_scrub(self, piece: int) -> Callable[[], int] | None:
         """Returns a function that verifies a piece of the files on any thread, and returns its size. None: no more pieces."""
@@ -396,7 +396,7 @@ def unwrapped(machine: StateMachine) -> StateMachine:
     return getattr(machine, "__wrapped__", machine)
 
 
-def start_hook(machine: StateMachine) -> Callable[..., None]:
+def start_hook(machine: StateMachine) -> Callable[..., Callable[[bool, bool], bool] | None]:
     """Returns the function that a node calls when the group has started."""
     return machine._paxos_start
 

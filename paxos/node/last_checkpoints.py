@@ -36,6 +36,8 @@ from paxos.tasks.messages import Closes
 #: The longest wait for the values under way, and the time between two looks at them, in seconds.
 SETTLE = 2.0
 SETTLE_STEP: Final = 0.002
+#: Seconds for the open transactions of databases. Writers at other nodes may wait meanwhile.
+FINISH = 0.25
 #: A node still votes for this many s after its ``Closes``. A timestamp may be on its way, and a stop drops unsent messages.
 LINGER: Final = 0.02
 #: The time limit for the checkpoints of all groups, in seconds.
@@ -64,20 +66,23 @@ class Closing:
         self._workers = platform.workers
         self._kept = platform.policy.kept
         self._until: int | None = None
-        self._earliest = 0
+        self._earliest = self._finish_by = 0
         self._goals: dict[int, int] = {}  # by group: the instances that were chosen when its own proposals had ended
 
     def settle(self, first: Group, groups: Collection[Group], timestamps: Timestamps) -> bool:
         """Refuses new proposals. Returns whether the node may stop applying. Call this on the applying thread."""
         if self._until is None:
-            self._until = first.peers.deadline(SETTLE)
+            self._until, self._finish_by = first.peers.deadline(SETTLE), first.peers.deadline(FINISH)
             if any(group.agreed.due is not None for group in groups):
                 for node in first.engine.node.peers():
                     first.peers.send(node, Closes())
                     self._earliest = first.peers.deadline(LINGER)
-        waits = self._now() < self._earliest
+        waits, late = self._now() < self._earliest, self._now() >= self._finish_by
         for group in groups:
             if not group.proposals.closing:
+                if any(stop(bool(group.proposals.waiting), late) for stop in group.stops):
+                    waits = True
+                    continue
                 timestamps.save_time(group)
                 group.proposals.begin_close()
             waits = waits or self._waits(group)

@@ -87,7 +87,7 @@ cdef object hooks = None    # see `register`
 cdef const char *FOLDER = b"/var/tmp/"
 cdef const char *SCHEME = b"paxos:"
 cdef const char *JOURNAL_MODES[6]
-JOURNAL_MODES[:] = [b"delete", b"persist", b"off", b"truncate", b"memory", b"wal"]
+JOURNAL_MODES[:] = [b"wal", b"delete", b"persist", b"off", b"truncate", b"memory"]
 
 
 # -- methods with nothing to do
@@ -268,7 +268,7 @@ cdef class Pages:
     # What SQLite has cached.
     cdef bint cache_is_old, has_read
     cdef char version[16]   # the part of the header by which SQLite decides whether it keeps its cache
-    cdef int journal_mode   # what the program has asked for
+    cdef int journal_mode   # what the program has asked for. At first WAL, because each database behaves so
 
     @property
     def base(self):
@@ -604,8 +604,6 @@ cdef class Pages:
                 if strcasecmp(words[2], JOURNAL_MODES[mode]) == 0:
                     self.journal_mode = mode
             answer = JOURNAL_MODES[self.journal_mode]
-            if words[2] == NULL and self.journal_mode == 0:
-                return NOTFOUND
         elif words[2] != NULL and strcasecmp(words[1], b"locking_mode") == 0:
             answer = b"normal"
         elif words[2] != NULL and strcasecmp(words[1], b"page_size") == 0:

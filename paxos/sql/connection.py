@@ -53,8 +53,8 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
     Call it in each process that uses the name, because it also registers the layer below SQLite. It does not connect.
     :func:`last_error` must explain the errors of such a connection. It is refused with ``check_same_thread=False`` or under
     gevent, and cannot write with ``autocommit=False``. Close each cursor that has rows left, or the garbage collector may make
-    a call hang. ``factory=paxos.sql.Connection`` lifts these limits. ``ATTACH`` takes the name, too, if the main database is a
-    replicated one.
+    a call hang. Its ``timeout`` does not extend the wait for a node. ``factory=paxos.sql.Connection`` lifts these limits.
+    ``ATTACH`` takes the name, too, if the main database is a replicated one. For a library that expects a path, use ``redirect``.
 
     :param address: the option ``serve`` of a node on this machine: ``unix:PATH`` or ``HOST:PORT``.
     :param group: the name of a group whose state machine is a :class:`Database`.
@@ -101,7 +101,8 @@ def connect(address: str, group: str, *, reads: Reads = "linearizable", **argume
     """Connects to a replicated database through a node on this machine.
 
     ``address``, ``group``, ``reads`` and the other options of the library are those of :func:`uri`. All other keywords are those
-    of ``sqlite3.connect``. ``timeout`` is the time in seconds that a writer waits for the write lock.
+    of ``sqlite3.connect``. ``timeout`` is the time in seconds that a writer waits for the write lock. This function and
+    each statement wait 20 s for a node that is down, or for ``timeout`` if that is longer.
 
     :raises Unavailable: no node answers at the address, or the group is unknown or no database.
     :raises sqlite3.DatabaseError: with the code ``SQLITE_AUTH``: the login is wrong, or has no right to the database.
@@ -213,7 +214,7 @@ class Connection(sqlite3.Connection):
     """A ``sqlite3.Connection`` to a replicated database. :func:`connect` returns it.
 
     In place of "disk I/O error", its methods and cursors raise :exc:`NotCommitted`, :exc:`MayBeCommitted` or
-    :exc:`Unavailable`. After a drop of the group or a restore from a backup, make a new connection.
+    :exc:`Unavailable`. After a drop of the group or a restore from a backup, make a new connection. It refuses a plain file.
 
     Its methods block, so do not call them on the event loop of the node. Threads and greenlets may share it as with a
     plain file; their calls run one after the other. A signal handler cannot use it during its commit. In a forked child,
@@ -247,12 +248,19 @@ class Connection(sqlite3.Connection):
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         self._paxos_arguments = arguments, keywords
-        token, attributes = opening.set(self._paxos_gate), vars(self).copy()
+        timeout = arguments[1] if len(arguments) > 1 else keywords.get("timeout", 0)
+        token, attributes = opening.set((self._paxos_gate, timeout)), vars(self).copy()
         try:
             super().__init__(*arguments, **keywords)
         finally:
             opening.reset(token)
             vars(self).update(attributes)  # sqlite3 clears them if __init__ runs again
+        if self._paxos_gate.main is None and (path := _cursor(self).execute("PRAGMA database_list").fetchall()[0][2]):
+            self._paxos_close()
+            raise sqlite3.NotSupportedError(  # the parameters of a URI may have a password
+                f"{path.partition('?')[0]} is a local file, and no replicated database. If a library takes paxos.sql.uri() "
+                "for a path, give it a real path, and use `paxos sql exec` or paxos.sql.redirect"
+            )
 
     if not TYPE_CHECKING:  # the types are those of sqlite3
 
@@ -275,6 +283,11 @@ class Connection(sqlite3.Connection):
 
         def blobopen(self, table, column, row, /, *, readonly=False, name="main"):
             return _Blob(super().blobopen(table, column, row, readonly=readonly, name=name), self)
+
+        def interrupt(self):
+            super().interrupt()
+            if file := self._paxos_gate.main:
+                file.interrupt()
 
         def deserialize(self, data, /, *, name="main"):
             if str(name).lower() == "main":

@@ -14,11 +14,11 @@ from typing import Final
 import msgspec
 
 import paxos
-from paxos.errors import DamagedState, StorageError
+from paxos.errors import DamagedState, NotAvailable, StorageError
 from paxos.kernel import boot_name
 from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import AT_ONCE, Opener, Store, create
-from paxos.sql.presence import GRACE, LINGER, Watched, Watcher
+from paxos.sql.presence import GRACE, LINGER, Watched, Watcher, local_owners
 from paxos.sql.protocol import (
     LEASES,
     MOST_PAGES,
@@ -127,6 +127,7 @@ class Database(paxos.Replicated):
         self._closed_at = Path(), 0  # the last store, and its durable generation
         self._watcher: Watcher | None = None
         self._folders: list[str] = []  # those in which processes show their presence
+        self._stops_at: int | None = None  # the position when the node began to close
         self._forget()
 
     def _forget(self) -> None:
@@ -245,13 +246,27 @@ class Database(paxos.Replicated):
 
     def _paxos_start(
         self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
-    ) -> None:
+    ) -> Callable[[bool, bool], bool]:
         def report(each: Watched, present: bool) -> Callable[[], bool]:
             command = Database.renew(each.owner, True) if present else Database.leave(each.owner, each.serial)
             return propose(command.data)
 
-        self._watcher = Watcher(self._watched, later, report)
+        self._watcher, self._stops_at = Watcher(self._watched, later, report), None
         self._watch()
+        return lambda proposing, late: self._stop(propose, proposing, late)
+
+    def _stop(self, propose: Callable[[bytes], object], proposing: bool, late: bool) -> bool:
+        """Lets short transactions end. Then gives up the places of this node's processes, because nobody will speak for them."""
+        if self._stops_at is None:
+            self._stops_at = self._state.position
+        owners = local_owners(self._folders, {lease.owner: lease.site for lease in self._state.line})
+        if not late and (proposing or any(owners.values())):
+            return True
+        for owner, present in owners.items():
+            # A long transaction may outlast the restart.
+            if not (present and owner == self._write_lock().holder and self._state.position == self._stops_at):
+                propose(Database.leave(owner).data)
+        return False
 
     def _watched(self) -> tuple[list[str], list[Watched]]:
         state, watched = self._state, []
@@ -359,6 +374,8 @@ class Database(paxos.Replicated):
     @paxos.query
     def locate(self) -> bytes:
         """Returns the path of this node's store, and the :class:`WriteLock`. Each transaction asks this, so it is cached."""
+        if self._stops_at is not None:  # a transaction that began now could not commit
+            raise NotAvailable("the node is stopping")
         if not self._located:
             if not self._state.serial:  # a new group has its epoch before its first instance
                 self._follow_epoch()

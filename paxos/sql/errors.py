@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
+
+from paxos.api.waiting import STUCK
+
+
+def reason(error: Exception) -> str:
+    """Returns the text of a client's error, for a program that has only its one node."""
+    text = str(error).replace(STUCK, "the node is down or hangs: it has not answered in time")
+    return re.sub(r"no node could be reached in time(?=.*(No such file|Connection refused))", "the node is down", text)
 
 
 class _Explained(sqlite3.OperationalError):

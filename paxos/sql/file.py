@@ -24,7 +24,7 @@ from paxos.rpc.missing_rights import obstacle_to_socket
 from paxos.sql._tree import Trees
 from paxos.sql._vfs import Gate, Pages, describe
 from paxos.sql.commit_chain import Chain
-from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
+from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable, reason
 from paxos.sql.request_block import note_commit, reached
 from paxos.sql.session import Location, Session
 from paxos.sql.store_file import StoreFile
@@ -34,9 +34,6 @@ OPTIONS: Final = ("lock_timeout", "user", "password", "tls_ca", "tls_cert", "tls
 READS: Final = ("linearizable", "lease", "request", "stale")
 #: A stale reader and a waiting writer ask their node after this many seconds. The store does not show that it was killed.
 _TRUSTED: Final = 1.0
-#: So many seconds a reader waits for a node that is starting, or is replacing its store.
-_PATIENCE: Final = 5.0
-_PAUSE: Final = 0.02
 _AGAIN: Final = "A connection stays in its history, so make a new one"
 _FACTORY: Final = "Give factory=paxos.sql.Connection to sqlite3.connect, or use paxos.sql.connect"
 _logger: Final = logging.getLogger("paxos.sql")
@@ -51,8 +48,8 @@ class _Failure(NamedTuple):
 _failure: Final[ContextVar[_Failure | None]] = ContextVar("paxos-sql-failure", default=None)
 _writer: Final[ContextVar[File]] = ContextVar("paxos-sql-writer")
 _opened: Final[ContextVar[File | None]] = ContextVar("paxos-sql-opened", default=None)
-#: The gate of the :class:`Connection` that is being opened.
-opening: Final[ContextVar[Gate | None]] = ContextVar("paxos-sql-opening", default=None)
+#: The gate and the ``timeout`` of the :class:`Connection` that is being opened.
+opening: Final[ContextVar[tuple[Gate | None, float]]] = ContextVar("paxos-sql-opening", default=(None, 0))
 
 
 def last_error() -> BaseException | None:
@@ -74,7 +71,7 @@ def last_writer() -> File:
 
 def _sql_error(what: str, error: Exception, address: str = "") -> sqlite3.DatabaseError:
     """Adds the advice for a user of SQL to an error of the library."""
-    message = f"{what}: {error}".replace("consistency='stale'", "reads='stale'")
+    message = f"{what}: {reason(error)}".replace("consistency='stale'", "reads='stale'")
     message = message.replace("make a new client", "call paxos.sql.disconnect() and connect again")
     if isinstance(error, AccessDenied):  # as from SQLite's authorizer: programs retry after an OperationalError
         denied = sqlite3.DatabaseError(message)
@@ -158,7 +155,7 @@ class File(Pages):
         if "lock_timeout" in options:
             options["lock_timeout"] = float(options["lock_timeout"])
         try:
-            self._session = Session(self._address, group, **options)
+            self._session = Session(self._address, group, timeout=opening.get()[1], **options)
         except PaxosError as error:
             raise _sql_error(f"cannot open the database {group!r} at {self._address}", error, self._address) from error
 
@@ -256,9 +253,9 @@ class File(Pages):
                 self._let_go()
                 raise Unavailable(f"the database {self._group!r} was dropped or restored. {_AGAIN}") from error
             except (PaxosError, OSError) as error:
-                if not isinstance(error, NotAvailable) or time.monotonic() >= now + _PATIENCE:
+                self._session.release_write_lock()  # a stopping node must not take this wait for a transaction
+                if not self._session.pause(now, error):
                     raise _sql_error(f"cannot read the database {self._group!r}", error, self._address) from error
-                time.sleep(_PAUSE)  # the node is starting, or repairing itself
                 continue
             # A node that has lost its disk catches up from an older state.
             code = code or self.begin(max(position, self.position))
@@ -267,13 +264,16 @@ class File(Pages):
             elif code == sqlite3.SQLITE_MISMATCH:
                 raise Unavailable(f"the database {self._group!r} was restored or made anew. {_AGAIN}")
             elif code != sqlite3.SQLITE_OK:
-                self._wait_for_store(code, path, now + _PATIENCE)
+                self._wait_for_store(code, path, now)
         if states is not None and not stale:
             least = states[self._address, self._group] = Location(path, position)
         self.reached, self.ahead = None if least is None else states, self.ahead and stale
         self._behind, self.trusted_until = False, self._checked + _TRUSTED
         self.linearizable = not (stale or lease)
         return True
+
+    def interrupt(self) -> None:
+        self._session.interrupted_at = time.monotonic()
 
     def is_in_same_block(self) -> bool:
         return reached() is self.reached
@@ -302,18 +302,17 @@ class File(Pages):
         self._path = path
         return sqlite3.SQLITE_OK
 
-    def _wait_for_store(self, code: int, path: str, deadline: float) -> None:
+    def _wait_for_store(self, code: int, path: str, since: float) -> None:
         self._let_go()
         # The disk may have lost the file, or the write of a later head.
         if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_CANTOPEN):
             self._report(-1)
-        if time.monotonic() >= deadline:
-            reason = {
+        if not self._session.pause(since):
+            why = {
                 sqlite3.SQLITE_BUSY: "the node is not serving it, or is behind",
                 sqlite3.SQLITE_CANTOPEN: "this process does not see that file. Use a node on this machine",
             }.get(code, describe(code))
-            raise Unavailable(f"cannot read the database {self._group!r} from {path}: {reason}")
-        time.sleep(_PAUSE)
+            raise Unavailable(f"cannot read the database {self._group!r} from {path}: {why}")
 
     def _report(self, number: int) -> bool:
         self.trusted_until = 0
@@ -340,14 +339,15 @@ class File(Pages):
 
     def run_ahead(self, statement: Callable[[], object]) -> object:
         """Runs a write without a read before it. If no commit confirms its state, runs it again in the usual way (rule 67)."""
-        rowid = self.last_rowid
+        rowid, until = self.last_rowid, time.monotonic() + self._session.patience / 2
         try:
             self.ahead = True
             self._session.allow_chains(True)
             return statement()
         except sqlite3.Error as error:
             interrupted = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_INTERRUPT
-            if not self.ahead or interrupted or isinstance(error, Unavailable):
+            has_waited = isinstance(error.__cause__, PaxosError) and time.monotonic() > until  # for its node, in vain
+            if not self.ahead or interrupted or has_waited or isinstance(error, Unavailable):
                 raise
             self.last_rowid = rowid
         finally:
@@ -395,7 +395,7 @@ class File(Pages):
         except AccessDenied as error:
             raise _sql_error(f"cannot write to the database {self._group!r}", error) from error
         except PaxosError as error:
-            raise NotCommitted(f"not committed: the write lock of {self._group!r} cannot be had: {error}") from error
+            raise NotCommitted(f"not committed: no write lock of {self._group!r}: {reason(error)}") from error
         if taken:
             self.writing[self.owner] = self
         elif self._waited or not self.ahead:  # most waits are short, and a commit confirms the next state as well
@@ -480,7 +480,7 @@ class File(Pages):
     @classmethod
     def open(cls, group: bytes, parameters: dict[str, bytes], opened: list[File]) -> None:
         opened.append(cls(os.fsdecode(group), {name: os.fsdecode(value) for name, value in parameters.items()}))
-        if (gate := opening.get()) is not None:
+        if (gate := opening.get()[0]) is not None:
             gate.main = opened[0]
         else:
             _watch_plain_connections()

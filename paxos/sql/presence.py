@@ -33,6 +33,14 @@ def _site(folder: int | str) -> str:
     return f"{_BOOT} {status.st_dev:x} {status.st_ino:x}"
 
 
+def local_owners(folders: Iterable[str], sites: dict[int, str]) -> dict[int, bool]:
+    """Takes the site of each owner. Returns whether each owner of these folders is present."""
+    with contextlib.suppress(OSError):  # the owners then expire, like those of a dead node
+        own = {_site(folder): folder for folder in folders}
+        return {owner: byte_is_locked(own[site], owner) for owner, site in sites.items() if site in own}
+    return {}
+
+
 def _close_inherited() -> None:
     """Otherwise a child would keep its dead parent present."""
     while _descriptors:

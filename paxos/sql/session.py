@@ -12,9 +12,10 @@ import logging
 import os
 import sqlite3
 import threading
-from collections.abc import Iterable, Iterator
+import time
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -24,7 +25,7 @@ from paxos.kernel import boot_name, has_greenlets
 from paxos.rpc.missing_rights import SHARE, missing_right
 from paxos.sql.commit_chain import Chain
 from paxos.sql.database import Database
-from paxos.sql.errors import MayBeCommitted, NotCommitted
+from paxos.sql.errors import MayBeCommitted, NotCommitted, reason
 from paxos.sql.protocol import (
     LEASES,
     MOST_PAGES,
@@ -39,6 +40,7 @@ from paxos.sql.protocol import (
 )
 from paxos.sql.write_lock import UNASKED, WriteLocks
 
+T = TypeVar("T")
 _REFUSALS: Final = {
     Outcome.OUTDATED: (
         "the database has changed since this transaction has read it, or the write lock was lost halfway. "
@@ -48,8 +50,11 @@ _REFUSALS: Final = {
     Outcome.MISFIT: "its changes do not fit the stored pages",
 }
 _OVER_QUOTA: Final = "the database would exceed its quota. Delete rows, or ask an operator for `paxos sql quota`"
-#: Seconds for each value of a small commit. Its error must come before gunicorn kills the worker, which it does after 30 s.
-_SMALL_COMMIT_TIME: Final = 20.0
+#: Seconds for which a statement waits for its node. The error must come before gunicorn kills the worker, after 30 s.
+_PATIENCE: Final = 20.0
+_PAUSE: Final = 0.02
+#: These words of the client show a wrong address or setting, so a wait does not help.
+_MISTAKES: Final = ("Permission denied", "TLS has failed", "this is no node", "make a new client")
 _LOCATE: Final = Database.locate()
 _located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock]).decode
 
@@ -196,7 +201,7 @@ class _Process:
         self.has_greenlets = has_greenlets()
 
     def database(self, address: str, name: str, limit: float, options: dict[str, Any]) -> _Shared:
-        node = address, frozenset([each for each in options.items() if each[0] != "timeout"])
+        node = address, frozenset(options.items())
         if (shared := self.databases.get((node, name, limit))) is not None and not shared.gone:
             return shared
         # A node that does not answer must not hold up the connections to others. So no lock is held during a call.
@@ -273,11 +278,14 @@ class Session:
 
     :param address: the address of a node on this machine.
     :param lock_timeout: the seconds for which a transaction may keep the writers of other processes waiting.
+    :param timeout: that of the connection.
     :param options: those of :func:`paxos.connect_sync`.
     :raises ConfigError: the group is no database, or this process cannot read the store of the node.
     """
 
-    def __init__(self, address: str, group: str, *, lock_timeout: float = 60.0, **options: Any) -> None:
+    def __init__(
+        self, address: str, group: str, *, lock_timeout: float = 60, timeout: float = 0, **options: Any
+    ) -> None:
         if not isinstance(address, str):
             raise ConfigError(f"a database needs the one address of a node on this machine, not {address!r:.200}")
         if not (isinstance(lock_timeout, int | float) and LEASES[0] <= lock_timeout <= LEASES[1]):
@@ -286,7 +294,28 @@ class Session:
         self._used = self._lone = False
         #: The chain whose pending pages this connection reads.
         self.chain: Chain | None = None
-        self._shared = self._find()
+        self.patience, self.interrupted_at = max(_PATIENCE, timeout), 0.0
+        # A node that is down has no socket, but it leaves the folder.
+        is_wrong = address.startswith("unix:/") and not os.path.isdir(os.path.dirname(address.removeprefix("unix:")))
+        self._shared = self._find() if is_wrong else self._patiently(self._find)
+
+    def pause(self, since: float, error: Exception | None = None) -> bool:
+        """Sleeps before the next attempt of a wait for the node. Returns False if the wait must end."""
+        passes = isinstance(error, NotAvailable | paxos.NodeClosed | paxos.OutcomeUnknown | None)
+        in_time = self.interrupted_at < since and time.monotonic() < since + self.patience
+        if again := passes and in_time and not any(words in str(error) for words in _MISTAKES):
+            time.sleep(_PAUSE)
+        return again
+
+    def _patiently(self, call: Callable[..., T], *arguments: object) -> T:
+        """Repeats a call while the node is away. It also repeats an unknown outcome, so the call must change no page."""
+        since = time.monotonic()
+        while True:
+            try:
+                return call(*arguments)
+            except PaxosError as error:
+                if not self.pause(since, error):
+                    raise
 
     def _find(self) -> _Shared:
         process = _process.get(os.getpid()) or _process.setdefault(os.getpid(), _Process())
@@ -318,7 +347,7 @@ class Session:
         After False it has a place in the queue.
         """
         self._used = True
-        return self._live().write_locks.take(self, base)
+        return self._patiently(self._live().write_locks.take, self, base, self.patience)
 
     def wait_for_write_lock(self, seconds: float) -> None:
         """Waits until :meth:`take_write_lock` is worth another call, or for ``seconds``.
@@ -352,7 +381,7 @@ class Session:
         write_locks = shared.write_locks
         try:
             if write_locks.write_lock.base != base:
-                shared.locate(False)
+                self._patiently(shared.locate, False)
             if (write_lock := write_locks.write_lock).base != base:
                 raise NotCommitted(f"not committed: {_REFUSALS[Outcome.OUTDATED]}")
             pages = _filled(changes, write_lock.size, size)
@@ -361,12 +390,12 @@ class Session:
             frees = size < write_lock.size
             # An upload asks before each part, because other databases take room meanwhile.
             asks = written > UNASKED or size // UNASKED > write_lock.size // UNASKED
-            timeout = PART_TIME if written > UNASKED else _SMALL_COMMIT_TIME
+            timeout = max(PART_TIME if written > UNASKED else 0, self.patience)
             while True:
                 waiting += islice(pages, max(shared.most_pages + 1 - len(waiting), 0))
                 if not waiting and size == write_lock.size:
                     # No value travels, so no node compares the base. The same writes might change a newer state.
-                    shared.locate(False)
+                    self._patiently(shared.locate, False)
                     if write_locks.write_lock.base != base:
                         raise NotCommitted(f"not committed: {_REFUSALS[Outcome.OUTDATED]}")
                     return base
@@ -374,7 +403,7 @@ class Session:
                 if asks and part:
                     added = size - max(write_lock.size, part[0][0])
                     frees = frees or _frees_pages(*part[0])
-                    shared.check_room(size, added, written, frees)
+                    self._patiently(shared.check_room, size, added, written, frees)
                 packed, new_size = pack(part), size if len(part) == len(waiting) else None
                 command = Database.write(write_locks.owner, onto, packed, new_size, write_locks.keeps())
                 sent = new_size is not None
@@ -399,7 +428,7 @@ class Session:
         except PaxosError as error:
             if sent and not isinstance(error, Refused):
                 raise MayBeCommitted(f"may be committed: {shared.title}: {error}") from error
-            raise NotCommitted(f"not committed: {shared.title}: {error}") from error
+            raise NotCommitted(f"not committed: {shared.title}: {reason(error)}") from error
         except BaseException as error:  # from a signal handler, or from gevent
             if not isinstance(error, NotCommitted):
                 error.add_note(f"the transaction {'may be' if sent else 'is not'} committed")

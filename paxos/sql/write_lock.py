@@ -45,7 +45,6 @@ _COMING: Final = 0.5  # a connection that has waited keeps its place so long
 _ATTEMPT: Final = 0.25  # for giving the write lock back at the exit; the distance adds to it
 _LEASE: Final = 2.0  # a process whose node is silent keeps its place so long, or for a thirtieth of its limit
 _SUBSCRIBED: Final = 10.0  # a subscription outlasts the last wait by so long
-_JOIN: Final = 5.0  # for a place in the queue
 
 logger = logging.getLogger("paxos.sql")
 
@@ -146,7 +145,7 @@ class WriteLocks:
                     self._grace = 0.0
             self._presence.hide()
 
-    def take(self, who: object, base: bytes) -> bool:
+    def take(self, who: object, base: bytes, timeout: float) -> bool:
         with self._lock:
             if self.active is who:
                 return True
@@ -161,7 +160,7 @@ class WriteLocks:
             self.active, place.until, self._begun_at = who, math.inf, monotonic()
         got = False
         try:
-            got = self._claim(who, base, place.waited)
+            got = self._claim(who, base, place.waited, timeout)
         finally:
             with self._lock:
                 if got:
@@ -173,7 +172,7 @@ class WriteLocks:
                     self._hide_if_idle()
         return got
 
-    def _claim(self, who: object, base: bytes, waited: bool) -> bool:
+    def _claim(self, who: object, base: bytes, waited: bool, timeout: float) -> bool:
         """Waits until the process has the write lock, or another transaction is in the way, or the holder is silent."""
 
         def is_decided() -> bool:
@@ -185,9 +184,9 @@ class WriteLocks:
             self._shared.locate(True)  # from now on the node sees this process. So far, it has only looked if asked
             self._missed = self.write_lock.asked
         if self._ended_at > self._asked_at and not self._in_slice(0):  # no commit has handed the write lock on
-            self._leave(_JOIN)
+            self._leave(timeout)
         if self._missed or self._site != self._presence.site or not (self._holds() or (waited and self._queued())):
-            self._join()
+            self._join(timeout)
         elif self._holds() and self.write_lock.base != base:
             self._shared.locate(False)
         if self._queued():
@@ -199,11 +198,11 @@ class WriteLocks:
             self._await(who, is_decided, monotonic() + (0 if waited else _SILENT + self._delay()))
         return self._holds() and self.write_lock.base == base
 
-    def _join(self) -> None:
+    def _join(self, timeout: float) -> None:
         begun, site = monotonic(), self._presence.site
         seconds = min(max(_LEASE, self._limit / 30), PART_TIME)
         command = Database.take(self.owner, seconds, self._limit, _process_name(), site)
-        self.learn(self._shared.group.execute(command, timeout=_JOIN))
+        self.learn(self._shared.group.execute(command, timeout=timeout))
         took = monotonic() - begun
         self._quickest = min(self._quickest or took, took)
         self._linger = min(max(2 * took, _LINGER[0]), _LINGER[1])

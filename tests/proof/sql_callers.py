@@ -237,8 +237,9 @@ def callers(name: str, audits: bool, **settings: Any) -> None:
         threading.__excepthook__(failure)
         os._exit(1)
 
-    assert session.PART_TIME > session._SMALL_COMMIT_TIME > GIVES_UP
-    session.PART_TIME = session._SMALL_COMMIT_TIME = write_lock.PART_TIME = GIVES_UP
+    assert session.PART_TIME > session._PATIENCE > GIVES_UP
+    session.PART_TIME = write_lock.PART_TIME = GIVES_UP
+    session.Session.patience = property(lambda _: GIVES_UP, lambda *_: None)  # whatever the timeout of a connection is
     threading.excepthook = end_process
     faulthandler.register(signal.SIGUSR1)
     for number in range(THREADS):

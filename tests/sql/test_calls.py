@@ -187,7 +187,7 @@ def test_a_stale_reader_asks_the_cluster_once_after_a_failed_write(
     assert reads() == "stale locate"
 
 
-def test_a_reader_waits_five_seconds_for_its_node_or_its_store(stage: Stage) -> None:
+def test_a_reader_waits_twenty_seconds_for_its_node_or_its_store(stage: Stage) -> None:
     db = table(stage)
     stage.faults["locate"] = [paxos.NotAvailable("starting")] * 2
     assert (count(db), stage.sent()) == (0, "locate, locate 20, locate 40")
@@ -197,8 +197,8 @@ def test_a_reader_waits_five_seconds_for_its_node_or_its_store(stage: Stage) -> 
     for errors, text, waited in (
         ([paxos.AccessDenied("no right")], "no right$", 0),
         ([paxos.UnknownGroup("gone")], "dropped or restored", 0),
-        ([paxos.NotAvailable("starting")] * 300, "starting$", 5000),
-        ([], "not serving", 5000),
+        ([paxos.NotAvailable("starting")] * 1100, "starting$", 20000),
+        ([], "not serving", 20000),
     ):
         stage.faults["locate"] = errors
         with pytest.raises(sqlite3.DatabaseError, match=text) as raised:

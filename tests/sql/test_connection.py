@@ -233,7 +233,8 @@ def test_an_error_of_the_library_gets_advice_for_sql(error: Exception, advice: s
 
 
 @pytest.mark.proof
-def test_a_cluster_that_has_not_formed_is_named(tmp_path: Path) -> None:
+def test_a_cluster_that_has_not_formed_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session, "_PATIENCE", 0)
     address = f"unix:{tmp_path}/s"
     with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(3), kinds={"sql": Database}, serve=address):
         try:
@@ -281,7 +282,7 @@ def test_only_a_linearizable_read_sends_a_message(site: Site) -> None:
 
 def test_a_reader_waits_until_the_store_has_the_position(site: Site) -> None:
     db = table(site, 1)
-    site.patch.setattr(file, "_PATIENCE", 0)
+    site.patch.setattr(Session, "pause", lambda *_: False)
     locate = Session.locate
     site.patch.setattr(Session, "locate", lambda self, stale, lease=False: locate(self, stale)._replace(position=2))
     with pytest.raises(Unavailable, match="is behind"):
@@ -294,7 +295,7 @@ def test_a_stale_reader_never_goes_back_in_time(site: Site, tmp_path: Path) -> N
     old = shutil.copy(store(site), tmp_path)
     db.execute(INSERT)
     db._paxos_gate.main.trusted_until = 0
-    site.patch.setattr(file, "_PATIENCE", 0)
+    site.patch.setattr(Session, "pause", lambda *_: False)
     site.patch.setattr(Session, "locate", lambda _, stale, lease=False: session.Location(old, 1 if stale else 2))
     with pytest.raises(Unavailable, match="is behind"):
         values(db)
@@ -333,7 +334,7 @@ def test_a_stale_reader_notices_a_closed_node(site: Site) -> None:
     db = table(site, 1, reads="stale")
     site.node.close()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(file, "_PATIENCE", 0)
+        patch.setattr(Session, "pause", lambda *_: False)
         patch.setattr(Session, "locate", no_answer)
         with pytest.raises(Unavailable, match="no answer"):
             values(db)
@@ -355,7 +356,7 @@ def test_a_stale_reader_lets_go_of_a_dropped_database(site: Site) -> None:
 def test_a_stale_reader_asks_its_node_from_time_to_time(site: Site) -> None:
     site.patch.setattr(file, "_TRUSTED", 0.01)
     db = table(site, 1, reads="stale")
-    site.patch.setattr(file, "_PATIENCE", 0)
+    site.patch.setattr(Session, "pause", lambda *_: False)
     site.patch.setattr(Session, "locate", no_answer)
 
     def notices() -> bool:
@@ -421,7 +422,7 @@ def test_a_damaged_page_does_not_reach_the_log(site: Site) -> None:
 
 def test_a_damaged_head_is_reported(site: Site) -> None:
     db = table(site, "a")
-    site.patch.setattr(file, "_PATIENCE", 0)
+    site.patch.setattr(Session, "pause", lambda *_: False)
     site.patch.setattr(Session, "report_damage", lambda _, number: reported.append(number))
     reported: list[int] = []
     write_slot(store(site), 0)
@@ -435,7 +436,6 @@ def test_a_head_that_has_gone_back_is_repaired(site: Site) -> None:
     old = read_slot(path, 0)
     db.execute(INSERT)
     write_slot(store(site), 0, old)
-    site.patch.setattr(file, "_PATIENCE", DEADLINE)
     assert values(site.connect()) == [1, 2]
     assert store(site) != path
 
@@ -647,7 +647,7 @@ def test_a_blocked_event_loop_is_named(site: Site) -> None:
     async def main() -> None:
         values(db)
 
-    site.patch.setattr(file, "_PATIENCE", 0)
+    site.patch.setattr(Session, "pause", lambda *_: False)
     site.patch.setattr(Session, "locate", no_answer)
     with pytest.raises(Unavailable, match="blocked an event loop"):
         asyncio.run(main())

@@ -239,3 +239,15 @@ def test_no_transaction_writes_to_two_replicated_databases(site: Site) -> None:
     db.execute("attach ? as second", (site.uri("second") + "&mode=ro",))
     db.executescript("begin immediate; insert into main.t select id + 1, v from second.t; commit")
     assert letters(db) == [("a", 4)]
+
+
+def test_a_later_connection_reads_wal_back(site: Site) -> None:
+    site.connect().executescript("pragma journal_mode = wal")
+    cursor = site.connect(1).execute("pragma journal_mode")
+    assert (cursor.description[0][0], cursor.fetchall()) == ("journal_mode", [("wal",)])
+
+
+def test_a_uri_that_a_library_takes_for_a_path_is_refused(tmp_path: Path) -> None:
+    path = tmp_path / paxos.sql.uri("unix:s", "shop", user="me", password="hush")
+    with pytest.raises(sqlite3.NotSupportedError, match=r"shop is a local file.*redirect"):
+        sqlite3.connect(path, uri=True, factory=paxos.sql.Connection)

@@ -191,6 +191,7 @@ def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.Monk
 
 def test_a_small_commit_gives_up_before_gunicorn_kills_its_worker(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """``execute`` tries until its timeout if the node's disk fills up, or the majority is lost, during a transaction."""
+    site.patch.undo()
     each = site.session()
     base, _ = begin(each)
     monkeypatch.setattr(each._shared.group, "execute", execute := Mock(side_effect=paxos.DiskFull))
@@ -198,7 +199,7 @@ def test_a_small_commit_gives_up_before_gunicorn_kills_its_worker(site: Site, mo
         with pytest.raises(NotCommitted):
             each.commit(base, count, [(n, ZEROS, b"x" * PAGE) for n in range(count)], count)
     small, large = (call.kwargs["timeout"] for call in execute.call_args_list)
-    assert write_lock._JOIN + small < 30 <= large
+    assert small < 30 <= large
 
 
 def test_a_commit_without_a_difference_needs_the_newest_state(site: Site) -> None:
@@ -310,8 +311,6 @@ def test_a_session_needs_a_node_that_holds_its_group(tmp_path: Path) -> None:
 
 def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.node.create_group("other", kind="other")
-    with pytest.raises(paxos.NotAvailable, match="nobody"):
-        Session(f"unix:{site.path}/nobody", "shop", timeout=0.01)
     with pytest.raises(paxos.ConfigError, match="the one address"):
         Session([site.address], "shop")  # type: ignore[arg-type]
     with pytest.raises(paxos.ConfigError, match="lock_timeout"):

@@ -71,7 +71,7 @@ def test_the_node_hands_on_the_lock_of_an_idle_holder(stage: Stage) -> None:
     assert take(stage, each)
     assert (stage.sent(), stage.subscriptions) == ("stale locate, take", [])
     session.disconnect()
-    assert (stage.sent(), stage.clients, stage.timeouts) == ("leave", [], {"take": 5, "leave": 0.25})
+    assert (stage.sent(), stage.clients, stage.timeouts) == ("leave", [], {"take": 20, "leave": 0.25})
 
 
 def test_a_holder_that_comes_back_while_its_node_gives_the_lock_up_keeps_its_transaction(stage: Stage) -> None:
@@ -345,8 +345,8 @@ def test_a_failed_proposal_of_the_node_is_repeated(stage: Stage) -> None:
 
 def test_a_failed_request_for_the_lock_keeps_no_other_connection_from_it(stage: Stage) -> None:
     one, other = stage.connect(), stage.connect(timeout=0)
-    stage.faults["take"] = [paxos.NotAvailable("no leader")]
-    with pytest.raises(paxos.sql.NotCommitted, match="cannot be had: no leader"):
+    stage.faults["take"] = [paxos.DiskFull("no room")]
+    with pytest.raises(paxos.sql.NotCommitted, match="no write lock of 'shop': no room"):
         one.execute("begin immediate")
     other.execute("begin immediate")
 

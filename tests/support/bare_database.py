@@ -158,6 +158,7 @@ class Stage:
         bare.machine._paxos_start(self.later, self._propose_at_node)
         patch.setattr(write_lock, "monotonic", lambda: self.now)
         patch.setattr(file, "time", SimpleNamespace(monotonic=lambda: self.now, sleep=sleep))
+        patch.setattr(session, "time", file.time)
         patch.setattr(session, "Database", _Calls())
         patch.setattr(write_lock, "Database", _Calls())
         patch.setattr(session, "_LOCATE", SimpleNamespace(data=("locate",), method=SimpleNamespace(result=bytes)))
@@ -224,7 +225,7 @@ class Stage:
 
     def _note(self, name: str) -> None:
         self._sent.append(f"{name} {self.elapsed()}" if self.elapsed() else name)
-        if len(self._sent) > 2000:
+        if len(self._sent) > 4000:
             pytest.fail("a session spins")
         self.meet_fault(name)
 

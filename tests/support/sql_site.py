@@ -17,7 +17,7 @@ import pytest
 import paxos
 import paxos.sql
 from nodes import DEADLINE, book
-from paxos.sql import Database, file, session, write_lock
+from paxos.sql import Database, session, write_lock
 from paxos.sql.protocol import WriteLock
 from paxos.sql.session import Session
 
@@ -40,7 +40,7 @@ class Site:
         self.alarms: list[paxos.Alarm] = []
         self.stack = contextlib.ExitStack()
         self.patch = self.stack.enter_context(pytest.MonkeyPatch.context())
-        self.patch.setattr(file, "_PATIENCE", DEADLINE)
+        self.patch.setattr(session, "_PATIENCE", DEADLINE)
         self.patch.setattr(write_lock, "_SILENT", DEADLINE)
         self.start()
         self.node.create_group("shop", kind="sql", timeout=DEADLINE)

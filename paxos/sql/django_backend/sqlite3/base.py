@@ -96,7 +96,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def is_usable(self) -> bool:
         """An old connection does not move on to a restored database, but a new one does."""
         if self.errors_occurred and self.connection is self.failed_connection:
-            return False  # without a node, a query would keep the worker from its next request for 5 s
+            return False  # without a node, a query would keep the worker from its next request for 20 s
         try:
             self.connection.execute("PRAGMA schema_version").fetchall()
         except sqlite3.Error:
