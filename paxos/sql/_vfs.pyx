@@ -254,6 +254,7 @@ cdef class Pages:
     cdef readonly int64_t position, size, old_size
     cdef public double trusted_until
     cdef public bint linearizable, stale, ahead, invited
+    cdef bint in_gate, gave_up  # after a failed CREATE, SQLite checks its schema. That must not wait for the node again
     cdef public object reached
     cdef public int lease_file
     cdef public int64_t watermark
@@ -519,7 +520,8 @@ cdef class Pages:
                 # A pragma without a schema holds for all files, but SQLite shows it only to the main one.
                 if self.connection == NULL or not is_replicated(api.db_filename(self.connection[0], b"main")):
                     return self.call(b"refuse_plain_main")
-                code = self.call(b"start_reading")
+                code = IOERR if self.gave_up else self.call(b"start_reading")
+                self.gave_up = self.in_gate and code == IOERR
             if code == OK and self.invited:
                 self.invited = False
                 code = self.call(b"read_pending")
@@ -871,8 +873,12 @@ cdef class Gate:
                     recover(self, arguments[0])
                 if self.outdated is not None and arguments[0] in self.outdated:
                     refuse_outdated(self, arguments[0], method.__name__)
+                if self.main is not None:
+                    self.main.in_gate = True
                 return method(*arguments, **keywords)
             finally:
+                if self.main is not None:
+                    self.main.in_gate = self.main.gave_up = False
                 try:
                     while self.orphans and self.calls == 1:
                         self.orphans.pop()

@@ -326,3 +326,8 @@ def test_a_node_at_a_port_has_users(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         monkeypatch.setenv("PAXOS_PASSWORD", "a&b =c")
         assert main(["sql", "shop", "create table t (a)", "--at", port]) == 0
         assert main(["sql", "list", "--at", port]) == 0
+
+
+def test_the_shell_does_not_wait_for_a_node_that_is_down(site: Site, sql: Sql) -> None:
+    site.node.close()
+    assert "nothing listens there" in sql("shop", "select 1")[2]

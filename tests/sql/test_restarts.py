@@ -29,7 +29,8 @@ def down(attempts: int, why: str = "Connection refused") -> list[BaseException |
 @pytest.mark.parametrize(("timeout", "limit"), [(0, 20), (25, 25)])
 @pytest.mark.parametrize("calls", [("stale machine", "machine"), ("locate",), ("take",)], ids=str)
 def test_each_step_waits_for_one_limit(stage: Stage, calls: tuple[str, ...], timeout: int, limit: int) -> None:
-    stage.faults = {call: down(1300) for call in calls}
+    stage.stack.enter_context(pytest.MonkeyPatch.context()).setattr("paxos.sql.session._PAUSE", 1)
+    stage.faults = {call: down(30) for call in calls}
     with pytest.raises(sqlite3.OperationalError, match="the node is down"):
         stage.connect(timeout=timeout).execute(CREATE)
     assert round(stage.elapsed() / 1000) == limit
