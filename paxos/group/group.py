@@ -97,8 +97,6 @@ class Group:
     recovery: Recovery
     publisher: Publisher
     verdicts: Verdicts
-    #: A closing node takes proposals while one of these returns True. They hear whether some are under way, and time is up.
-    stops: tuple[Callable[[bool, bool], bool], ...] = field(default=(), init=False)
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[Event] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
@@ -191,7 +189,7 @@ class Group:
         self.skip_vote.await_decisions()
         for id_, machine in applier.by_id.items():
             if stop := start_hook(machine)(self.tasks.background.later, partial(self._propose_for, id_)):
-                self.stops += (stop,)
+                self.proposals.stops.append(stop)
         if manifest is not None and log.formed and manifest.instance > log.chosen:
             # An earlier process of this node has installed this checkpoint, but ended before the log recorded the
             # installation.

@@ -263,7 +263,7 @@ class StateMachine:
     def _paxos_start(
         self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
     ) -> Callable[[bool, bool], bool] | None:
-        """Gets a timer and a way to propose what only this node sees, for the applying thread. Returns one of ``Group.stops``."""
+        """Gets a timer and a way to propose what only this node sees, for the applying thread. See ``Proposals.stops``, too."""
 
     def _paxos_scrub(self, piece: int) -> Callable[[], int] | None:
         """Returns a function that verifies a piece of the files on any thread, and returns its size. None: no more pieces."""

@@ -80,7 +80,7 @@ class Closing:
         waits, late = self._now() < self._earliest, self._now() >= self._finish_by
         for group in groups:
             if not group.proposals.closing:
-                if any(stop(bool(group.proposals.waiting), late) for stop in group.stops):
+                if any(stop(bool(group.proposals.waiting), late) for stop in group.proposals.stops):
                     waits = True
                     continue
                 timestamps.save_time(group)

@@ -5,12 +5,10 @@ from __future__ import annotations
 import re
 import sqlite3
 
-from paxos.api.waiting import STUCK
-
 
 def reason(error: Exception) -> str:
     """Returns the text of a client's error, for a program that has only its one node."""
-    text = str(error).replace(STUCK, "the node is down or hangs: it has not answered in time")
+    text = re.sub(r"the thread that applies values did not answer.*", "the node is down or hangs", str(error))
     return re.sub(r"no node could be reached in time(?=.*(No such file|Connection refused))", "the node is down", text)
 
 

@@ -158,6 +158,7 @@ class File(Pages):
             self._session = Session(self._address, group, timeout=opening.get()[1], **options)
         except PaxosError as error:
             raise _sql_error(f"cannot open the database {group!r} at {self._address}", error, self._address) from error
+        self.interrupt = self._session.interrupt
 
     def admit_plain(self, db: sqlite3.Connection) -> None:
         def try_it() -> None:  # no attribute tells check_same_thread. With gevent, this runs in a greenlet.
@@ -271,9 +272,6 @@ class File(Pages):
         self._behind, self.trusted_until = False, self._checked + _TRUSTED
         self.linearizable = not (stale or lease)
         return True
-
-    def interrupt(self) -> None:
-        self._session.interrupted_at = time.monotonic()
 
     def is_in_same_block(self) -> bool:
         return reached() is self.reached

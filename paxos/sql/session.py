@@ -54,7 +54,7 @@ _OVER_QUOTA: Final = "the database would exceed its quota. Delete rows, or ask a
 _PATIENCE: Final = 20.0
 _PAUSE: Final = 0.02
 #: These words of the client show a wrong address or setting, so a wait does not help.
-_MISTAKES: Final = ("Permission denied", "TLS has failed", "this is no node", "make a new client")
+_MISTAKES: Final = ("Permission denied", "TLS has failed", "this is no node", "not on this node", "make a new client")
 _LOCATE: Final = Database.locate()
 _located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock]).decode
 
@@ -294,15 +294,18 @@ class Session:
         self._used = self._lone = False
         #: The chain whose pending pages this connection reads.
         self.chain: Chain | None = None
-        self.patience, self.interrupted_at = max(_PATIENCE, timeout), 0.0
+        self.patience, self._interrupted_at = max(_PATIENCE, timeout), 0.0
         # A node that is down has no socket, but it leaves the folder.
         is_wrong = address.startswith("unix:/") and not os.path.isdir(os.path.dirname(address.removeprefix("unix:")))
         self._shared = self._find() if is_wrong else self._patiently(self._find)
 
+    def interrupt(self) -> None:
+        self._interrupted_at = time.monotonic()
+
     def pause(self, since: float, error: Exception | None = None) -> bool:
         """Sleeps before the next attempt of a wait for the node. Returns False if the wait must end."""
         passes = isinstance(error, NotAvailable | paxos.NodeClosed | paxos.OutcomeUnknown | None)
-        in_time = self.interrupted_at < since and time.monotonic() < since + self.patience
+        in_time = self._interrupted_at < since and time.monotonic() < since + self.patience
         if again := passes and in_time and not any(words in str(error) for words in _MISTAKES):
             time.sleep(_PAUSE)
         return again

@@ -365,6 +365,7 @@ def test_another_user_is_told_which_right_it_lacks(site: Site) -> None:
 @pytest.mark.mounts
 @pytest.mark.proof
 def test_a_container_is_told_which_mount_it_lacks(site: Site) -> None:
+    site.patch.setattr(session.Session, "pause", lambda *_: False)
     hide = f"mount -t tmpfs tmpfs {site.path}"
     as_other([GROUP], refused(Path("/mnt"), "mount the folder of its socket at /mnt"), hide)
     only_socket = f"mount -t tmpfs tmpfs /mnt && touch /mnt/sock && mount --bind {folder_of(site)}/sock /mnt/sock"
