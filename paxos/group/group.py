@@ -188,8 +188,7 @@ class Group:
             self.recovery.restore_newest()
         self.skip_vote.await_decisions()
         for id_, machine in applier.by_id.items():
-            if stop := start_hook(machine)(self.tasks.background.later, partial(self._propose_for, id_)):
-                self.proposals.stops.append(stop)
+            start_hook(machine)(self.tasks.background.later, partial(self._propose_for, id_))
         if manifest is not None and log.formed and manifest.instance > log.chosen:
             # An earlier process of this node has installed this checkpoint, but ended before the log recorded the
             # installation.

@@ -102,7 +102,6 @@ class Proposals(Callers):
         "machines",
         "numbers",
         "slow",
-        "stops",
     )
 
     def __init__(
@@ -135,8 +134,6 @@ class Proposals(Callers):
         self.collector, self.numbers = Collector(shared=not FREE_THREADED), Numbers()
         #: The open batch of calls with keys; see :mod:`paxos.calls.keyed`.
         self.keyed = Collector(shared=not FREE_THREADED)
-        #: A closing node still takes proposals while a ``stop(proposals are under way, the time is up)`` returns True.
-        self.stops: list[Callable[[bool, bool], bool]] = []
         self.machine = next(iter(machines))
         if machines[self.machine].commands_of is None:
             self.submit_one = engine.submit_one

@@ -262,8 +262,12 @@ class StateMachine:
 
     def _paxos_start(
         self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
-    ) -> Callable[[bool, bool], bool] | None:
-        """Gets a timer and a way to propose what only this node sees, for the applying thread. See ``Proposals.stops``, too."""
+    ) -> None:
+        """Gets a timer of the node, and a way to propose what only this node sees. Use both on the applying thread."""
+
+    def _paxos_stop(self, proposing: bool, late: bool) -> bool:
+        """Returns whether a closing node should still take proposals, and ask again. ``proposing``: some are under way."""
+        return False
 
     def _paxos_scrub(self, piece: int) -> Callable[[], int] | None:
         """Returns a function that verifies a piece of the files on any thread, and returns its size. None: no more pieces."""
@@ -396,9 +400,14 @@ def unwrapped(machine: StateMachine) -> StateMachine:
     return getattr(machine, "__wrapped__", machine)
 
 
-def start_hook(machine: StateMachine) -> Callable[..., Callable[[bool, bool], bool] | None]:
+def start_hook(machine: StateMachine) -> Callable[..., None]:
     """Returns the function that a node calls when the group has started."""
     return machine._paxos_start
+
+
+def stop_hook(machine: StateMachine) -> Callable[[bool, bool], bool]:
+    """Returns the function that a closing node calls before it refuses proposals."""
+    return machine._paxos_stop
 
 
 def scrub_hook(machine: StateMachine) -> Callable[[int], Callable[[], int] | None]:

@@ -26,7 +26,7 @@ from paxos.group.group import Group
 from paxos.group.leader_calls import has_majority
 from paxos.group.state import State
 from paxos.logger import logger
-from paxos.machine.statemachine import make_machines
+from paxos.machine.statemachine import make_machines, stop_hook
 from paxos.members.member_table import true_from
 from paxos.node.platform import Platform
 from paxos.system.machines import Machines
@@ -80,7 +80,7 @@ class Closing:
         waits, late = self._now() < self._earliest, self._now() >= self._finish_by
         for group in groups:
             if not group.proposals.closing:
-                if any(stop(bool(group.proposals.waiting), late) for stop in group.proposals.stops):
+                if any(stop_hook(each)(bool(group.proposals.waiting), late) for each in group.applier.by_id.values()):
                     waits = True
                     continue
                 timestamps.save_time(group)

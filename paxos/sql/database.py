@@ -246,26 +246,25 @@ class Database(paxos.Replicated):
 
     def _paxos_start(
         self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
-    ) -> Callable[[bool, bool], bool]:
+    ) -> None:
         def report(each: Watched, present: bool) -> Callable[[], bool]:
             command = Database.renew(each.owner, True) if present else Database.leave(each.owner, each.serial)
             return propose(command.data)
 
-        self._watcher, self._stops_at = Watcher(self._watched, later, report), None
+        self._watcher, self._propose, self._stops_at = Watcher(self._watched, later, report), propose, None
         self._watch()
-        return lambda proposing, late: self._stop(propose, proposing, late)
 
-    def _stop(self, propose: Callable[[bytes], object], proposing: bool, late: bool) -> bool:
+    def _paxos_stop(self, proposing: bool, late: bool) -> bool:
         """Lets short transactions end. Then gives up the places of this node's processes, because nobody will speak for them."""
         if self._stops_at is None:
             self._stops_at = self._state.position
         owners = local_owners(self._folders, {lease.owner: lease.site for lease in self._state.line})
         if not late and (proposing or any(owners.values())):
             return True
-        for owner, present in owners.items():
+        for owner, present in owners.items() if self._watcher else ():
             # A long transaction may outlast the restart.
             if not (present and owner == self._write_lock().holder and self._state.position == self._stops_at):
-                propose(Database.leave(owner).data)
+                self._propose(Database.leave(owner).data)
         return False
 
     def _watched(self) -> tuple[list[str], list[Watched]]:

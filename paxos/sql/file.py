@@ -158,7 +158,9 @@ class File(Pages):
             self._session = Session(self._address, group, timeout=opening.get()[1], **options)
         except PaxosError as error:
             raise _sql_error(f"cannot open the database {group!r} at {self._address}", error, self._address) from error
-        self.interrupt = self._session.interrupt
+
+    def interrupt(self) -> None:
+        self._session.interrupt()
 
     def admit_plain(self, db: sqlite3.Connection) -> None:
         def try_it() -> None:  # no attribute tells check_same_thread. With gevent, this runs in a greenlet.
