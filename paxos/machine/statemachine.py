@@ -269,6 +269,10 @@ class StateMachine:
         """Returns the limits that only this state machine knows; see :mod:`paxos.node.limits`."""
         return ()
 
+    def _paxos_stop(self, proposing: bool, late: bool) -> bool:
+        """Returns whether a closing node should still take proposals, and ask again. ``proposing``: some are under way."""
+        return False
+
     def _paxos_scrub(self, piece: int) -> Callable[[], int] | None:
         """Returns a function that verifies a piece of the files on any thread, and returns its size. None: no more pieces."""
         return None
@@ -408,6 +412,11 @@ def limits_of(machine: StateMachine) -> Sequence[tuple[str, int, int]]:
 def start_hook(machine: StateMachine) -> Callable[..., None]:
     """Returns the function that a node calls when the group has started."""
     return machine._paxos_start
+
+
+def stop_hook(machine: StateMachine) -> Callable[[bool, bool], bool]:
+    """Returns the function that a closing node calls before it refuses proposals."""
+    return machine._paxos_stop
 
 
 def scrub_hook(machine: StateMachine) -> Callable[[int], Callable[[], int] | None]:

@@ -91,7 +91,7 @@ cdef object hooks = None    # see `register`
 cdef const char *FOLDER = b"/var/tmp/"
 cdef const char *SCHEME = b"paxos:"
 cdef const char *JOURNAL_MODES[6]
-JOURNAL_MODES[:] = [b"delete", b"persist", b"off", b"truncate", b"memory", b"wal"]
+JOURNAL_MODES[:] = [b"wal", b"delete", b"persist", b"off", b"truncate", b"memory"]
 
 
 # -- methods with nothing to do
@@ -343,6 +343,7 @@ cdef class Pages:
     cdef readonly int64_t position, size, old_size
     cdef public double trusted_until
     cdef public bint linearizable, stale, ahead, invited
+    cdef bint in_gate, gave_up  # after a failed CREATE, SQLite checks its schema. That must not wait for the node again
     cdef public object reached
     cdef public int lease_file
     cdef public int64_t watermark
@@ -358,7 +359,7 @@ cdef class Pages:
     # What SQLite has cached.
     cdef bint cache_is_old, has_read
     cdef char version[16]   # the part of the header by which SQLite decides whether it keeps its cache
-    cdef int journal_mode   # what the program has asked for
+    cdef int journal_mode   # what the program has asked for. At first WAL, because each database behaves so
 
     @property
     def base(self):
@@ -616,7 +617,8 @@ cdef class Pages:
                 # A pragma without a schema holds for all files, but SQLite shows it only to the main one.
                 if self.connection == NULL or not is_replicated(api.db_filename(self.connection[0], b"main")):
                     return self.call(b"refuse_plain_main")
-                code = self.call(b"start_reading")
+                code = IOERR if self.gave_up else self.call(b"start_reading")
+                self.gave_up = self.in_gate and code == IOERR
             if code == OK and self.invited:
                 self.invited = False
                 code = self.call(b"read_pending")
@@ -701,8 +703,6 @@ cdef class Pages:
                 if strcasecmp(words[2], JOURNAL_MODES[mode]) == 0:
                     self.journal_mode = mode
             answer = JOURNAL_MODES[self.journal_mode]
-            if words[2] == NULL and self.journal_mode == 0:
-                return NOTFOUND
         elif words[2] != NULL and strcasecmp(words[1], b"locking_mode") == 0:
             answer = b"normal"
         elif words[2] != NULL and strcasecmp(words[1], b"page_size") == 0:
@@ -974,8 +974,11 @@ cdef class Gate:
                 if self.main is None:
                     return method(*arguments, **keywords)
                 file = self.main    # a second __init__ replaces it during the call
+                file.in_gate = True
                 return file.summary.run(file, method, arguments, keywords)
             finally:
+                if self.main is not None:
+                    self.main.in_gate = self.main.gave_up = False
                 try:
                     while self.orphans and self.calls == 1:
                         self.orphans.pop()

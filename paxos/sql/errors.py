@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
+
+
+def reason(error: Exception) -> str:
+    """Returns the text of a client's error, for a program that has only its one node."""
+    text = re.sub(r"the thread that applies values did not answer.*", "the node is down or hangs", str(error))
+    return re.sub(r"no node could be reached in time(?=.*(No such file|Connection refused))", "the node is down", text)
 
 
 class _Explained(sqlite3.OperationalError):
