@@ -104,12 +104,23 @@ class Kinds:
         machines = spare or make_machines(factory)
         if not group:
             self._of_first = {*map(id, machines.values())}
-        elif kind == FIRST and self._of_first.intersection(map(id, machines.values())):
-            raise ConfigError(
-                "state_machine= must make a new object in each call, or a copy would overwrite the live state"
-            )
+        elif kind == FIRST:
+            self._check_copy(machines)
         self.check_versions(kind, factory, machines)
         return machines
+
+    def _check_copy(self, machines: Mapping[int, StateMachine]) -> None:
+        """Only ``kinds=`` promises that two states are separate. The first group may have its state in a global, or in a file."""
+        for machine in machines.values():
+            if id(machine) in self._of_first:
+                raise ConfigError(
+                    "state_machine= must make a new object in each call, or a copy would overwrite the live state"
+                )
+            if not machine.restore.__module__.startswith("paxos."):
+                raise ConfigError(
+                    f"{type(machine).__name__} has its own restore(), so a copy might overwrite the live state. If its objects "
+                    "share no data, add it to kinds=, and give --kind. `paxos inspect state --before` needs no copy"
+                )
 
     def check_versions(self, kind: str, factory: StateMachineFactory, machines: Mapping[int, StateMachine]) -> None:
         """Raises ConfigError if new state machines know other versions than this node has reported for their kind."""

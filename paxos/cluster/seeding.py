@@ -106,7 +106,7 @@ class Seeding:
                 f"group {name!r} would be on the nodes {list(wanted)}, but this is node {first.node_id}, and the cluster has "
                 f"the voters {list(members.voters)}. Use one of these nodes, or name others with --voters or voters="
             )
-        now, then = first.agreed.versions, VersionTable(int)
+        now, then = first.agreed.versions, VersionTable(lambda: first.agreed.versions.version_of(kind))
         then.restore(now.rows, now.kinds, now.schemas)
         if not self._table.has_groups(kind):  # its first group may bring new code into force
             founders = [(each.node_id, each.incarnation) for each in members.members if each.node_id in wanted]

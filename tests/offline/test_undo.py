@@ -44,8 +44,10 @@ class Seats(paxos.Replicated):
         return self.owners.get(seat)
 
 
-def opened(path: Path, factory: Any = Seats) -> paxos.SyncNode:
-    return paxos.SyncNode.open(path / "1", node_id=1, cluster=book(1), state_machine=factory, serve=f"unix:{path}/s")
+def opened(path: Path, factory: Any = Seats, **options: Any) -> paxos.SyncNode:
+    return paxos.SyncNode.open(
+        path / "1", node_id=1, cluster=book(1), state_machine=factory, serve=f"unix:{path}/s", **options
+    )
 
 
 def lose_and_copy(node: paxos.SyncNode, path: Path) -> None:
@@ -77,6 +79,34 @@ def test_a_copy_never_gets_the_live_object(tmp_path: Path) -> None:
         with pytest.raises(paxos.ChangeRefused, match="must make a new object"):
             lose_and_copy(node, tmp_path)
         assert node.read(Seats.owner("2B"), timeout=DEADLINE) == "Later"
+
+
+class Shared(paxos.StateMachine):
+    data = bytearray()
+
+    def apply(self, instance: int, value: bytes) -> bytes:
+        self.data[:] = value
+        return b""
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(bytes(self.data))
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.data[:] = reader.read()
+
+
+def test_a_copy_runs_no_restore_that_might_reach_the_live_state(tmp_path: Path) -> None:
+    in_the_tool = type("Shared", (Shared,), {"data": bytearray()})
+    with opened(tmp_path, Shared, mirror=False) as node:
+        node.execute(b"old", timeout=DEADLINE)
+        node.admin.backup(tmp_path / "before")
+        node.execute(b"later", timeout=DEADLINE)
+        with (
+            group_in_backup(tmp_path / "before", "") as source,
+            pytest.raises(paxos.ChangeRefused, match=r"own restore.*--kind"),
+        ):
+            restore_group(source, in_the_tool, "old", at=f"unix:{tmp_path}/s")
+        assert Shared.data == b"later"
 
 
 @pytest.mark.proof
