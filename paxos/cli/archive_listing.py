@@ -16,10 +16,10 @@ from pathlib import Path
 import click
 
 from paxos import ConfigError, PaxosError, UnknownGroup
-from paxos.cli.config_option import app_of, config_options, has_config, revision_of, setting
+from paxos.cli.config_option import app_of, config_options, revision_of, setting
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import json_option
-from paxos.cli.target import Operator, RequestFailed, own_node
+from paxos.cli.target import NotRunning, Operator, RequestFailed, Target, own_node
 from paxos.errors import group_title, listed
 from paxos.offline import ArchiveInfo, StoppedNode, StoredGroup, id_of, list_archive, restore
 from paxos.offline.archive_catalog import choose_cluster, has_cluster
@@ -62,26 +62,27 @@ def print_archive(clusters: Sequence[ArchiveInfo], as_json: bool) -> None:
 def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: bool) -> None:
     """Raises PaxosError if an object is damaged, or a newest state cannot be restored."""
     with refusing(), showing_progress() as progress:
-        running, lacking = _compare_with_node(archive, cluster_id)
+        running, doubt = _compare_with_node(archive, cluster_id)
         if trial:  # it needs one cluster, so ask for that before hours of reading
             cluster_id = choose_cluster(archive, cluster_id or running)
         found = list_archive(archive, cluster_id=cluster_id, verify=True, progress=progress)
     print_archive(found, as_json)
     if any(each.damage for each in found):
         raise PaxosError("the archive is damaged. Make a single backup now: paxos backup create")
-    if lacking:
-        raise PaxosError(
-            f"after {ARRIVES_WITHIN:g} s, the archive is still behind the running cluster in {listed(lacking)}. "
-            "`paxos status` says why. Until it has caught up, make single backups: paxos backup create"
-        )
     if not all(group.current for each in found for group in each.groups):
         raise PaxosError("the archive cannot restore the newest state of each group. `paxos status` says why")
-    click.echo("good: all objects verify", err=True)
+    click.echo("all objects verify", err=True)
     for each in found:
-        verdict = "the archive has all that its node knew as chosen" if each.cluster_id == running else _age(each)
+        verdict = (
+            "the archive has all that the node knew as chosen"
+            if each.cluster_id == running and not doubt
+            else _age(each)
+        )
         click.echo(f"cluster {each.cluster_id}: {verdict}", err=True)
-    if trial:
+    if trial:  # also beside a cluster that is down, because its operator may soon need the restore
         try_restore(archive, cluster_id)
+    if doubt:
+        raise PaxosError(f"{doubt}. `paxos status` says why")
 
 
 def _age(cluster: ArchiveInfo) -> str:
@@ -90,42 +91,54 @@ def _age(cluster: ArchiveInfo) -> str:
     return (f"the newest write is {age} old" if newest else "no writes") + ". Only its nodes know of later writes"
 
 
-def _compare_with_node(archive: str, cluster_id: str | None) -> tuple[str | None, list[str]]:
-    """Returns the cluster of the node in the settings, and the groups whose chosen values do not reach the archive in time."""
+def _compare_with_node(archive: str, cluster_id: str | None) -> tuple[str | None, str]:
+    """Returns the cluster of the node in the settings, and why the archive may lack its writes."""
+    running = None
     try:
-        node = own_node()
-        running, chosen = node.run(_chosen)
+        running = id_of((node := own_node()).run(Operator.signature))
+        if not running or cluster_id not in (None, running):
+            return None, ""
+        lacking = listed([*map(group_title, _lacking(archive, node, running))])
     except (RequestFailed, ConfigError, click.UsageError) as error:
-        why = str(error).partition(". ")[0] if has_config() else "give -c FILE with the settings of a running node"
-        click.echo(f"the archive is not compared with a node: {why}", err=True)
-        return None, []
-    if not running or cluster_id not in (None, running):
-        return None, []
-    begun = time.monotonic()
+        why = str(error).partition(". ")[0]
+        if running or not isinstance(error, NotRunning | click.UsageError):
+            return running, f"the archive may lack writes, because the node cannot say what is chosen: {why}"
+        click.echo(f"the archive is not compared with a node: {why.replace('--at ADDRESS, or ', '')}", err=True)
+        return None, ""
+    return running, lacking and f"after {ARRIVES_WITHIN:g} s, the archive is not known to have all writes of {lacking}"
+
+
+def _lacking(archive: str, node: Target, cluster_id: str) -> list[str]:
+    """Returns the names of the groups whose chosen values do not reach the archive in time."""
+    chosen, begun = node.run(_chosen), time.monotonic()
     while True:
         is_last = time.monotonic() - begun >= ARRIVES_WITHIN
-        if has_cluster(archive, running):
+        if has_cluster(archive, cluster_id):
             unconfirmed = node.run(partial(_unconfirmed, begun))
-            (found,) = list_archive(archive, cluster_id=running)
+            (found,) = list_archive(archive, cluster_id=cluster_id)
             ends = {each.id: each.periods[-1].last for each in found.groups if each.periods}
-            lacking = [name for (id_, name), end in chosen.items() if ends.get(id_, 0) < end or id_ in unconfirmed]
+            living = {0: ""} | {each.id: each.name for each in node.run(Operator.groups)}
+            lacking = [
+                name for id_, name in living.items() if ends.get(id_, 0) < chosen.get(id_, 0) or id_ in unconfirmed
+            ]
             if is_last or not lacking:
-                return running, [*map(group_title, lacking)]
+                return lacking
         elif is_last:
             raise PaxosError(
-                f"the archive has nothing of the running cluster {running}. If that cluster should use it, "
+                f"the archive has nothing of the running cluster {cluster_id}. If that cluster should use it, "
                 "`paxos status` says why. To check another cluster, give --cluster-id"
             )
         time.sleep(ARRIVES_WITHIN / 20)
 
 
-async def _chosen(client: Operator) -> tuple[str, dict[tuple[int, str], int]]:
-    """Returns the id of the cluster, and a chosen watermark for the id and the name of each group."""
-    chosen = {(0, ""): (await client.status()).chosen}
+async def _chosen(client: Operator) -> dict[int, int]:
+    """Returns a chosen watermark for the id of each group. It is 1 for the groups of other nodes."""
+    await client.ask("CATCHUP")  # a node that is cut off may know as little as the archive
+    chosen = {0: (await client.status()).chosen}
     for each in await client.groups():
         with suppress(UnknownGroup):  # it has just been dropped
-            chosen[each.id, each.name] = 1 if each.instance is None else (await client.group(each.name).status()).chosen
-    return id_of(await client.signature()), chosen
+            chosen[each.id] = 1 if each.instance is None else (await client.group(each.name).status()).chosen
+    return chosen
 
 
 async def _unconfirmed(begun: float, client: Operator) -> set[int]:

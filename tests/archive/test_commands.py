@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ import pytest
 import paxos
 from archives import Notes
 from paxos.archive.stores import Folder
-from paxos.cli import archive_listing, main
+from paxos.cli import archive_listing, main, target
 from paxos.errors import group_title
 from paxos.offline import list_archive
 from paxos.signatures import age_of, id_of
@@ -139,14 +140,25 @@ def test_verify_fails_while_the_archive_lacks_chosen_writes(
         writer = other.group(group) if group == "elsewhere" else node.group(group) if group else node
         writer.execute(Notes.add(1))
         tool("inspect verify archive")
-        assert "has all that its node knew" in tool.err
+        assert "has all that the node knew" in tool.err
         with monkeypatch.context() as outage:
             outage.setattr(Folder, "put", refuse)
             outage.setattr(archive_listing, "ARRIVES_WITHIN", 3)
             writer.execute(Notes.add(2))
             tool("inspect verify --trial", 1)
-            assert group_title(group) in tool.err.partition("still behind")[2]
+            assert group_title(group) in tool.err.partition("not known to have")[2]
         tool("inspect verify --trial")
+        if not group:
+            other.close()
+            tool("inspect verify --trial", 1)
+            assert re.search("(?s)trial restore has succeeded.*cannot say what is chosen", tool.err)
+
+
+def test_verify_fails_beside_a_node_that_hangs(tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(target, "PATIENCE", 0.02)
+    with socket.create_server("node.sock", family=socket.AF_UNIX):
+        tool("inspect verify archive", 1)
+    assert "cannot say what is chosen" in tool.err
 
 
 def test_verify_fails_if_only_an_older_cluster_is_archived(
