@@ -51,7 +51,7 @@ _FEWER_CLIENTS: Final = "Use fewer clients and shorter timeouts. Later calls fre
 LIMITS: Final = {
     "callers": f"the group refuses new clients. {_FEWER_CLIENTS}",
     "database-bytes": f"this node has no room for larger databases, because {WHY_LITTLE_ROOM}. "
-    "Enlarge the volume, or delete rows and run VACUUM",
+    "Enlarge the volume, or delete rows in small transactions, and run VACUUM. Later checkpoints then free more room",
     "groups": "the cluster refuses new groups. Drop those that you do not need",
     "inodes": "the node can make no files. Enlarge the volume, or delete files outside the data directory",
     "keys": "the group refuses new keys of execute(). Raise the limit with admin.set_key_limit(); a key takes 76 bytes "

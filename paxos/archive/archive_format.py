@@ -291,7 +291,9 @@ class ClusterArchive:
             raise unknown_version(f"{self.store.place}/{full}", version, VERSION)
         if encrypted != (self._cipher is not None):
             advice = "encrypted: add ?key=FILE to its URL" if encrypted else "not encrypted: a key needs a new place"
-            raise StorageError(f"the archive {self.store.place} is {advice}")
+            # A node with the wrong URL may have begun at the same time as the others. Its identity has no data.
+            odd = f". If the other URL fails as well, delete {full}" * name.startswith("identities/")
+            raise StorageError(f"the archive {self.store.place} is {advice}{odd}")
         try:
             if self._cipher is not None:
                 record = self._cipher.decrypt(record, f"{full} {number}")

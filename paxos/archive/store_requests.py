@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from paxos.archive.archive_format import Archive, ClusterArchive
+from paxos.archive.stores import Folder
 from paxos.archive.uploaders import Uploaders
 from paxos.errors import StorageError
 from paxos.group.group import Group
@@ -42,7 +43,7 @@ class Requests:
         self._first = first
         self._schemas: Schemas | None = None  # the last ones that this process has uploaded
         self._numbers = itertools.count()
-        self.window = archive.window
+        self.window, self.is_folder = archive.window, isinstance(archive.store, Folder)
         #: The error of each request that has raised the alarm, and is still repeated.
         self.failing: dict[object, str] = {}
         #: The errors of the deletions since the last audit began.

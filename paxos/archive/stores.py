@@ -39,7 +39,7 @@ CLIENT_OPTIONS: Final = (
 )
 # obstore has one class for most errors, so only their texts tell them apart.
 _TRANSIENT: Final = re.compile(
-    r"status code: (408|429|5(?!01))|HTTP error: (?!builder)(?!.*kind: InvalidData)", re.DOTALL
+    r"status code: (408|429|5(?!01))|<Code>RequestTimeout<|HTTP error: (?!builder)(?!.*kind: InvalidData)", re.DOTALL
 )
 _NO_CREDENTIALS: Final = re.compile(
     r"/latest/(api/token|meta-data/)|/computeMetadata/|/metadata/identity/|Missing (AccessKeyId|SecretAccessKey)"
@@ -268,7 +268,7 @@ def _explained(error: str) -> str:
     for name, value in os.environ.items():
         if len(value) > 3 and re.match("(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN)", name):
             error = error.replace(value, f"${name}")
-    text = re.sub(r"(status code: [^:]*).*", r"\1", re.split(r"[<{\n]", error)[0])
+    text = re.sub(r"(status code: [^:]*).*", r"\1", re.split(r'[<{\n]|: string "', error)[0])
     text = re.sub(r"\?\S*|(?<=//)[^/\s]*@| in [\d.]+.?s\b.*?(?= - )", "", text)
     cause = re.search(r"(?<=<Code>)\w+(?=</Code>)|ConnectionRefused|InvalidCertificate|TimedOut|dns error", error)
     message = re.search(r"(?<=<Message>)[^<\x00-\x1f]{1,300}", error)

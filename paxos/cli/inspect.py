@@ -232,7 +232,7 @@ Examples:
 @app_option
 @click.option("--command", "names", metavar="NAME", multiple=True,
               help="Only commands with this name, such as pay or Shop.pay, in any case. You may repeat this.")  # fmt: skip
-@click.option("--text", default="", help="Only commands that contain this text, as they are printed.")
+@click.option("--text", default="", help="Only commands that contain this text as printed, in any case.")
 @click.option("--from", "first", metavar="MOMENT", callback=parsed(parse_moment),
               help="The first instance, or a time such as 2026-12-27T09:14:03Z or '90m ago'.")  # fmt: skip
 @click.option("--to", "last", metavar="MOMENT", callback=parsed(parse_moment), help="The last instance, or a time.")
@@ -270,7 +270,7 @@ def history_(
             if wanted and (entry.command or "").lower() not in wanted:
                 continue
             undecoded |= entry.command is not None and entry.arguments is None
-            if text in (call := _call(entry)):
+            if text.lower() in (call := _call(entry)).lower():
                 click.echo(_line(entry, call, as_json), out)
                 if (count := count + 1) == limit:
                     break

@@ -123,7 +123,7 @@ def _limits(members: list[dict[str, Any]], every: bool) -> Iterator[str]:
     if rows:
         yield from ["", *columns([["limit", "full", "used", "allowed", "fullest at"], *rows.values()])]
     if "database-bytes" in rows:
-        yield f"note: databases get no more, because {WHY_LITTLE_ROOM}"
+        yield f"note: databases may use less than the disk has free, because {WHY_LITTLE_ROOM}"
 
 
 def _slow(slow: list[dict[str, str]], most: int | None) -> Iterator[str]:

@@ -172,7 +172,7 @@ class _Shared:
                     f"the transaction has yet to {verb} {pages * PAGE:,} bytes, but the nodes have room for {room:,}. "
                     f"This database can have about {(status.stored_bytes + status.room_to_grow) >> 20:,} MiB, because "
                     f"{WHY_LITTLE_ROOM}. Enlarge the volumes, or delete rows in small transactions. "
-                    "After PRAGMA secure_delete=fast, a DELETE or a DROP needs little room"
+                    "After PRAGMA secure_delete=fast, a DROP or a DELETE of adjacent rows needs little room"
                 )
 
     def _find(self, path: str) -> str | None:
@@ -297,9 +297,7 @@ class Session:
         #: The chain whose pending pages this connection reads.
         self.chain: Chain | None = None
         self.patience, self._interrupted_at = max(_PATIENCE, timeout), 0.0
-        # A node that is down has no socket, but it leaves the folder.
-        is_wrong = address.startswith("unix:/") and not os.path.isdir(os.path.dirname(address.removeprefix("unix:")))
-        self._shared = self._find() if is_wrong else self._patiently(self._find)
+        self._shared = self._patiently(self._find)
 
     def interrupt(self) -> None:
         self._interrupted_at = time.monotonic()

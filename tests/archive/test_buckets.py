@@ -107,6 +107,11 @@ def test_an_error_has_the_code_and_the_message_once(url: str, proxy: Proxy) -> N
     assert str(raised.value).count("400 Bad Request: Bad: ... needs x-amz-server-side-encryption") == 1
 
 
+def test_an_answer_that_repeats_the_request_is_not_quoted() -> None:
+    error = 'Generic S3 error: Got invalid list response: invalid type: string "authorization: Signature=554eb4", expected struct'
+    assert stores._explained(error).endswith("invalid type")
+
+
 def test_missing_credentials_are_called_so_at_once(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_METADATA_ENDPOINT", "http://127.0.0.1:1")
     for name in "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY":

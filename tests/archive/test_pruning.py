@@ -115,3 +115,12 @@ async def test_a_group_without_snapshots_keeps_only_its_own_values(sim: Archivin
     assert "has no snapshot()" in alarm.text
     assert notes_in(sim.archive) == [*range(6)]
     assert notes_in(sim.archive, "plain", factory=NoSnapshots) == [b"x"] * 6
+
+
+@pytest.mark.proof
+@scene(factory=NoSnapshots, window=WINDOW, nodes=1)
+async def test_a_folder_raises_no_alarm_that_cannot_end(sim: Archiving) -> None:
+    sim.cluster.replicas[0].runtime.archiver._requests.is_folder = True
+    await sim.node(1).propose(b"x")
+    await sim.sleep(2 * WINDOW)
+    assert not sim.causes()
