@@ -1,4 +1,4 @@
-"""A part of the workload ``service``: a tenant comes back under a new name, during the faults (rule 73)."""
+"""A part of the workload ``service``: a group comes back under a new name, during the faults (rule 73)."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def bring_back(
     repeat: Callable[[str, Callable[[], Awaitable[Any]]], Awaitable[Any]],
     hits: Counter[str],
 ) -> None:
-    """Restores some of the ``groups``, judges them, and drops them again. The first of them is no tenant."""
+    """Restores some of the ``groups``, judges them, and drops them again."""
 
     async def drop() -> None:
         with suppress(UnknownGroup):
@@ -66,24 +66,25 @@ async def bring_back(
 
     while sim.now + (pause := dice.expovariate(8 / sim.seconds)) < sim.seconds:
         await asyncio.sleep(pause)
-        if groups[1:]:
-            try:
-                await _restore(sim, dice.choice(list(sim.code)), dice.choice(groups[1:]), hits)
-            except (PaxosError, OSError) as error:
-                hits[f"bringing back ended with {type(error).__name__}"] += 1
-            await repeat("the drop of the restored group", drop)
+        try:
+            await _restore(sim, dice.choice(list(sim.code)), dice.choice(groups), hits)
+        except (PaxosError, OSError) as error:
+            hits[f"bringing back ended with {type(error).__name__}"] += 1
+        await repeat("the drop of the restored group", drop)
 
 
 async def _restore(sim: ServiceCluster, node: int, name: str, hits: Counter[str]) -> None:
-    old = sim.node(node).group(name)
+    old = sim.node(node).group(name) if name else sim.node(node)
     await asyncio.wait_for(old.admin.checkpoint(), 2)  # this one may have been under way already
     least = await old.read(AnyLedger.length(), timeout=1)
     await asyncio.wait_for(old.admin.checkpoint(), 2)
     with newest_checkpoint(sim, node, name) as source:
         history, _ = await old.read(AnyLedger.state(), timeout=1)
         async with await sim.connect(node, timeout=1) as client:
-            made = await GroupRestore(partial(call, client), source, NAME).run(sim._kinds[node][source.kind], timeout=5)
+            factory = sim._kinds[node][source.kind] if name else sim._factories[node]
+            made = await GroupRestore(partial(call, client), source, NAME).run(factory, timeout=5)
     hits["groups brought back"] += 1
+    hits["first groups brought back"] += not name
     state = None
     for each in sim.nodes:
         with suppress(PaxosError):

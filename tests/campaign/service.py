@@ -626,7 +626,7 @@ class Service:
     # -- the operator
 
     async def _bring_back(self) -> None:
-        """In a third of the runs, brings the last checkpoint of a tenant back under a new name (rule 73)."""
+        """In a third of the runs, brings the last checkpoint of a group back under a new name (rule 73)."""
         sim, dice = self._sim, random.Random(f"bring back {self._sim.seed}")
         if dice.random() < 1 / 3:
             await bring_back(sim, dice, self.groups, partial(self._repeat, FIRST), self.hits)
