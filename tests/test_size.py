@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 122_956,
+    "lines in the package": 122_995,
     "lines in testing/": 8_192,
-    "lines in cli/": 6_516,
-    "tokens of code": 861_733,
+    "lines in cli/": 6_537,
+    "tokens of code": 862_039,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,
@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
     "private words in identifiers": 184,
-    "words in docs": 109_950,
+    "words in docs": 110_099,
     "pages in docs": 53,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.

@@ -16,10 +16,10 @@ from pathlib import Path
 import click
 
 from paxos import ConfigError, PaxosError, UnknownGroup
-from paxos.cli.config_option import app_of, config_options, revision_of, setting
+from paxos.cli.config_option import app_of, config_options, revision_of, setting, settings
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import json_option
-from paxos.cli.target import NotRunning, Operator, RequestFailed, Target, own_node
+from paxos.cli.target import PATIENCE, NotRunning, Operator, RequestFailed, Target, own_node
 from paxos.errors import group_title, listed
 from paxos.offline import ArchiveInfo, StoppedNode, StoredGroup, id_of, list_archive, restore
 from paxos.offline.archive_catalog import choose_cluster, has_cluster
@@ -82,7 +82,7 @@ def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: b
     if trial:  # also beside a cluster that is down, because its operator may soon need the restore
         try_restore(archive, cluster_id)
     if doubt:
-        raise PaxosError(f"{doubt}. `paxos status` says why")
+        raise PaxosError(doubt)
 
 
 def _age(cluster: ArchiveInfo) -> str:
@@ -95,17 +95,21 @@ def _compare_with_node(archive: str, cluster_id: str | None) -> tuple[str | None
     """Returns the cluster of the node in the settings, and why the archive may lack its writes."""
     running = None
     try:
+        if not (settings().path or settings().options.get("serve")):
+            raise NotRunning("give -c FILE with the settings of one")
         running = id_of((node := own_node()).run(Operator.signature))
         if not running or cluster_id not in (None, running):
             return None, ""
         lacking = listed([*map(group_title, _lacking(archive, node, running))])
     except (RequestFailed, ConfigError, click.UsageError) as error:
-        why = str(error).partition(". ")[0]
-        if running or not isinstance(error, NotRunning | click.UsageError):
-            return running, f"the archive may lack writes, because the node cannot say what is chosen: {why}"
-        click.echo(f"the archive is not compared with a node: {why.replace('--at ADDRESS, or ', '')}", err=True)
+        if running or not isinstance(error, NotRunning):
+            return running, f"the archive may lack writes, because the node cannot say what is chosen: {error}"
+        click.echo(f"the archive is not compared with a node: {str(error).partition('. ')[0]}", err=True)
         return None, ""
-    return running, lacking and f"after {ARRIVES_WITHIN:g} s, the archive is not known to have all writes of {lacking}"
+    doubt = (
+        f"after {ARRIVES_WITHIN:g} s, the archive is not known to have all writes of {lacking}. `paxos status` says why"
+    )
+    return running, doubt if lacking else ""
 
 
 def _lacking(archive: str, node: Target, cluster_id: str) -> list[str]:
@@ -136,8 +140,11 @@ async def _chosen(client: Operator) -> dict[int, int]:
     await client.ask("CATCHUP")  # a node that is cut off may know as little as the archive
     chosen = {0: (await client.status()).chosen}
     for each in await client.groups():
-        with suppress(UnknownGroup):  # it has just been dropped
-            chosen[each.id] = 1 if each.instance is None else (await client.group(each.name).status()).chosen
+        chosen[each.id], group = 1, client.group(each.name)
+        if each.instance is not None:
+            with suppress(UnknownGroup):  # it has just been dropped
+                await group.wait_ready(PATIENCE)  # it may lack a majority, although the first group has one
+                chosen[each.id] = (await group.status()).chosen
     return chosen
 
 

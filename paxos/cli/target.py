@@ -175,8 +175,9 @@ def at_option(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def own_node() -> Target:
-    """Returns the node of the settings, with the login that they have. Raises UsageError."""
-    return _target(None, None, None, None, None, None)
+    """Returns the node of the settings, with their login or that in the environment. Raises UsageError."""
+    user, *files = (os.environ.get(f"PAXOS_{name.upper()}") or None for name in _OPTIONS)
+    return _target(None, user, *(Path(file) if file else None for file in files))
 
 
 def _target(

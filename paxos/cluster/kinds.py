@@ -28,6 +28,12 @@ def _classes(factory: object) -> list[type[StateMachine] | None]:
     return [factory if isinstance(factory, type) and issubclass(factory, StateMachine) else None]
 
 
+def _data_of(machines: Mapping[int, StateMachine]) -> set[int]:
+    """Returns the id() of these objects, and of the containers in their attributes."""
+    values = [value for machine in machines.values() for value in [*getattr(machine, "__dict__", {}).values()]]
+    return {*map(id, machines.values()), *(id(value) for value in values if isinstance(value, list | dict | set))}
+
+
 class Kinds:
     """The arguments ``state_machine`` and ``kinds`` of :meth:`paxos.Node.open`. Raises ConfigError if they are not valid."""
 
@@ -44,7 +50,7 @@ class Kinds:
         #: The schemas of each kind; see :meth:`learn`. None: the factory has raised an exception.
         self.codes: dict[str, Code | None] = dict.fromkeys(named)
         self._spare: dict[str, dict[int, StateMachine]] = {}
-        self._of_first: set[int] = set()  # the id() of each state machine of the first group
+        self._of_first: dict[int, StateMachine] = {}
 
     def learn_all(self) -> None:
         """Finds out the schemas of all kinds. Raises ConfigError if a typed class has a mistake."""
@@ -103,24 +109,14 @@ class Kinds:
         spare = self._spare.pop(kind, None) if factory is self._factories.get(kind) else None
         machines = spare or make_machines(factory)
         if not group:
-            self._of_first = {*map(id, machines.values())}
-        elif kind == FIRST:
-            self._check_copy(machines)
+            self._of_first = machines
+        elif kind == FIRST and _data_of(machines) & _data_of(self._of_first):
+            raise ConfigError(
+                "state_machine= must make a new object in each call, with its own lists, dicts and sets. Otherwise a copy "
+                "might overwrite the live state"
+            )
         self.check_versions(kind, factory, machines)
         return machines
-
-    def _check_copy(self, machines: Mapping[int, StateMachine]) -> None:
-        """Only ``kinds=`` promises that two states are separate. The first group may have its state in a global, or in a file."""
-        for machine in machines.values():
-            if id(machine) in self._of_first:
-                raise ConfigError(
-                    "state_machine= must make a new object in each call, or a copy would overwrite the live state"
-                )
-            if not machine.restore.__module__.startswith("paxos."):
-                raise ConfigError(
-                    f"{type(machine).__name__} has its own restore(), so a copy might overwrite the live state. If its objects "
-                    "share no data, add it to kinds=, and give --kind. `paxos inspect state --before` needs no copy"
-                )
 
     def check_versions(self, kind: str, factory: StateMachineFactory, machines: Mapping[int, StateMachine]) -> None:
         """Raises ConfigError if new state machines know other versions than this node has reported for their kind."""

@@ -22,6 +22,7 @@ from paxos.checkpoints.checkpoint import CheckpointReceiver, Manifest
 from paxos.cluster.groups import Groups
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, StorageError
 from paxos.group.group import Group
+from paxos.machine.statemachine import unwrapped
 from paxos.system.deploy.schemas import Schemas, with_leave
 from paxos.system.deploy.version_table import VersionTable
 from paxos.system.group_names import checked_name
@@ -91,6 +92,13 @@ class Seeding:
         first = self._first
         if kind not in self._kinds:
             raise ConfigError(f"this node does not know the kind {kind!r}, only {[*self._kinds[1:]]}; add it to kinds=")
+        # Only kinds= promises separate states. The first group may have its state in a global, or in a file.
+        for machine in () if kind else map(unwrapped, first.applier.by_id.values()):
+            if not machine.restore.__module__.startswith("paxos."):
+                raise ConfigError(
+                    f"{type(machine).__name__} has its own restore(), so a copy might overwrite the live state. If its objects "
+                    "share no data and no files, add it to kinds=, and give --kind"
+                )
         async for _ in self._tasks.attempts(deadline, first=0.02):
             if self._table.kinds.get(first.node_id) == self._kinds:  # a node reports its code before its kinds
                 break

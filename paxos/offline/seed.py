@@ -108,9 +108,9 @@ class GroupRestore:
     async def run(self, factory: StateMachineFactory, revision: int = 0, timeout: float = 3600) -> RestoredGroup:
         """See :func:`restore_group`."""
         source, report = self._source, Rehearsal(self._source.name)
-        if not has_checkpoints(machines_of(factory)):
-            raise ConfigError(f"{group_title(source.name)} cannot be brought back: give it snapshot() and restore()")
         plan = msgspec.json.decode(await self._call("PLANRESTORE", PATIENCE, **self._place), type=Plan)
+        if not has_checkpoints(machines_of(factory)):  # only now, because the node may refuse a second object
+            raise ConfigError(f"{group_title(source.name)} cannot be brought back: give it snapshot() and restore()")
         with scratch_files() as files, replayed(source, factory, revision, None, report) as copy:
             store, end = CheckpointStore(files), copy.next
             if source.row is not None and end < source.row.start:

@@ -154,6 +154,14 @@ def test_verify_fails_while_the_archive_lacks_chosen_writes(
             assert re.search("(?s)trial restore has succeeded.*cannot say what is chosen", tool.err)
 
 
+def test_verify_needs_the_id_to_look_for_its_node(tool: Tool) -> None:
+    Path("node.toml").write_text(SETTINGS + 'path = "data/{node_id}"')
+    tool("inspect verify archive", 1)
+    assert "node_id" in tool.err
+    tool("inspect verify archive --node-id 1")
+    assert main(["inspect", "verify", "archive"]) == 0
+
+
 def test_verify_fails_beside_a_node_that_hangs(tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(target, "PATIENCE", 0.02)
     with socket.create_server("node.sock", family=socket.AF_UNIX):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import re
 import shlex
 from pathlib import Path
@@ -73,9 +74,10 @@ def test_a_class_gets_its_rows_back_without_kinds(tmp_path: Path) -> None:
             assert node.group("old").read(Seats.owner("2B"), timeout=DEADLINE) == "Bob"
 
 
-def test_a_copy_never_gets_the_live_object(tmp_path: Path) -> None:
+@pytest.mark.parametrize("made_from", [lambda live: live, copy.copy], ids=["object", "dict"])
+def test_a_copy_never_gets_the_live_data(tmp_path: Path, made_from: Any) -> None:
     live = Seats()
-    with opened(tmp_path, lambda: live) as node:
+    with opened(tmp_path, lambda: made_from(live)) as node:
         with pytest.raises(paxos.ChangeRefused, match="must make a new object"):
             lose_and_copy(node, tmp_path)
         assert node.read(Seats.owner("2B"), timeout=DEADLINE) == "Later"
@@ -96,16 +98,15 @@ class Shared(paxos.StateMachine):
 
 
 def test_a_copy_runs_no_restore_that_might_reach_the_live_state(tmp_path: Path) -> None:
-    in_the_tool = type("Shared", (Shared,), {"data": bytearray()})
     with opened(tmp_path, Shared, mirror=False) as node:
         node.execute(b"old", timeout=DEADLINE)
         node.admin.backup(tmp_path / "before")
         node.execute(b"later", timeout=DEADLINE)
         with (
             group_in_backup(tmp_path / "before", "") as source,
-            pytest.raises(paxos.ChangeRefused, match=r"own restore.*--kind"),
+            pytest.raises(paxos.ConfigError, match=r"own restore.*--kind"),
         ):
-            restore_group(source, in_the_tool, "old", at=f"unix:{tmp_path}/s")
+            restore_group(source, Shared, "old", at=f"unix:{tmp_path}/s")
         assert Shared.data == b"later"
 
 
