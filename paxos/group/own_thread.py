@@ -48,6 +48,8 @@ LONG: Final = 0.1
 DEFERRED_BYTES: Final = 16 << 20
 #: Each event counts as this many bytes, in addition to its values.
 EVENT_BYTES: Final = 4096
+#: After a restore, the applying thread handles this number of waiting events before it does other work.
+AFTER_RESTORE = 256
 #: Within ``stuck_limit``, the progress of a restore is measured at most this many times.
 LOOKS: Final = 10
 
@@ -341,3 +343,24 @@ class StoringApplier(ThreadApplier):
     own_thread = False
     run = Applier.run
     apply = Applier.apply
+    _behind = False  # whether `admit` gives the waiting events in pieces
+
+    def admit(self, events: Sequence[Event]) -> Sequence[Event]:
+        """Hours of values may have arrived during a restore. Applied at once, they would block the node."""
+        if self._behind and not (self._deferred or self.applying):
+            self._behind = False
+            self._end_pause()
+        most, admitted = len(events) + AFTER_RESTORE, super().admit(events)
+        if len(admitted) > most and not (self.applying or self.suspended):
+            admitted, self._deferred, self._behind = admitted[:most], [*admitted[most:]], True
+        if self._behind and not self.applying:
+            self._engine.poke()
+        return admitted
+
+    def open_fast_path(self) -> None:
+        if not self._behind:
+            super().open_fast_path()
+
+    def _end_pause(self) -> None:
+        if not self._behind or self.state.hangs:
+            super()._end_pause()

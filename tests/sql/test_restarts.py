@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import shutil
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -14,6 +16,8 @@ import paxos
 from bare_database import Stage
 from nodes import DEADLINE
 from paxos.api.waiting import STUCK
+from paxos.group import own_thread
+from paxos.group.own_thread import StoringApplier
 from paxos.node import last_checkpoints
 from paxos.sql import MayBeCommitted, NotCommitted, Unavailable
 from process_cluster import wait_until
@@ -107,3 +111,36 @@ def test_a_stopping_node_lets_a_transaction_end_and_no_other_begin(site: Site) -
         closed.result()
     site.start()
     assert (site.write_lock().holder, site.position()) == (0, 1)
+
+
+def test_the_commits_after_a_restored_checkpoint_are_applied_in_pieces(site: Site) -> None:
+    def restore_late(applier: StoringApplier, work: Any, *others: Any) -> None:
+        def late() -> object:
+            wait_until(lambda: len(applier._deferred) > 20, "commits wait for the restore")
+            return work()
+
+        run_apart(applier, late, *others)
+
+    def count(applier: StoringApplier, events: Any) -> Any:
+        admitted = admit(applier, events)
+        pieces.append(len(admitted) - len(events))
+        return admitted
+
+    db, pieces, run_apart, admit = site.connect(), [0], StoringApplier.run_apart, StoringApplier.admit
+    db.execute("create table t (x)")
+    site.node.group("shop").admin.checkpoint()
+    for _ in range(40):
+        db.execute("insert into t values (1)")
+    store = Path(site.session().locate(False).path)
+    site.node.close()
+    shutil.rmtree(store.parent)
+    site.patch.setattr(own_thread, "AFTER_RESTORE", 4)
+    site.patch.setattr(
+        own_thread, "DEFERRED_BYTES", 25 * own_thread.EVENT_BYTES
+    )  # so the engine pauses, and must go on
+    site.patch.setattr(StoringApplier, "run_apart", restore_late)
+    site.patch.setattr(StoringApplier, "admit", count)
+    site.start()
+    db.execute("insert into t values (1)")
+    assert db.execute("select count(*) from t").fetchall() == [(41,)]
+    assert max(pieces) == 4
