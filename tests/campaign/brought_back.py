@@ -82,6 +82,7 @@ async def _restore(sim: ServiceCluster, node: int, name: str, hits: Counter[str]
         history, _ = await old.read(AnyLedger.state(), timeout=1)
         async with await sim.connect(node, timeout=1) as client:
             factory = sim._kinds[node][source.kind] if name else sim._factories[node]
+            assert factory is not None
             made = await GroupRestore(partial(call, client), source, NAME).run(factory, timeout=5)
     hits["groups brought back"] += 1
     hits["first groups brought back"] += not name
