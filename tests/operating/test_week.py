@@ -109,6 +109,7 @@ def test_a_week(tmp_path: Path, seed: int) -> None:
         for day in (the_launch, *days, the_loss_of_all_machines):
             print(f"===== {time.strftime('%X')} {day.__name__}")
             day(week)
+            week.avoided = None
             week.evening()
 
 
@@ -235,9 +236,8 @@ def a_wrong_delete(week: Week) -> None:
 
     machine = week.some_machine()
     search = f"paxos inspect history -c node.toml --group shop --text 'DELETE shop_order' --from {earlier}"
-    delete = wait_until(lambda: machine.run(search), "the history has the DELETE").partition(".")[
-        0
-    ]  # the archive may lag
+    found = wait_until(lambda: machine.run(search), "the history has the DELETE")  # the archive may lag
+    delete = found.partition(".")[0]
     machine.run(f"paxos sql export shop old.sqlite3 -c node.toml --before {delete}")
     missing = "select * from old.shop_order where id not in (select id from shop_order)"
     machine.run(f"paxos sql shop -c node.toml \"attach 'old.sqlite3' as old; insert into shop_order {missing}\"")
@@ -274,6 +274,8 @@ def the_loss_of_all_machines(week: Week) -> None:
 
 class Week:
     """The machines, the operator's desk, and the customers. These keep the class of the first release all week."""
+
+    avoided: Machine | None = None
 
     def __init__(
         self, source: Project, machines: list[Machine], chance: random.Random, cleanup: contextlib.ExitStack
@@ -319,7 +321,10 @@ class Week:
             return None
 
     def order(self, key: str) -> int | None:
-        answer = request(random.choice(self.machines).web_port, "PUT", f"/orders/{key}")
+        """Avoids the machine that has failed last, as a load balancer does. A request there may wait 20 s for its node."""
+        machine = random.choice([each for each in self.machines if each is not self.avoided])
+        if not (answer := request(machine.web_port, "PUT", f"/orders/{key}")):
+            self.avoided = machine
         return json.loads(answer)["seat"] if answer else None
 
     def serve_customers(self, writes: int = 3) -> None:
