@@ -252,7 +252,7 @@ VFS: Final[tuple[Mutant, ...]] = (
         "sql/file.py:_wait_for_store",
         "sqlite3.SQLITE_BUSY, sqlite3.SQLITE_CANTOPEN",
         "sqlite3.SQLITE_CANTOPEN",
-        hunt="test sql/test_calls.py::test_a_reader_waits_five_seconds_for_its_node_or_its_store",
+        hunt="test sql/test_calls.py::test_a_reader_waits_twenty_seconds_for_its_node_or_its_store",
     ),
     Mutant(
         "sql-child-unlocks-its-parent",

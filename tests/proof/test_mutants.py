@@ -114,6 +114,12 @@ def test_hunters_find_nothing_in_the_real_code_with_the_likely_seeds(how: str, m
         assert main([*how.split(), str(seed), str(seed + 1)]) == 0
 
 
+def test_the_tests_that_hunt_mutants_exist() -> None:
+    """Otherwise only ``make nightly`` would notice that such a test has a new name."""
+    named = {each for mutant in MUTANTS for each in re.findall(r"([\w/]+\.py)::(\w+)", mutant.hunt)}
+    assert not [(file, name) for file, name in named if f"{name}(" not in (TOP / "tests" / file).read_text()]
+
+
 def test_every_mutant_fits_the_sources() -> None:
     """This test compiles nothing, so it runs with all other tests.
 
