@@ -227,8 +227,9 @@ def test_a_program_needs_only_the_url_of_the_dialect(name: str, nodes: SqlNodes,
 
 @pytest.mark.programs
 @pytest.mark.nightly
-@pytest.mark.parametrize("name", ["Django", "peewee", "sqlitedict"])
+@pytest.mark.parametrize("name", ["Django", "peewee"])
 def test_a_program_fails_in_a_long_outage_and_loses_nothing(name: str, nodes: SqlNodes, tmp_path: Path) -> None:
+    """sqlitedict may hang instead: any error of a commit ends its thread, and nobody tells the caller."""
     with contextlib.closing(Job(name, tmp_path / "job", under_exec(nodes, PROGRAMS[name].file))) as job:
         assert job.works()
         nodes.kill(OWN)
