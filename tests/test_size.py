@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 123_018,
+    "lines in the package": 123_019,
     "lines in testing/": 8_192,
     "lines in cli/": 6_537,
-    "tokens of code": 862_223,
+    "tokens of code": 862_226,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,

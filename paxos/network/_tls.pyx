@@ -31,6 +31,7 @@ from paxos.network.obstacles import explain
 
 # The sentences of the status, for the log. These are copies, because the thread of an engine may outlive Python.
 cdef const char *SENTENCES[OBSTACLE_OWN_EXPIRED + 1]
+cdef int cause
 for cause in (OBSTACLE_EXPIRED, OBSTACLE_NOT_YET_VALID, OBSTACLE_OWN_EXPIRED):
     SENTENCES[cause] = strdup(". ".join(explain("this node", cause)).encode())
 

@@ -10,7 +10,7 @@ import sqlite3
 import threading
 import weakref
 
-from paxos.sql.protocol import UNKNOWN
+from paxos.sql import protocol
 
 cimport cython
 from cpython.exc cimport PyErr_Fetch, PyErr_Restore
@@ -254,7 +254,7 @@ cdef class Summary:
 
     def names(self):
         names = {*self.noted, *(self.running or ())}
-        return names if names and not self.incomplete else names | {UNKNOWN}
+        return names if names and not self.incomplete else names | {protocol.UNKNOWN}
 
     def authorize(self, callback, action, *arguments):
         if action in ACTIONS:
