@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
     "private words in identifiers": 184,
-    "words in docs": 110_099,
+    "words in docs": 110_094,
     "pages in docs": 53,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
