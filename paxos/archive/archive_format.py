@@ -335,7 +335,7 @@ class ClusterArchive:
     # -- the kinds of objects
 
     def identities(self, damage: list[str] | None = None) -> dict[int, str]:
-        """Returns the numbers that name only this archive, with their signature. Without ``damage``, damage raises."""
+        """Returns the numbers that name only this archive, with their signature. Raises unless ``damage`` is given."""
         noted = [] if damage is None else damage
         found = {number: signature for signature, number in self._heads("identities", tuple[str, int], noted).values()}
         if noted and damage is None:

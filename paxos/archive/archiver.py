@@ -263,7 +263,7 @@ class Archiver:
         self._uploaders.tell()
         self._checkpoints.consider(self.backlog.groups)
         await self._find_gaps(suspects)
-        with suppress(StorageError):  # as above
+        with suppress(StorageError):  # the audit repeats it, and reports a failure
             await self._checkpoints.renew()
 
     def _note_all(self, coverage: dict[int, Coverage]) -> set[int]:
