@@ -8,8 +8,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["Mutation", "mutations", "with_probes"]
+__all__ = ["PROBES", "PROBE_BYTES", "Mutation", "mutations", "with_probes"]
 
+PROBES: Final = "MUTANT_PROBES"  # the environment variable that names the file of `with_probes`
+PROBE_BYTES: Final = 1 << 18  # the size of that file: more than the package has lines
+# The name is a builtin, because the library checks which global names a command uses.
+_OPENING: Final = f"""
+import builtins, mmap, os
+if not hasattr(builtins, "_reached"):
+    with open(os.environ.get({PROBES!r}, "/dev/zero"), "r+b") as file:
+        builtins._reached = mmap.mmap(file.fileno(), {PROBE_BYTES})
+"""
 _PAIRS: Final = [
     (ast.Lt, ast.LtE),
     (ast.Gt, ast.GtE),
@@ -58,14 +67,13 @@ def mutations(file: str, source: str) -> Iterator[Mutation]:
     tree = ast.parse(source)
     running = _in_functions(tree)
     for statement in _statements(tree):
-        lines = frozenset(each.lineno for each in _users(statement, running))
-        for node in _parts(statement):
-            for old, new in _changes(node):
-                yield Mutation(file, old, new, lines)
+        if changes := [change for node in _parts(statement) for change in _changes(node)]:
+            lines = frozenset(each.lineno for each in _users(statement, running))
+            yield from (Mutation(file, old, new, lines) for old, new in changes)
 
 
-def with_probes(source: str, path: str) -> str:
-    """Returns a source whose functions set byte N of the file ``path`` before they run a statement in line N.
+def with_probes(source: str, offset: int) -> ast.Module:
+    """Returns a module whose functions set byte ``offset + N`` of a file before they run a statement in line N.
 
     The file is mapped into memory. So this costs little, and works in all threads and in processes that are killed.
     """
@@ -76,14 +84,14 @@ def with_probes(source: str, path: str) -> str:
         def visit(self, node: ast.AST) -> ast.AST | list[ast.AST]:
             self.generic_visit(node)
             if isinstance(node, ast.stmt) and node in running:
-                return [*ast.parse(f"_reached[{node.lineno}] = 1").body, node]
+                probe = ast.parse(f"_reached[{offset + node.lineno}] = 1").body[0]
+                return [ast.increment_lineno(probe, node.lineno - 1), node]
             return node
 
     Probes().visit(tree)
-    opening = f"with open({path!r}, 'r+b') as _reached: _reached = __import__('mmap').mmap(_reached.fileno(), 0)"
     head = sum(isinstance(each, ast.ImportFrom) and each.module == "__future__" for each in tree.body)
-    tree.body.insert(head + bool(ast.get_docstring(tree)), ast.parse(opening).body[0])
-    return ast.unparse(tree)
+    tree.body.insert(head + bool(ast.get_docstring(tree)), ast.parse(f"exec({_OPENING!r}, {{}})").body[0])
+    return tree
 
 
 def _statements(tree: ast.AST) -> Iterator[ast.stmt]:

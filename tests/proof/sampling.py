@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import hashlib
 import json
+import marshal
 import math
 import os
 import random
@@ -15,43 +16,38 @@ import signal
 import subprocess
 import sys
 import tempfile
+import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from importlib.util import MAGIC_NUMBER, cache_from_source
+from itertools import accumulate, islice
 from pathlib import Path
 from typing import Final, TypedDict
 
 from proof.mutations import Mutation, mutations, with_probes
-from proof.sampling_plugin import PLAN, PROBES, RESULTS
+from proof.sampling_plugin import PLAN, RESULTS
 
 TOP: Final = Path(__file__).resolve().parents[2]
-#: For each area, its sources below paxos/ and its tests below tests/. None of these tests only reads the sources.
-AREAS: Final = {
-    "sql": ("sql/**/*.py", "sql/test_*.py"),
-    "client": ("client/*.py", "client/test_*.py server/test_*.py events/test_*.py cluster/test_new_handles.py"),
-    "events": (
-        "group/publisher.py tasks/feeds.py tasks/cursors.py system/event_log.py machine/events.py api/subscription.py "
-        "server/publishing.py rpc/channels.py",
-        "events/test_*.py server/test_*.py client/test_subscribing.py",
-    ),
-}
+_PLUGINS: Final = "proof.sampling_plugin", "xdist", "timeout", "hypothesispytest", "paxos.testing.plugin"
 _HANGS: Final = 30  # seconds beyond its usual time after which a test hangs, and is not just slow
-_FIRST: Final = 25  # so many tests run before the files of the others are even loaded
+_UNCHECKED: Final = (1).to_bytes(12, "little")  # Python does not compare such bytecode with its source (PEP 552)
+_FIRST: Final = 12  # so many tests run before the files of the others are even loaded
 _SPARE: Final = 60  # seconds for pytest to start and to end
 
 
 class Passed(TypedDict):
-    """The time of a test, and the lines that it has reached in each source."""
+    """The time of a test, and the bytes of `with_probes` after it, compressed and in hex."""
 
     seconds: float
-    lines: dict[str, list[int]]
+    probes: str
 
 
 @contextlib.contextmanager
 def copied(project: Path, changed: dict[str, str]) -> Iterator[Path]:
     """Makes a copy with some changed files. It has the tests, because they start processes on the package beside them."""
     with tempfile.TemporaryDirectory(prefix="mut") as folder:
-        copy, ignore = Path(folder, "p"), shutil.ignore_patterns(".*", "build", "wheelhouse")
+        copy, ignore = Path(folder, "p"), shutil.ignore_patterns(".git", ".venv*", ".*_cache", "build", "wheelhouse")
         # Only the first copy is a real one. So you can go on editing, and the others cost little.
         shutil.copytree(project, copy, ignore=ignore, copy_function=shutil.copy2 if project == TOP else os.link)
         for name, text in changed.items():
@@ -64,7 +60,8 @@ def run(project: Path, files: Iterable[str], limits: dict[str, float]) -> dict[s
     """Runs the tests in ``limits`` until one fails, or else all tests of ``files``. None stands for a failure."""
     (project / PLAN).write_text(json.dumps(limits))
     (project / RESULTS).write_text("")
-    words = [sys.executable, "-m", "pytest", "-p", "proof.sampling_plugin", "--tb=no", f"--basetemp={project.parent}/t"]
+    words = [sys.executable, "-m", "pytest", "--tb=no", f"--basetemp={project.parent}/t", "--disable-plugin-autoload"]
+    words += [f"-p{plugin}" for plugin in _PLUGINS]
     words += ["-m", "not proof and not mutants and not programs", f"--maxfail={int(bool(limits))}", *files]
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, [project, project / "tests"]))}
     quiet = subprocess.DEVNULL
@@ -75,42 +72,58 @@ def run(project: Path, files: Iterable[str], limits: dict[str, float]) -> dict[s
         finally:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(child.pid, signal.SIGKILL)
+    if not limits and child.returncode not in (0, 1, 5):  # passed, failed, no tests
+        raise SystemExit(f"pytest has ended with status {child.returncode}. `make test` shows the reason")
     return dict(map(json.loads, (project / RESULTS).read_text().splitlines()))
 
 
-def record(project: Path, sources: dict[str, str], file: str) -> dict[str, Passed]:
-    """Returns what the tests of a file reach. The answer is kept until that file or one of the sources changes."""
-    key = hashlib.sha256(json.dumps([sources, file, (project / file).read_text()]).encode()).hexdigest()
-    kept = TOP / "build/reached" / key
-    if kept.exists():
-        return json.loads(kept.read_text())
-    with copied(project, sources) as copy:
-        for name, source in sources.items():
-            probes = copy / PROBES / name
-            probes.parent.mkdir(parents=True, exist_ok=True)
-            probes.write_bytes(bytes(source.count("\n") + 2))
-            (copy / name).write_text(with_probes(source, str(probes)))
-        results = run(copy, [file], {})
-    if not results:
-        print(f"no test of {file} has run")
-    elif failed := [name for name, passed in results.items() if not passed]:
-        print(f"left out, because they fail without a mutant: {failed}")
-    else:
-        kept.parent.mkdir(parents=True, exist_ok=True)
-        kept.write_text(json.dumps(results))
+def offsets(sources: dict[str, str]) -> dict[str, int]:
+    """Where the probes of each source begin."""
+    return dict(zip(sources, accumulate((text.count("\n") + 1 for text in sources.values()), initial=0), strict=False))
+
+
+def record(project: Path, sources: dict[str, str], workers: int) -> dict[str, Passed]:
+    """Returns what each test reaches. The answer for a file of tests is stored until that file or a source changes."""
+    folder = TOP / "build/reached" / hashlib.sha256(json.dumps(sources).encode()).hexdigest()
+    folder.mkdir(parents=True, exist_ok=True)
+    files = [str(path.relative_to(project)) for path in sorted(project.glob("tests/**/test_*.py"))]
+    stored = {
+        file: folder / hashlib.sha256(file.encode() + (project / file).read_bytes()).hexdigest() for file in files
+    }
+    if missing := [file for file in files if not stored[file].exists()]:
+        print(f"recording what {len(missing)} files of tests reach; all files take longer than `make test`", flush=True)
+        with copied(project, {}) as copy:
+            # Only the bytecode gets the probes, because the library and some tests read the sources.
+            for name, offset in offsets(sources).items():
+                code = compile(with_probes(sources[name], offset), copy / name, "exec", dont_inherit=True)
+                bytecode = Path(cache_from_source(str(copy / name)))
+                bytecode.parent.mkdir(exist_ok=True)
+                bytecode.unlink(missing_ok=True)
+                bytecode.write_bytes(MAGIC_NUMBER + _UNCHECKED + marshal.dumps(code))
+            results = run(copy, [f"-n{workers}", "--dist=worksteal", *missing], {})
+        for file in missing:
+            stored[file].write_text(json.dumps({name: each for name, each in results.items() if name.startswith(file)}))
+    results = {name: each for path in stored.values() for name, each in json.loads(path.read_text()).items()}
+    if failed := [name for name, passed in results.items() if not passed]:
+        print(f"left out, because they fail without a mutant: {failed}", flush=True)
     return {name: passed for name, passed in results.items() if passed}
 
 
-def related(mutation: Mutation, tests: dict[str, Passed]) -> list[str]:
-    """The tests that reach a mutation. Quick ones come first, and those that take a new path through the code near it."""
-    paths: Counter[frozenset[int]] = Counter()
-    costs = {}
+def related(mutation: Mutation, offset: int, tests: dict[str, Passed]) -> list[str]:
+    """The tests that reach a mutation.
+
+    Quick ones come first, those that take a new path through the code near it, and those that are named like its file.
+    """
+    paths: Counter[bytes] = Counter()
+    words = [word.removesuffix("s") for word in re.findall("[a-z]{2,}", mutation.file)[1:-1]]
+    costs, at = {}, offset + mutation.old.lineno
     for name in sorted(tests, key=lambda name: tests[name]["seconds"]):
-        lines = tests[name]["lines"].get(mutation.file, [])
-        if not mutation.lines or mutation.lines.intersection(lines):
-            path = frozenset(line for line in lines if abs(line - mutation.old.lineno) < 30)
-            paths[path] += 1
-            costs[name] = tests[name]["seconds"] * paths[path] ** 0.5
+        probes = zlib.decompress(bytes.fromhex(tests[name]["probes"]))
+        if any(probes[offset + line] for line in mutation.lines) if mutation.lines else 1 in probes:
+            paths[path := probes[max(at - 30, 0) : at + 30]] += 1
+            costs[name] = (
+                (tests[name]["seconds"] + 0.05) * paths[path] ** 0.5 / 4 ** sum(word in name for word in words)
+            )
     return sorted(costs, key=costs.__getitem__)
 
 
@@ -122,12 +135,12 @@ def first_failure(project: Path, names: Sequence[str], tests: dict[str, Passed],
     return next((name for name, passed in results.items() if not passed), None)
 
 
-def judge(project: Path, mutation: Mutation, tests: dict[str, Passed], seconds: float) -> tuple[bool, str]:
+def judge(project: Path, mutation: Mutation, offset: int, tests: dict[str, Passed], seconds: float) -> tuple[bool, str]:
     """Returns whether a mutant is caught, and by which test or why not.
 
     A busy machine can fail a test, too. So the test must then pass without the mutant, and fail with it again.
     """
-    reaching, spent = related(mutation, tests), 0.0
+    reaching, spent = related(mutation, offset, tests), 0.0
     names = [name for name in reaching if (spent := spent + tests[name]["seconds"]) <= seconds]
     summary = f"{len(names)} of the {len(reaching)} tests that reach it have run"
     changed = {mutation.file: mutation.apply((project / mutation.file).read_text())}
@@ -140,42 +153,24 @@ def judge(project: Path, mutation: Mutation, tests: dict[str, Passed], seconds: 
     return False, summary
 
 
-def sources_of(project: Path, areas: Iterable[str]) -> dict[str, str]:
-    paths = [path for area in areas for each in AREAS[area][0].split() for path in project.glob(f"paxos/{each}")]
-    return {str(path.relative_to(project)): path.read_text() for path in sorted(paths)}
-
-
-def record_all(project: Path, areas: Iterable[str], pool: ThreadPoolExecutor) -> dict[str, Passed]:
-    files = {
-        area: {path for each in AREAS[area][1].split() for path in project.glob(f"tests/{each}")} for area in AREAS
-    }
-    jobs = []
-    for path in sorted({path for area in areas for path in files[area]}):
-        sources = sources_of(project, [area for area in AREAS if path in files[area]])
-        jobs.append(pool.submit(record, project, sources, str(path.relative_to(project))))
-    return {name: passed for job in jobs for name, passed in job.result().items()}
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(prog="make mutant-sample", description=__doc__)
-    parser.add_argument("--areas", nargs="+", choices=list(AREAS), default=list(AREAS))
     parser.add_argument("--seed", type=int, default=0, help="the same seed and sources give the same sample")
-    parser.add_argument("--count", type=int, default=40, help="mutants of each area")
+    parser.add_argument("--count", type=int, default=150, help="mutants in the sample")
     parser.add_argument("--only", default="", metavar="REGEX", help="draws from the mutants whose description matches")
     parser.add_argument("--seconds", type=float, default=math.inf, help="a mutant survives after tests of this length")
     parser.add_argument("--workers", type=int, default=4)
     options = parser.parse_args()
     with copied(TOP, {}) as project, ThreadPoolExecutor(options.workers) as pool:
-        sample: list[Mutation] = []
-        for area in options.areas:
-            found = [each for source in sources_of(project, [area]).items() for each in mutations(*source)]
-            random.Random(options.seed).shuffle(found)
-            sample += [each for each in found if re.search(options.only, str(each))][: options.count]
-            print(f"{area} has {len(found)} mutants", flush=True)
-        tests = record_all(project, options.areas, pool)
+        sources = {str(path.relative_to(project)): path.read_text() for path in sorted(project.glob("paxos/**/*.py"))}
+        tests = record(project, sources, options.workers)
+        found = [each for source in sources.items() for each in mutations(*source)]
+        random.Random(options.seed).shuffle(found)
+        sample = list(islice((each for each in found if re.search(options.only, str(each))), options.count))
+        print(f"the sample has {len(sample)} of {len(found)} mutants", flush=True)
 
         def report(mutation: Mutation) -> bool:
-            caught, reason = judge(project, mutation, tests, options.seconds)
+            caught, reason = judge(project, mutation, offsets(sources)[mutation.file], tests, options.seconds)
             print(f"{'caught  ' if caught else 'SURVIVED'} {mutation}  [{reason}]", flush=True)
             return caught
 

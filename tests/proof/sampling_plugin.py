@@ -6,22 +6,29 @@ Both use files in the working directory, which is a copy of the project.
 from __future__ import annotations
 
 import json
+import os
 import resource
 import time
+import zlib
 from collections.abc import Generator
 from pathlib import Path
 from typing import Final
 
 import pytest
 
+from proof.mutations import PROBE_BYTES, PROBES
+
 PLAN: Final = "plan.json"  # the tests in their order, each with its time limit; empty for all tests
 RESULTS: Final = "results.jsonl"  # a line at the start of each test, and one at its end if it has passed
-PROBES: Final = "probes"  # the folder with the files of `with_probes`
+_PROBES: Final = Path(f"../probes-{os.getpid()}").absolute()  # each worker shares one with the processes that it starts
 _MEMORY: Final = 4 << 30  # bytes; a mutant may fill a list in an endless loop
 _FAILED: Final = pytest.StashKey[bool]()
 
 
-def pytest_configure() -> None:
+def pytest_addoption() -> None:
+    """This hook runs before the next plugin imports the package."""
+    _PROBES.write_bytes(bytes(PROBE_BYTES))
+    os.environ[PROBES] = str(_PROBES)
     resource.setrlimit(resource.RLIMIT_DATA, (_MEMORY, _MEMORY))
 
 
@@ -44,19 +51,12 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    top, begun = item.config.rootpath, time.monotonic()
-    with (top / RESULTS).open("a", buffering=1) as results:
-        print(json.dumps([item.nodeid, None]), file=results)
+    begun = time.monotonic()
+    with (item.config.rootpath / RESULTS).open("ab", buffering=0) as results, _PROBES.open("r+b") as probes:
+        results.write(json.dumps([item.nodeid, None]).encode() + b"\n")
         outcome = yield
-        lines = {str(path.relative_to(top / PROBES)): _take_lines(path) for path in (top / PROBES).rglob("*.py")}
+        passed = {"seconds": time.monotonic() - begun, "probes": zlib.compress(probes.read(), 1).hex()}
+        os.pwrite(probes.fileno(), bytes(PROBE_BYTES), 0)
         if _FAILED not in item.stash:
-            print(json.dumps([item.nodeid, {"seconds": time.monotonic() - begun, "lines": lines}]), file=results)
+            results.write(json.dumps([item.nodeid, passed]).encode() + b"\n")
     return outcome
-
-
-def _take_lines(path: Path) -> list[int]:
-    with path.open("r+b") as file:
-        reached = file.read()
-        file.seek(0)
-        file.write(bytes(len(reached)))
-    return [line for line, byte in enumerate(reached) if byte]

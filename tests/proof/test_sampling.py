@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -33,10 +34,10 @@ def test_each_mutation_changes_one_place_and_knows_the_lines_that_reach_it() -> 
     }
 
 
-def test_probes_note_the_lines_that_have_run(tmp_path: Path) -> None:
-    (path := tmp_path / "probes").write_bytes(bytes(6))
-    exec(with_probes(SOURCE + "f(3, [])", str(path)), {})
-    assert [*path.read_bytes()] == [0, 0, 0, 0, 1, 0]
+def test_probes_note_the_lines_that_have_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("builtins._reached", probes := bytearray(7), raising=False)
+    exec(compile(with_probes(SOURCE + "f(3, [])", 1), "f.py", "exec"), {})
+    assert [*probes] == [0, 0, 0, 0, 0, 1, 0]
 
 
 @pytest.mark.parametrize(
@@ -56,11 +57,5 @@ def test_only_a_failure_that_comes_and_goes_with_the_mutant_counts(
     (tmp_path / "f.py").write_text(SOURCE)
     monkeypatch.setattr(sampling, "TOP", tmp_path)
     monkeypatch.setattr(sampling, "first_failure", Mock(side_effect=failures))
-    tests = {"t": {"seconds": 1, "lines": {"f.py": [line]}}}
-    assert sampling.judge(tmp_path, next(mutations("f.py", SOURCE)), tests, 9)[0] == caught
-
-
-def test_each_area_names_files_that_exist() -> None:
-    for sources, tests in sampling.AREAS.values():
-        patterns = [f"paxos/{each}" for each in sources.split()] + [f"tests/{each}" for each in tests.split()]
-        assert [each for each in patterns if not any(sampling.TOP.glob(each))] == []
+    tests = {"t": {"seconds": 1, "probes": zlib.compress(bytes(at == 2 + line for at in range(9))).hex()}}
+    assert sampling.judge(tmp_path, next(mutations("f.py", SOURCE)), 2, tests, 9)[0] == caught
