@@ -418,6 +418,22 @@ def _range(operation: int) -> Handler:
     return handler
 
 
+def _pop(operation: int) -> Handler:
+    def handler(session: Session, words: Words) -> bytes | Local:
+        if len(words) == 2:
+            return v.encode_removal(operation, words[1], -1)
+        if (count := parse_int64(words[2])) is None or count < 0:
+            return Local(ErrorReply("ERR value is out of range, must be positive"))
+        return v.encode_removal(operation, words[1], count)
+
+    return handler
+
+
+def _lrem(session: Session, words: Words) -> bytes | Local:
+    count = parse_int64(words[2])
+    return BAD_INTEGER if count is None else v.encode_removal(v.OP_LREM, words[1], count, words[3])
+
+
 def _keys(session: Session, words: Words) -> bytes | Local:
     # The general patterns of Redis can take very long. Prefixes are enough to go through all keys in parts.
     found = re.fullmatch(rb"((?:[^*?\[\\]|\\.)*)\*", words[1], re.DOTALL)
@@ -632,7 +648,11 @@ COMMANDS: Final[dict[bytes, Command]] = {
     b"STRLEN": Command(2, 2, "read string fast", _one_key(v.OP_STRLEN), last_key=1),
     # lists
     b"LLEN": Command(2, 2, "read list fast", _one_key(v.OP_LLEN), last_key=1),
+    b"LPOP": Command(2, 3, "write list fast", _pop(v.OP_LPOP), last_key=1),
     b"LRANGE": Command(4, 4, "read list slow", _range(v.OP_LRANGE), last_key=1),
+    b"LREM": Command(4, 4, "write list slow", _lrem, last_key=1),
+    b"LTRIM": Command(4, 4, "write list slow", _range(v.OP_LTRIM), last_key=1),
+    b"RPOP": Command(2, 3, "write list fast", _pop(v.OP_RPOP), last_key=1),
     b"RPUSH": Command(3, _ANY, "write list fast", _many(v.OP_RPUSH), last_key=1),
     # keys of any type
     b"DBSIZE": Command(1, 1, "keyspace read fast", _bare(v.OP_DBSIZE)),

@@ -17,16 +17,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 from math import inf
 from typing import Final
 
 from paxos import InvalidValue, SnapshotReader, SnapshotWriter, StateMachine
+from paxos.kv import resp_replies
 from paxos.kv import values as v
 from paxos.kv._fast_path import apply_sets, read_gets
 from paxos.kv._order import Order, place_of
 from paxos.kv.clock import Clock
+from paxos.kv.elements import Elements
 from paxos.kv.patterns import compiled
-from paxos.kv.resp_replies import OK, ErrorReply, Map, NullArray, Part, Reply, Status, Unsure
+from paxos.kv.resp_replies import OK, ErrorReply, Map, NullArray, Part, Reply, Status, Unsure, size_of, too_large
 from paxos.kv.snapshot_format import DEADLINE, ELEMENT, NO_LIMIT, State, Value, bytes_of, read_snapshot, write_snapshot
 from paxos.kv.transactions import ASKED, Transaction
 
@@ -145,6 +148,10 @@ class KvStateMachine(StateMachine):
             v.OP_APPEND: self._append,
             v.OP_INCRBY: self._incrby,
             v.OP_RPUSH: self._rpush,
+            v.OP_LPOP: self._pop,
+            v.OP_RPOP: self._pop,
+            v.OP_LTRIM: self._ltrim,
+            v.OP_LREM: self._lrem,
             v.OP_FLUSHDB: self._flushdb,
             v.OP_MAXMEMORY: self._maxmemory,
             v.OP_WATCH: self._watch,
@@ -159,7 +166,7 @@ class KvStateMachine(StateMachine):
         """Returns the keys that have not expired, and their deadlines in ms since 1970. ``paxos inspect state`` prints this."""
 
         def text(value: Value) -> object:  # it loses no byte, so a program can write the key back
-            return [*map(text, value)] if isinstance(value, list) else value.decode(errors="surrogateescape")
+            return [*map(text, value)] if isinstance(value, Elements) else value.decode(errors="surrogateescape")
 
         state = self._state
         deadlines = {text(key): at for key, at in state.deadlines.items() if at > state.time}
@@ -463,17 +470,17 @@ class KvStateMachine(StateMachine):
         found = self._find(value[2:])
         if found is None or type(found) is bytes:
             return found
-        return WRONGTYPE if type(found) is list else _string(found)
+        return WRONGTYPE if type(found) is Elements else _string(found)
 
     def _getrange(self, value: bytes) -> Reply:
         key, start, stop = v.decode_range(value)
         found = self._find(key) or b""
-        return WRONGTYPE if type(found) is list else _part(found, start, stop)
+        return WRONGTYPE if isinstance(found, Elements) else Part(found, *_bounds(len(found), start, stop))
 
     def _set(self, value: bytes) -> Reply:
         flags, key, new, ms = v.decode_set(value)
         old = self._stored(key)
-        if flags & v.SET_GET and type(old) is list:
+        if flags & v.SET_GET and type(old) is Elements:
             return WRONGTYPE
         done = not (flags & v.SET_NX and old is not None) and not (flags & v.SET_XX and old is None)
         if done:
@@ -500,7 +507,7 @@ class KvStateMachine(StateMachine):
     def _getdel(self, value: bytes) -> Reply:
         key = value[2:]
         old = self._stored(key)
-        if type(old) is list:
+        if type(old) is Elements:
             return WRONGTYPE
         if old is not None:
             self._remove(key)
@@ -509,7 +516,7 @@ class KvStateMachine(StateMachine):
     def _getex(self, value: bytes) -> Reply:
         key, flags, ms = v.decode_timed(value)
         found = self._stored(key)
-        if type(found) is list:
+        if type(found) is Elements:
             return WRONGTYPE
         if found is not None and flags & (v.AFTER | v.AT):
             self._expire_at(key, self._deadline_of(flags, ms))
@@ -565,7 +572,7 @@ class KvStateMachine(StateMachine):
     def _append(self, value: bytes) -> Reply:
         key, tail = v.decode_append(value)
         old = self._stored(key)
-        if type(old) is list:
+        if type(old) is Elements:
             return WRONGTYPE
         if old is None:
             self._put(key, old, tail)
@@ -582,12 +589,12 @@ class KvStateMachine(StateMachine):
 
     def _strlen(self, value: bytes) -> Reply:
         found = self._find(value[2:]) or b""
-        return WRONGTYPE if type(found) is list else len(found)
+        return WRONGTYPE if type(found) is Elements else len(found)
 
     def _incrby(self, value: bytes) -> Reply:
         key, delta = v.decode_incrby(value)
         old = self._stored(key)
-        if type(old) is list:
+        if type(old) is Elements:
             return WRONGTYPE
         number = 0 if old is None else parse_int64(old)  # type: ignore[arg-type]
         if number is None:
@@ -605,34 +612,74 @@ class KvStateMachine(StateMachine):
         key = items.pop(0)
         found = self._stored(key)
         if found is None:
-            self._put(key, found, items)
+            self._put(key, found, Elements(items))
             return len(items)
-        if type(found) is not list:
+        if type(found) is not Elements:
             return WRONGTYPE
-        found += items
+        found.extend(items)
         self._used += sum(map(len, items)) + ELEMENT * len(items)
         if self._watched:
             self._changed(key)
         return len(found)
+
+    def _pop(self, value: bytes) -> Reply:
+        key, count, _ = v.decode_removal(value)
+        found, left = self._stored(key), value[1] == v.OP_LPOP
+        if found is None:
+            return None if count < 0 else NullArray()
+        if type(found) is not Elements:
+            return WRONGTYPE
+        popped: list[Reply] = [*islice(found if left else reversed(found), 1 if count < 0 else count)]
+        if (size := size_of(popped)) > resp_replies.MAX_ANSWER:  # the client would never get these elements
+            return too_large(size, ". Nothing was removed")
+        if popped:
+            self._shrunk(key, found.pop(len(popped), left))
+        return popped[0] if count < 0 else popped
+
+    def _ltrim(self, value: bytes) -> Reply:
+        key, start, stop = v.decode_range(value)
+        found = self._stored(key)
+        if type(found) is not Elements:
+            return OK if found is None else WRONGTYPE
+        start, stop = _bounds(len(found), start, stop)
+        self._shrunk(key, found.pop(len(found) - stop, left=False) + found.pop(start, left=True))
+        return OK
+
+    def _lrem(self, value: bytes) -> Reply:
+        key, count, element = v.decode_removal(value)
+        found = self._stored(key)
+        if type(found) is not Elements:
+            return 0 if found is None else WRONGTYPE
+        if removed := found.remove(element, abs(count) or len(found), left=count >= 0):
+            self._shrunk(key, [element] * removed)
+        return removed
+
+    def _shrunk(self, key: bytes, removed: list[bytes]) -> None:
+        """Notes that a list has lost elements. Removes the key if the list is empty."""
+        self._used -= sum(map(len, removed)) + ELEMENT * len(removed)
+        if not self._data[key]:
+            self._remove(key)
+        elif self._watched:
+            self._changed(key)
 
     def _lrange(self, value: bytes) -> Reply:
         key, start, stop = v.decode_range(value)
         found = self._find(key)
         if found is None:
             return []
-        return _part(found, start, stop) if type(found) is list else WRONGTYPE
+        return found.part(*_bounds(len(found), start, stop)) if type(found) is Elements else WRONGTYPE
 
     def _llen(self, value: bytes) -> Reply:
         found = self._find(value[2:])
         if found is None:
             return 0
-        return len(found) if type(found) is list else WRONGTYPE
+        return len(found) if type(found) is Elements else WRONGTYPE
 
     def _mget(self, value: bytes) -> Reply:
         out: list[Reply] = []
         for key in v.decode_many(value):
             found = self._find(key)
-            out.append(None if type(found) is list else _string(found))
+            out.append(None if type(found) is Elements else _string(found))
         return out
 
     def _keys(self, value: bytes) -> Reply:
@@ -690,18 +737,16 @@ class KvStateMachine(StateMachine):
 
 
 def _type_of(found: Value | None) -> bytes:
-    return b"none" if found is None else b"list" if type(found) is list else b"string"
+    return b"none" if found is None else b"list" if type(found) is Elements else b"string"
 
 
 def _string(found: Value | None) -> Reply:
     """Returns the reply with a whole string. It does not copy the string."""
-    return found if found is None or type(found) is bytes else Part(found, 0, len(found))
+    return Part(found, 0, len(found)) if isinstance(found, bytearray) else found
 
 
-def _part(found: Value, start: int, stop: int) -> Part:
-    """Returns the part from ``start`` to ``stop``, by the rules of ``LRANGE`` and ``GETRANGE``. Negative numbers count
-    from the end."""
-    size = len(found)
+def _bounds(size: int, start: int, stop: int) -> tuple[int, int]:
+    """Returns the bounds of a slice for a range of Redis, which includes ``stop``. Negative numbers count from the end."""
     start = max(start + size, 0) if start < 0 else min(start, size)
     stop = max(stop + size, -1) if stop < 0 else min(stop, size - 1)
-    return Part(found, start, max(stop + 1, start))
+    return start, max(stop + 1, start)

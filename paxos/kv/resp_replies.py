@@ -1,7 +1,7 @@
 """The replies of the state machine and the server, and their bytes in RESP2 and RESP3.
 
-A reply is a plain Python object: ``int``, ``bytes`` (a bulk string), ``None``, ``list`` (an array), or one of the small
-classes here. Never change a reply after it was made, because several connections may use the same object.
+A reply is a plain Python object: ``int``, ``bytes`` (a bulk string), ``None``, ``list`` or ``Elements`` (an array), or one of
+the small classes here. Never change a reply after it was made, because several connections may use the same object.
 
 A reply only refers to large data. The bytes for the client are made when the client is ready to take them.
 """
@@ -9,8 +9,9 @@ A reply only refers to large data. The bytes for the client are made when the cl
 from __future__ import annotations
 
 from dataclasses import dataclass
-from itertools import islice
 from typing import Final, TypeAlias
+
+from paxos.kv.elements import Elements
 
 #: Largest size of one answer, in bytes. ``GETRANGE`` and ``LRANGE`` read larger strings and lists in parts.
 MAX_ANSWER: Final = 64 * 1024 * 1024
@@ -40,19 +41,19 @@ class Map:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A part of a string or list of the state machine, without a copy of it.
+    """A part of a string of the state machine, without a copy of it.
 
     The state machine only appends to such an object, or puts another one in its place. So the part never changes.
     """
 
-    whole: bytes | bytearray | list[bytes]
+    whole: bytes | bytearray
     start: int
     stop: int
 
 
 @dataclass(frozen=True, slots=True)
 class NullArray:
-    """The reply to ``EXEC`` if a watched key has changed. RESP2 has two forms of null, and clients expect this one."""
+    """The null in place of an array, as from ``EXEC`` if a watched key has changed. RESP2 has two forms of null."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +67,7 @@ class Unsure:
 
 
 #: The result of a command. None is the null reply.
-Reply: TypeAlias = "int | bytes | list[Reply] | Status | ErrorReply | Map | Part | NullArray | None"
+Reply: TypeAlias = "int | bytes | list[Reply] | Status | ErrorReply | Map | Part | Elements | NullArray | None"
 
 #: The reply of a command that has succeeded, and has no other result.
 OK: Final = Status(b"OK")
@@ -89,9 +90,9 @@ def size_of(reply: object) -> int:
     """Returns the approximate size of a reply for the client, in bytes."""
     if type(reply) is bytes:
         return len(reply)
+    if type(reply) is Elements:
+        return sum(map(len, reply)) + 8 * len(reply)
     if type(reply) is Part:
-        if type(reply.whole) is list:
-            return sum(map(len, islice(reply.whole, reply.start, reply.stop))) + 8 * (reply.stop - reply.start)
         return reply.stop - reply.start
     return 8 + sum(map(size_of, reply)) if type(reply) is list else 8
 
@@ -120,22 +121,21 @@ def encode(reply: object, protocol: int, out: bytearray) -> None:
         out += b"_\r\n" if protocol == 3 else b"$-1\r\n"
     elif type(reply) is NullArray:
         out += b"_\r\n" if protocol == 3 else b"*-1\r\n"
-    elif type(reply) in (list, Part, bytes) and (size := size_of(reply)) > MAX_ANSWER:
+    elif type(reply) in (list, Elements, Part, bytes) and (size := size_of(reply)) > MAX_ANSWER:
         encode(too_large(size), protocol, out)
     elif type(reply) is list:
         out += b"*%d\r\n" % len(reply)
         for item in reply:
             encode(item, protocol, out)
+    elif type(reply) is Elements:
+        out += b"*%d\r\n" % len(reply)
+        for element in reply:
+            out += b"$%d\r\n%b\r\n" % (len(element), element)
     elif type(reply) is Part:
-        if isinstance(reply.whole, list):
-            out += b"*%d\r\n" % (reply.stop - reply.start)
-            for element in islice(reply.whole, reply.start, reply.stop):
-                out += b"$%d\r\n%b\r\n" % (len(element), element)
-        else:
-            out += b"$%d\r\n" % (reply.stop - reply.start)
-            with memoryview(reply.whole) as whole, whole[reply.start : reply.stop] as part:
-                out += part
-            out += b"\r\n"
+        out += b"$%d\r\n" % (reply.stop - reply.start)
+        with memoryview(reply.whole) as whole, whole[reply.start : reply.stop] as part:
+            out += part
+        out += b"\r\n"
     elif type(reply) is Map:
         out += b"%%%d\r\n" % len(reply.pairs) if protocol == 3 else b"*%d\r\n" % (2 * len(reply.pairs))
         for key, value in reply.pairs:

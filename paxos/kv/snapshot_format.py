@@ -27,6 +27,7 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from paxos import SnapshotReader, SnapshotWriter
+from paxos.kv.elements import Elements
 from paxos.kv.values import MAX_STRING
 
 MAGIC: Final = b"PXKV"
@@ -46,7 +47,7 @@ _EXPIRES: Final = 128
 #: Number of bytes to read or write at a time.
 _PIECE: Final = 1 << 18
 
-Value: TypeAlias = bytes | bytearray | list[bytes]
+Value: TypeAlias = bytes | bytearray | Elements
 
 #: The memory limit if there is none. It is above all sizes.
 NO_LIMIT: Final = (1 << 64) - 1
@@ -91,7 +92,7 @@ def bytes_of(key: bytes, value: Value) -> int:
     """Returns the memory that a key and its value need, in bytes. This number depends only on the key and the value, so
     all nodes count the same."""
     size = KEY + len(key)
-    return size + (sum(map(len, value)) + ELEMENT * len(value) if type(value) is list else len(value))
+    return size + (sum(map(len, value)) + ELEMENT * len(value) if type(value) is Elements else len(value))
 
 
 class MalformedSnapshot(ValueError):
@@ -128,12 +129,12 @@ def write_snapshot(writer: SnapshotWriter, state: State) -> None:
 
     for key in sorted(data):
         value = data[key]
-        kind = _LIST if isinstance(value, list) else _STRING
+        kind = _LIST if isinstance(value, Elements) else _STRING
         if key in deadlines:
             out += _KEY.pack(kind | _EXPIRES, len(key)) + key + _TIME.pack(deadlines[key])
         else:
             out += _KEY.pack(kind, len(key)) + key
-        if isinstance(value, list):
+        if isinstance(value, Elements):
             out += _COUNT.pack(len(value))
             for item in value:
                 put(item)
@@ -243,7 +244,7 @@ def read_snapshot(reader: SnapshotReader) -> State:
             (elements,) = _COUNT.unpack(source.take(_COUNT.size, "the length of a list"))
             if elements == 0:
                 raise MalformedSnapshot(f"the list at byte {at} is empty, but the service has no empty lists")
-            data[key] = [item("an element") for _ in range(elements)]
+            data[key] = Elements([item("an element") for _ in range(elements)])
         else:
             raise MalformedSnapshot(f"the key at byte {at} has the unknown kind {kind}")
     if not source.ended():

@@ -10,6 +10,8 @@ and without padding. The last field takes the remaining bytes, so the most commo
     APPEND               key length u32, key, value
     INCRBY               delta i64, key
     LRANGE GETRANGE      start i64, stop i64, key
+    LTRIM                the same
+    LPOP RPOP LREM       count i64, key length u32, key, the element of LREM. A pop without a count has -1
     DEL EXISTS MGET      n u32, n lengths u32, the n keys
     WATCH                the same
     MSET                 the same, with a value after each key
@@ -66,6 +68,10 @@ OP_GETDEL: Final = 26
 OP_MSET: Final = 27
 OP_TYPE: Final = 28
 OP_SCAN: Final = 29
+OP_LPOP: Final = 30
+OP_RPOP: Final = 31
+OP_LTRIM: Final = 32
+OP_LREM: Final = 33
 
 _NAMES: Final = {value: name[3:] for name, value in list(globals().items()) if name.startswith("OP_")}
 _OPERATIONS: Final = frozenset(_NAMES)
@@ -113,6 +119,7 @@ _SCAN_HEAD: Final = struct.Struct("<BBIIB")
 _APPEND_HEAD: Final = struct.Struct("<BBI")
 _INCRBY_HEAD: Final = struct.Struct("<BBq")
 _RANGE_HEAD: Final = struct.Struct("<BBqq")
+_REMOVAL_HEAD: Final = struct.Struct("<BBqI")
 _MAXMEMORY: Final = struct.Struct("<BBBQ")
 _ADDRESS_HEAD: Final = struct.Struct("<BBI")
 _EXEC_HEAD: Final = struct.Struct("<BB16sBII")
@@ -159,8 +166,13 @@ def encode_incrby(key: bytes, delta: int) -> bytes:
 
 
 def encode_range(op: int, key: bytes, start: int, stop: int) -> bytes:
-    """Encodes ``LRANGE`` or ``GETRANGE``. ``start`` and ``stop`` must fit into signed 64-bit numbers."""
+    """Encodes ``LRANGE``, ``LTRIM`` or ``GETRANGE``. ``start`` and ``stop`` must fit into signed 64-bit numbers."""
     return _RANGE_HEAD.pack(VERSION, op, start, stop) + key
+
+
+def encode_removal(op: int, key: bytes, count: int, element: bytes = b"") -> bytes:
+    """Encodes ``LPOP``, ``RPOP`` or ``LREM``. ``count`` must fit into a signed 64-bit number."""
+    return _REMOVAL_HEAD.pack(VERSION, op, count, len(key)) + key + element
 
 
 def encode_maxmemory(limit: int, fixed: bool) -> bytes:
@@ -241,11 +253,19 @@ def decode_incrby(value: bytes) -> tuple[bytes, int]:
 
 
 def decode_range(value: bytes) -> tuple[bytes, int, int]:
-    """Returns the key, the start and the stop of an ``LRANGE`` or ``GETRANGE``."""
+    """Returns the key, the start and the stop of an ``LRANGE``, ``LTRIM`` or ``GETRANGE``."""
     if len(value) < 18:
         raise MalformedValue("range shorter than its header")
     _, _, start, stop = _RANGE_HEAD.unpack_from(value)
     return value[18:], start, stop
+
+
+def decode_removal(value: bytes) -> tuple[bytes, int, bytes]:
+    """Returns the key, the count and the element of an ``LPOP``, ``RPOP`` or ``LREM``."""
+    end = 14 + int.from_bytes(value[10:14], "little")
+    if end > len(value):
+        raise MalformedValue("removal shorter than its header and its key")
+    return value[14:end], _REMOVAL_HEAD.unpack_from(value)[2], value[end:]
 
 
 def decode_maxmemory(value: bytes) -> tuple[int, bool]:
@@ -305,6 +325,9 @@ def described(value: bytes) -> tuple[str, dict[str, object]]:
         arguments = {"pairs": list(zip(items[::2], items[1::2], strict=False))}
     elif name == "RPUSH" and (items := decode_many(value)):
         arguments = {"key": items[0], "elements": items[1:]}
+    elif name in ("LPOP", "RPOP"):
+        key, count, _ = decode_removal(value)
+        arguments = {"key": key, "count": 1 if count < 0 else count}
     elif name == "EXEC":
         inner = [each for each in decode_exec(value)[3] if len(each) > 1 and each[1] in IN_EXEC]
         arguments = {"commands": [dict([described(each)]) for each in inner]}
@@ -314,9 +337,11 @@ def described(value: bytes) -> tuple[str, dict[str, object]]:
     return name, arguments
 
 
-_FIELDS: Final[dict[str, tuple[Callable[[bytes], tuple[object, object]], str, str]]] = {
+_FIELDS: Final[dict[str, tuple[Callable[[bytes], tuple[object, ...]], *tuple[str, ...]]]] = {
     "APPEND": (decode_append, "key", "value"),
     "INCRBY": (decode_incrby, "key", "delta"),
+    "LTRIM": (decode_range, "key", "start", "stop"),
+    "LREM": (decode_removal, "key", "count", "element"),
     "MAXMEMORY": (decode_maxmemory, "limit", "fixed"),
     "ADDRESS": (decode_address, "node", "address"),
 }

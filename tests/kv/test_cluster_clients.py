@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import cast
-from unittest.mock import MagicMock
+from unittest.mock import MagicMock, patch
 
 import pytest
-from redis.cluster import RedisCluster
+import redis
 
+import guide_redis
 from kv_fakes import FakeNode
 from kv_wire import Wire, with_server
 from paxos.kv import KvServer, KvStateMachine, Map, command_table
@@ -52,6 +55,28 @@ def test_a_cluster_client_finds_all_nodes_that_are_up() -> None:
         assert [member[3] for member in cast("list[list[list[object]]]", shards)[0][3]] == [7001, 7002]
         assert b"cluster_state:ok\r\n" in cast("bytes", info)
         assert rest == [b"OK", ("error", "ERR wrong number of arguments for 'cluster|slots' command")]
+
+    with_server(body)
+
+
+@pytest.mark.parametrize(("way", "stored"), [("default", 2), ("guide", 1), ("transaction", 1), ("pipeline", 2)])
+def test_a_lost_reply_repeats_a_write_only_where_the_guide_says(way: str, stored: int) -> None:
+    def push(address: tuple[str, int]) -> None:
+        with redis.RedisCluster(*address) if way == "default" else guide_redis.connect([address]) as client:
+            if way in ("default", "guide"):
+                client.rpush("l", "x")
+            else:
+                client.pipeline(transaction=way == "transaction").rpush("l", "x").execute()
+
+    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
+        def apply(instance: int, values: list[bytes]) -> object:
+            for connection in [*kv.clients.connections] if instance == 0 else []:
+                connection._transport.abort()
+            return KvStateMachine.apply_batch(node.machine, instance, values)
+
+        with patch.object(node.machine, "apply_batch", apply):
+            (error,) = await asyncio.gather(asyncio.to_thread(push, kv.address), return_exceptions=True)
+        assert (len(node.machine._data[b"l"]), isinstance(error, redis.ConnectionError)) == (stored, stored == 1)
 
     with_server(body)
 
@@ -129,9 +154,16 @@ def test_a_cluster_client_goes_on_at_another_node(make_cluster: MakeCluster) -> 
             return len(client.execute_command("CLUSTER SLOTS")[0])
 
     wait_until(lambda: known() == 5, "node 3 knows where the others serve clients")
-    smart = RedisCluster("127.0.0.1", cluster.nodes[3].resp)
+    smart = guide_redis.connect([("127.0.0.1", cluster.nodes[number].resp) for number in (3, 2, 1)])
     assert smart.set("smart", 1)
-    cluster.nodes[3].kill()
+    next(node for node in cluster.nodes.values() if node.resp == smart.get_node_from_key("smart").port).kill()
     cluster.wait_ready()
+
+    def writes() -> bool:
+        with suppress(redis.ConnectionError, redis.ResponseError):
+            return bool(smart.pipeline(transaction=True).set("other", 1).execute())
+        return False
+
+    wait_until(writes, "a client that sends only transactions finds another node")
     assert smart.get("smart") == b"1"
     smart.close()

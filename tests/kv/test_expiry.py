@@ -123,6 +123,7 @@ def test_what_a_write_does_to_a_deadline(run: Shell, line: str, left: int) -> No
         "GET k", "MGET k", "EXISTS k", "STRLEN k", "GETRANGE k 0 1", "LRANGE k 0 1", "LLEN k", "KEYS *", "SCAN 0",
         "SET k 2", "SET k 2 XX", "SET k 2 GET KEEPTTL", "SETNX k 2", "MSET k 2", "DEL k", "GETDEL k",
         "TYPE k", "TTL k", "GETEX k EX 5", "APPEND k 2", "INCR k", "RPUSH k 2", "EXPIRE k 5", "PERSIST k",
+        "LPOP k", "RPOP k 2", "LTRIM k 0 0", "LREM k 0 1",
     ],
 )  # fmt: skip
 def test_no_command_sees_an_expired_key_that_is_not_freed_yet(run: Shell, first: str, line: str) -> None:

@@ -49,6 +49,8 @@ def test_answers_above_the_limit_are_errors(monkeypatch: pytest.MonkeyPatch) -> 
             refused = await wire.reply()
             assert isinstance(refused, tuple)
             assert "and the limit is 1000: ask for less at a time" in refused[1]
+        wire.send("LPOP l 2")
+        assert "Nothing was removed" in str(await wire.reply())
         wire.send("LRANGE l 1 1", "GETRANGE b 2 4", "GETRANGE b -2 -1", "GETRANGE b 5 4", "GETRANGE none 0 -1")
         assert await wire.replies(5) == [[text.encode()], b"vvv", b"vv", b"", b""]
         wire.send("MULTI", "GET k", "GET k", "SET k 1", "EXEC", "GET k")

@@ -33,6 +33,7 @@ WRONG = [
     "GETEX a EX 5 PERSIST", "GETEX a KEEPTTL", "EXPIRE a 5 NX XX", "EXPIRE a 5 GT LT", "EXPIRE a 5 NOW", "EXPIRE a 1.5",
     "EXPIRE a 9223372036854775807", "EXPIRE a -9223372036854775808", "PEXPIRE a 9223372036854775807", "MSET a 1 b", "TTL",
     "SCAN 0 COUNT 0", "SCAN 0 COUNT x", "SCAN 0 MATCH", "SCAN 0 NOW 1", "SET a 1 KEEPTTL EX 5", "SET a 1 PERSIST", "SCAN x",
+    "LPOP a -1", "RPOP a x", "LPOP a 1 2", "RPOP", "LTRIM a 0 x", "LTRIM a 0", "LREM a x 1", "LREM a 1", "LRANGE a x 1",
 ]  # fmt: skip
 
 
@@ -66,7 +67,7 @@ async def real_redis(path: Path) -> AsyncIterator[Wire]:
         await process.communicate()
 
 
-def script(dice: random.Random, start: int, count: int) -> Iterator[list[str]]:
+def script(dice: random.Random, start: int, count: int, lists: bool) -> Iterator[list[str]]:
     """Yields the commands of one round trip at a time. ``PX 1`` and ``PEXPIRE … 1`` come alone."""
     distances = iter(dice.sample(range(STEP, STEP * 100 * count, STEP), 30 * count))
 
@@ -76,6 +77,16 @@ def script(dice: random.Random, start: int, count: int) -> Iterator[list[str]]:
         at = dice.choice([start + ex] * 5 + [1])
         timed = dice.choice([f"EX {ex}", f"PX {ex}000", f"EXAT {at}", f"PXAT {at}000"])
         when = dice.choice(["", "", " NX", " XX", " GT", " LT", " XX GT"])
+        if lists and dice.random() < 0.85:
+            n, m = dice.choices([*range(-7, 8), 0, 2**63 - 1, 1 - 2**63], k=2)
+            push, pop = (
+                f"RPUSH {key} {' '.join(dice.choices(KEYS, k=dice.randint(1, 12)))}",
+                dice.choice(["LPOP", "RPOP"]),
+            )
+            return dice.choice([
+                push, push, push, f"{pop} {key}", f"{pop} {key} {abs(n)}", f"LTRIM {key} {n} {m}", f"LREM {key} {n} {other}",
+                f"LRANGE {key} {n} {m}", f"LRANGE {key} 0 -1", f"EXPIRE {key} {dice.choice([ex, 0])}", f"TTL {key}",
+            ])  # fmt: skip
         return dice.choice([
             f"SET {key} {value} {dice.choice([timed, timed, 'KEEPTTL', 'GET'])}{dice.choice(['', ' NX', ' XX', ' GET'])}",
             f"SET {key} {value}", f"SETEX {key} {ex} {value}", f"PSETEX {key} {ex}000 {value}", f"SETNX {key} {value}",
@@ -118,18 +129,30 @@ async def answers(wire: Wire, lines: list[str], start: int) -> list[object]:
     return [comparable(line, reply, start) for line, reply in zip(lines, found, strict=True)]
 
 
-@pytest.mark.parametrize("seed", [1, 2])
-def test_random_commands_get_the_answers_of_redis(tmp_path: Path, seed: int) -> None:
+@pytest.mark.parametrize(("seed", "lists"), [(1, False), (2, True)])
+def test_random_commands_get_the_answers_of_redis(
+    tmp_path: Path, seed: int, lists: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos.kv.elements.BLOCK", 3)
+
     async def main() -> None:
         async with service(tmp_path) as address, real_redis(tmp_path) as redis:
             ours, start = Wire(*await asyncio.open_connection(*address)), int(time.time())
             with contextlib.closing(ours.writer):
                 past: list[list[str]] = []
-                for lines in script(random.Random(seed), start, 3000):
+                for lines in script(random.Random(seed), start, 3000, lists):
                     past.append(lines)
                     assert await answers(ours, lines, start) == await answers(redis, lines, start), past[-12:]
                     if lines[0].endswith("PX 1") or (lines[0].startswith("PEXPIRE ") and lines[0].endswith(" 1")):
                         await asyncio.sleep(0.004)  # the key is due in both now; a longer sleep would change nothing
+                for protocol in 2, 3:  # the parser hides which null a reply is
+                    raw = []
+                    for wire in ours, redis:
+                        wire.send(f"HELLO {protocol}", "RPUSH l a b c")
+                        await wire.replies(2)
+                        wire.send("LPOP l 0", "LPOP l", "RPOP l 5", "LPOP l", "RPOP l 1", "LPOP l 0", "PING")
+                        raw.append(await asyncio.wait_for(wire.reader.readuntil(b"PONG\r\n"), DEADLINE))
+                    assert raw[0] == raw[1]
 
     asyncio.run(main())
 

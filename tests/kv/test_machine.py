@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,6 +13,7 @@ from paxos.kv import OK, ErrorReply, KvServer, KvStateMachine, UnsupportedValue
 from paxos.kv import values as v
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import dispatch
+from paxos.kv.elements import Elements
 from paxos.kv.machine import MALFORMED, WRONGTYPE, parse_int64
 from paxos.kv.resp_replies import Local, Part
 
@@ -18,9 +21,8 @@ from paxos.kv.resp_replies import Local, Part
 def plain(reply: object) -> object:
     """A reply with copies in place of the parts of strings and lists that it refers to."""
     if isinstance(reply, Part):
-        found = reply.whole[reply.start : reply.stop]
-        return found if isinstance(found, list) else bytes(found)
-    return [plain(item) for item in reply] if isinstance(reply, list) else reply
+        return bytes(reply.whole[reply.start : reply.stop])
+    return [plain(item) for item in reply] if isinstance(reply, list | Elements) else reply
 
 
 class Shell:
@@ -121,30 +123,18 @@ def test_numbers_are_counted_within_64_bits(run: Shell) -> None:
     assert run(b"DECRBY", b"m", v.INT64_MIN) == ErrorReply("ERR decrement would overflow")
 
 
-def test_lists_are_appended_and_read_by_range(run: Shell) -> None:
-    assert run(b"RPUSH", b"l", b"a", b"b") == 2
-    assert run(b"RPUSH", b"l", b"c") == 3
-    assert run(b"LLEN", b"l") == 3
-    assert run(b"LLEN", b"none") == 0
-    assert run(b"LRANGE", b"none", 0, -1) == []
-    for start, stop, wanted in (
-        (0, -1, [b"a", b"b", b"c"]),
-        (1, 1, [b"b"]),
-        (-2, -1, [b"b", b"c"]),
-        (-100, 100, [b"a", b"b", b"c"]),
-        (2, 1, []),
-        (0, -4, []),
-        (3, 5, []),
-    ):
-        assert run(b"LRANGE", b"l", start, stop) == wanted
-    assert run(b"LRANGE", b"l", b"x", 1) == ErrorReply("ERR value is not an integer or out of range")
-
-
-def test_a_reply_with_a_list_is_a_copy(run: Shell) -> None:
-    run(b"RPUSH", b"l", b"a")
-    before = run(b"LRANGE", b"l", 0, -1)
-    run(b"RPUSH", b"l", b"b")
-    assert before == [b"a"]
+def test_pops_and_replies_do_not_copy_a_long_list(run: Shell) -> None:
+    items = [b"%d" % number for number in range(100_000)]
+    run(b"RPUSH", b"l", *items)
+    tracemalloc.start()
+    try:
+        before = run.machine.read(v.encode_range(v.OP_LRANGE, b"l", 0, -1))
+        assert [run(b"LPOP", b"l"), run(b"RPOP", b"l"), run(b"LREM", b"l", 1, 777)] == [b"0", b"99999", 1]
+        assert run(b"LTRIM", b"l", 1, -2) == OK
+        assert tracemalloc.get_traced_memory()[1] < len(items)
+    finally:
+        tracemalloc.stop()
+    assert plain(before) == items
 
 
 @pytest.mark.parametrize(
@@ -187,7 +177,7 @@ def test_an_unknown_operation_stops_the_node_before_it_changes_anything() -> Non
 @given(st.binary(max_size=64))
 def test_random_bytes_are_applied_alike_and_never_raise(tail: bytes) -> None:
     one, two = KvStateMachine(), KvStateMachine()
-    for operation in range(v.OP_EXEC):
+    for operation in [*range(v.OP_EXEC), *range(v.OP_EXEC + 1, v.NEWEST + 1)]:
         value = bytes((v.VERSION, operation)) + tail
         assert one.apply(operation, value) == two.apply(operation, value)
 
@@ -213,6 +203,12 @@ def test_encoded_commands_decode_to_the_same(items: list[bytes], key: bytes, val
 def test_encoded_numbers_decode_to_the_same(one: int, two: int, key: bytes) -> None:
     assert v.decode_incrby(v.encode_incrby(key, one)) == (key, one)
     assert v.decode_range(v.encode_range(v.OP_LRANGE, key, one, two)) == (key, one, two)
+    assert v.described(v.encode_range(v.OP_LTRIM, key, one, two)) == ("LTRIM", {"key": key, "start": one, "stop": two})
+    assert v.described(v.encode_removal(v.OP_LREM, key, one, b"x")) == (
+        "LREM",
+        {"key": key, "count": one, "element": b"x"},
+    )
+    assert v.described(v.encode_removal(v.OP_RPOP, key, -1)) == ("RPOP", {"key": key, "count": 1})
     assert parse_int64(b"%d" % one) == one
 
 

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from paxos.kv import KvStateMachine, MalformedSnapshot, UnsupportedSnapshot
 from paxos.kv import values as v
-from paxos.kv.resp_replies import Part
+from paxos.kv.elements import Elements
 from paxos.kv.snapshot_format import VERSION, State, write_snapshot
 
 
@@ -92,7 +92,7 @@ def test_all_value_types_are_restored() -> None:
         two.read(v.encode_key(v.OP_GET, key)) for key in (b"", b"empty", b"appended", b"number", b"large", b"none")
     ]
     assert replies == [b"empty key", b"", b"abcd", b"-7", bytes(range(256)) * 8192, None]
-    assert two.read(v.encode_range(v.OP_LRANGE, b"list", 0, -1)) == Part([b"", b"x", bytes(300000)], 0, 3)
+    assert two.read(v.encode_range(v.OP_LRANGE, b"list", 0, -1)) == Elements([b"", b"x", bytes(300000)])
     # A restored value can be appended to without changing an earlier reply.
     reply = two.read(v.encode_key(v.OP_GET, b"appended"))
     assert two.apply(9, v.encode_append(b"appended", b"e")) == 5
@@ -211,7 +211,7 @@ def test_another_snapshot_version_is_named_in_the_error(version: int) -> None:
 
 def test_small_values_share_a_piece_and_large_ones_fill_one() -> None:
     out = Narrow()
-    write_snapshot(out, State(7, {b"k": [bytes(10)] * 100000, b"l": bytes(3 << 20)}))
+    write_snapshot(out, State(7, {b"k": Elements([bytes(10)] * 100000), b"l": bytes(3 << 20)}))
     assert out.largest == 3 << 20  # one large value is one piece
     machine = restored(out.stream.getvalue())
     assert machine.read(v.encode_key(v.OP_LLEN, b"k")) == 100000
