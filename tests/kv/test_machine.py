@@ -123,9 +123,10 @@ def test_numbers_are_counted_within_64_bits(run: Shell) -> None:
     assert run(b"DECRBY", b"m", v.INT64_MIN) == ErrorReply("ERR decrement would overflow")
 
 
-def test_pops_and_replies_do_not_copy_a_long_list(run: Shell) -> None:
+def test_a_long_list_shrinks_without_a_copy_in_a_full_cluster(run: Shell) -> None:
     items = [b"%d" % number for number in range(100_000)]
     run(b"RPUSH", b"l", *items)
+    assert run(b"CONFIG", b"SET", b"maxmemory", 1) == OK
     tracemalloc.start()
     try:
         before = run.machine.read(v.encode_range(v.OP_LRANGE, b"l", 0, -1))
@@ -134,7 +135,8 @@ def test_pops_and_replies_do_not_copy_a_long_list(run: Shell) -> None:
         assert tracemalloc.get_traced_memory()[1] < len(items)
     finally:
         tracemalloc.stop()
-    assert plain(before) == items
+    assert [plain(before), run(b"LRANGE", b"l", 300, -2)] == [items, items[302:777] + items[778:-3]]
+    assert [run(b"LTRIM", b"l", 1, 0), run.machine.digest()] == [OK, (0, 0, 1)], "no key and no memory are left"
 
 
 @pytest.mark.parametrize(

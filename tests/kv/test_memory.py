@@ -20,9 +20,8 @@ from paxos.kv.snapshot_format import bytes_of
 MEMORY = v.encode_bare(v.OP_MEMORY)
 KEYS = st.sampled_from([b"a", b"b", b"c"])
 TEXTS = st.sampled_from([b"", b"1", b"some text"])
-REMOVALS = [v.OP_LPOP, v.OP_RPOP, v.OP_LREM]
 WRITES = st.one_of(
-    st.builds(v.encode_removal, st.sampled_from(REMOVALS), KEYS, st.integers(-2, 2), TEXTS),
+    st.builds(v.encode_removal, st.sampled_from([v.OP_LPOP, v.OP_RPOP, v.OP_LREM]), KEYS, st.integers(-2, 2), TEXTS),
     st.builds(v.encode_set, KEYS, TEXTS, st.integers(0, 7)),
     st.builds(v.encode_append, KEYS, TEXTS),
     st.builds(v.encode_incrby, KEYS, st.integers(-5, 5)),
@@ -77,16 +76,6 @@ def test_a_full_cluster_refuses_only_commands_that_add_data(write: bytes) -> Non
         assert node.read(v.encode_key(v.OP_GET, b"k")) == bytes(1000)
         assert node.apply(3, v.encode_many(v.OP_DEL, [b"k"])) == 1
         assert node.apply(4, write) != FULL
-
-
-@pytest.mark.parametrize(
-    "write", [v.encode_range(v.OP_LTRIM, b"l", 1, 1), *[v.encode_removal(op, b"l", 2, b"ab") for op in REMOVALS]]
-)
-def test_a_list_shrinks_in_a_full_cluster(write: bytes) -> None:
-    machine = limited(300)
-    push = v.encode_many(v.OP_RPUSH, [b"l", b"ab", b"c", b"ab"])
-    assert machine.apply_batch(1, [push, push, write])[1] == FULL
-    assert machine._used == restored(machine)._used < 300
 
 
 def test_the_limit_refuses_a_whole_transaction_or_nothing() -> None:
