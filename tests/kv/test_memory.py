@@ -21,6 +21,7 @@ MEMORY = v.encode_bare(v.OP_MEMORY)
 KEYS = st.sampled_from([b"a", b"b", b"c"])
 TEXTS = st.sampled_from([b"", b"1", b"some text"])
 WRITES = st.one_of(
+    st.builds(v.encode_removal, st.sampled_from([v.OP_LPOP, v.OP_RPOP, v.OP_LREM]), KEYS, st.integers(-2, 2), TEXTS),
     st.builds(v.encode_set, KEYS, TEXTS, st.integers(0, 7)),
     st.builds(v.encode_append, KEYS, TEXTS),
     st.builds(v.encode_incrby, KEYS, st.integers(-5, 5)),
