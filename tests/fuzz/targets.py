@@ -56,7 +56,7 @@ TARGETS = {
         ("server/_resp_parser.pyx:split", " and _HEX.match(line, at + 1)", ""),
     ),
     "service": Target(
-        "_streams", ("kv/_plain",), seeds.service, 128,
+        "_streams", ("kv/_fast_path",), seeds.service, 128,
         ("kv/_fast_path.pyx:take_word", " or size + 4 > rest.size - at", ""),
     ),
     "replica": Target(

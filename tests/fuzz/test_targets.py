@@ -14,3 +14,4 @@ def test_the_planted_bug_of_a_target_fits_the_sources(name: str) -> None:
     file, function = place.split(":")
     text = without_comments((PACKAGE / file).read_text())
     assert text[slice(*extent(text, function))].count(old) == 1
+    assert all(any(PACKAGE.glob(f"{pattern}.pyx")) for pattern in TARGETS[name].modules), "a module was renamed"

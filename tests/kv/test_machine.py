@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import tracemalloc
 
 import pytest
@@ -121,6 +122,29 @@ def test_numbers_are_counted_within_64_bits(run: Shell) -> None:
         assert run(b"INCR", b"n") == not_integer, text
         assert run(b"INCRBY", b"m", text) == not_integer, text
     assert run(b"DECRBY", b"m", v.INT64_MIN) == ErrorReply("ERR decrement would overflow")
+
+
+def test_a_list_behaves_like_one_of_python(run: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.kv.elements.BLOCK", 3)
+    dice, model = random.Random(0), []
+    for _ in range(3000):
+        n, m, items = dice.randint(-9, 9), dice.randint(-9, 9), dice.choices([b"a", b"b", b""], k=dice.randint(1, 9))
+        assert [run(b"LRANGE", b"l", n, m), run(b"LLEN", b"l")] == [model[n : m + 1 or None], len(model)]
+        match word := dice.choice([b"RPUSH", b"RPUSH", b"LPOP", b"RPOP", b"LTRIM", b"LREM"]):
+            case b"RPUSH":
+                assert run(word, b"l", *items) == len(model := model + items)
+            case b"LTRIM":
+                assert run(word, b"l", n, m) == OK
+                model = model[n : m + 1 or None]
+            case b"LREM":
+                gone = sorted((at for at, each in enumerate(model) if each == b"a"), reverse=n < 0)[: abs(n) or None]
+                assert run(word, b"l", n, b"a") == len(gone)
+                model = [each for at, each in enumerate(model) if at not in gone]
+            case _ if model:
+                end = 0 if word == b"LPOP" else -1
+                assert run(word, b"l", abs(n)) == [model.pop(end) for _ in model[: abs(n)]]
+                assert run(word, b"l") == (model.pop(end) if model else None)
+        assert [run(b"LRANGE", b"l", 0, -1), run(b"EXISTS", b"l")] == [model, bool(model)]
 
 
 def test_a_long_list_shrinks_without_a_copy_in_a_full_cluster(run: Shell) -> None:
