@@ -25,7 +25,7 @@ from itertools import accumulate, islice
 from pathlib import Path
 from typing import Final, TypedDict
 
-from proof.mutations import Mutation, mutations, with_probes
+from proof.mutations import PROBE_BYTES, Mutation, mutations, with_probes
 from proof.sampling_plugin import PLAN, RESULTS
 
 TOP: Final = Path(__file__).resolve().parents[2]
@@ -117,8 +117,9 @@ def related(mutation: Mutation, offset: int, tests: dict[str, Passed]) -> list[s
     paths: Counter[bytes] = Counter()
     words = [word.removesuffix("s") for word in re.findall("[a-z]{2,}", mutation.file)[1:-1]]
     costs, at = {}, offset + mutation.old.lineno
+    needed = offset + max(mutation.lines, default=PROBE_BYTES) + 30
     for name in sorted(tests, key=lambda name: tests[name]["seconds"]):
-        probes = zlib.decompress(bytes.fromhex(tests[name]["probes"]))
+        probes = zlib.decompressobj().decompress(bytes.fromhex(tests[name]["probes"]), needed)
         if any(probes[offset + line] for line in mutation.lines) if mutation.lines else 1 in probes:
             paths[path := probes[max(at - 30, 0) : at + 30]] += 1
             costs[name] = (
