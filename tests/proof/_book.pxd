@@ -45,6 +45,7 @@ cdef struct Book:
     uint32_t fact_count
     uint64_t chunks[64]
     uint32_t chunk_count
+    bint reads                      # true if the scope has reads; only then do the rounds of heartbeats matter
     bint full                       # true if the scope is too large for these tables; then the results are invalid
 
 cdef void book_init(Book *b) noexcept nogil

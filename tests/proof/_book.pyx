@@ -9,7 +9,7 @@ from paxos.protocol._membership cimport membership_read, membership_size, member
 from paxos.protocol._types cimport (
     Accept, Ballot, ChunkHead, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT,
     FRAME_PREPARE, FRAME_PROMISE_VALUE, FRAME_REJECT, Frame, Heartbeat, Membership, VALUE_BATCH, Value, ValueHead,
-    value_unref, xrealloc,
+    FRAME_HEARTBEAT_REPLY, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, value_unref, xrealloc,
 )
 from proof._tables cimport NOTHING, strings_data, strings_free, strings_init, strings_number, strings_size
 
@@ -180,10 +180,10 @@ cdef uint32_t message_number(Book *b, uint32_t to, const uint8_t *head, uint32_t
         memcpy(text + 8 + size, value.data, value.size)
     frame.crc = 0
     if frame.type in (FRAME_PREPARE, FRAME_PROMISE_VALUE, FRAME_REJECT, FRAME_ACCEPTED, FRAME_FORWARD,
-                      FRAME_FORWARD_REFUSED):
+                      FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT_REPLY, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY):
         frame.chosen = 0            # in these frames, the watermark only makes the receiver ask for instances
         frame.chain = 0
-    if frame.type == FRAME_HEARTBEAT:
+    if frame.type == FRAME_HEARTBEAT and not b.reads:
         (<Heartbeat *>accept).sent_at = 0
     number = strings_number(&b.messages, text, total)
     if number == b.known:

@@ -1,8 +1,8 @@
 # cython: language_level=3
 """Derives the voters of each instance from the chosen values, and uses them to check a state of the explorer."""
-from libc.stdint cimport uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 from proof._book cimport Book
-from proof._local cimport About, Scope
+from proof._local cimport About, Host, Scope
 
 cdef struct Verdict:
     uint64_t facts                  # mask of the chosen facts
@@ -10,3 +10,4 @@ cdef struct Verdict:
     int wrong                       # the violation that was found, or RIGHT
 
 cdef Verdict electorate_judge(Book *b, const Scope *scope, const About **nodes) noexcept nogil
+cdef bint electorate_confirms(const Host *h, uint32_t member) noexcept nogil

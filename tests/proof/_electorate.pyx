@@ -1,7 +1,7 @@
 # cython: language_level=3, overflowcheck=False
 """Checks the states of scopes with membership changes.
 
-This module reads only the disks of the nodes. It does not use the memberships that the cores keep in memory. The voters
+This module reads the disks and the chosen values. It does not use the memberships that the cores keep in memory. The voters
 of an instance follow from the changes that were chosen at lower instances. So the check goes through the instances in
 ascending order. An acceptance counts if the incarnation that made it is one of the voters.
 """
@@ -12,7 +12,7 @@ from paxos.protocol._types cimport (
     Ballot, Change, MEMBER_VOTER, MembershipRow, VALUE_CHANGE, Value, ballot_compare, bit, is_majority,
 )
 from proof._book cimport Book, DEEPEST, NODES, ballot_of
-from proof._local cimport About, LIFE, Scope, WRONG_AHEAD, WRONG_LEFT, WRONG_UNPROMISED
+from proof._local cimport About, Host, LIFE, Scope, WRONG_AHEAD, WRONG_LEFT, WRONG_UNPROMISED
 
 cdef struct Electorate:
     uint32_t voters
@@ -48,6 +48,25 @@ cdef void _changed(Electorate *e, const Scope *scope, uint64_t instance, const V
         e.before, e.lives_before = e.voters, e.lives
         e.voters, e.lives = voters, lives
         e.in_force = instance + scope.alpha
+
+
+cdef bint electorate_confirms(const Host *h, uint32_t member) noexcept nogil:
+    """Whether the quorums of rule 20 have answered the round that a leader has sent for the question of a member."""
+    cdef Electorate e
+    cdef uint64_t index = h.core.asked_reads[member].index
+    cdef uint32_t i, answers = bit(h.index)
+    memset(&e, 0, sizeof(Electorate))
+    e.voters = h.scope.voters
+    for i in range(min(index, h.known_count)):
+        if h.book.copies[h.known[i]].kind == VALUE_CHANGE:
+            _changed(&e, h.scope, i, h.book.copies[h.known[i]])
+    for i in range(NODES):
+        if h.core.answered[i] >= h.core.asked_reads[member].round:
+            answers |= bit(i)
+    if index >= e.in_force:
+        return is_majority(e.voters, answers)
+    answers &= e.before & ~(e.lives ^ e.lives_before)       # new voters do not count yet
+    return is_majority(e.before, answers) and is_majority(e.voters, answers)
 
 
 cdef Verdict electorate_judge(Book *b, const Scope *scope, const About **nodes) noexcept nogil:

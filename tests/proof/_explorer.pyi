@@ -27,6 +27,8 @@ class Explorer:
         changes: Sequence[Sequence[int]],
         losses: Sequence[int],
         tables: bool,
+        reads: Sequence[int],
+        apart: int,
         plain: bool = False,
     ) -> Self: ...
     def run(self, states: int) -> bool:

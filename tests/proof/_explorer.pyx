@@ -14,12 +14,13 @@ from libc.string cimport memcpy, memset
 from paxos.protocol._replica cimport ROLE_LEADER
 from paxos.protocol._types cimport bit, popcount, xrealloc, xzalloc
 from proof._book cimport Book, Message, NODES, book_free, book_init, set_with
-from proof._electorate cimport Verdict, electorate_judge
+from proof._electorate cimport Verdict, electorate_confirms, electorate_judge
 from proof._local cimport (
     About, CHANGES, EVENT_CHANGE, EVENT_CRASH, EVENT_DURABLE, EVENT_EXPIRE, EVENT_LOSE, EVENT_STAND, EVENT_SUBMIT,
     FIRST_EVENT, Host, RIGHT, Scope, WRONG_ACCEPTED, WRONG_AHEAD, WRONG_CHAIN, WRONG_DIVERGED, WRONG_LEFT,
     WRONG_LOWERED, WRONG_NOT_CHOSEN, WRONG_ORDER, WRONG_OWNER, WRONG_PREPARE, WRONG_PROMISE, WRONG_READ, WRONG_REFUSED,
     WRONG_REJECT, WRONG_REPORT, WRONG_RESTART, WRONG_RESTORE, WRONG_REUSE, WRONG_TWO_ACCEPTS, WRONG_TWO_VALUES,
+    EVENT_READ, READS, WRONG_NO_TIMER, WRONG_NO_VOTE, WRONG_STALE, WRONG_UNCONFIRMED,
     WRONG_UNPROMISED, host_event, host_free, host_init, host_is_deaf, host_load, host_save,
 )
 from proof._tables cimport (
@@ -109,6 +110,9 @@ cdef Outcome _step(Search *s, uint32_t local, uint32_t event) noexcept nogil:
     h = &s.hosts[(<const uint16_t *>strings_data(&s.locals, local))[0]]
     host_load(h, &s.locals, local)
     host_event(h, event)
+    for i in range(NODES):
+        if h.confirmed & bit(i) and h.wrong == RIGHT and not electorate_confirms(h, i):
+            h.wrong = WRONG_UNCONFIRMED
     o = &s.outcomes[s.outcome_count]
     o.local = _save(s, h)
     o.sent = 0
@@ -227,6 +231,17 @@ cdef uint32_t _own_events(Search *s, uint32_t number, bint crashes) noexcept nog
         for i in range(about.written + 1):
             _add(s, number, EVENT_CRASH + i)
     s.list[begin] = (s.list_used - begin - 2) // 2
+    return begin
+
+
+cdef uint32_t _read(Search *s, uint32_t number, uint32_t delivered) noexcept nogil:
+    """Returns a list with one event: a read arrives, whose index must cover this many instances."""
+    cdef uint64_t key = <uint64_t>number << 32 | (<uint32_t>NOTHING - 1 - delivered)
+    cdef uint32_t begin = map_get(&s.lists, key)
+    if begin == NOTHING:
+        begin = _begin_list(s, key)
+        _add(s, number, EVENT_READ + delivered)
+        s.list[begin] = 1
     return begin
 
 
@@ -366,13 +381,16 @@ cdef void _follow(Search *s, uint32_t state, uint32_t who, uint32_t begin) noexc
 
 
 cdef void _expand(Search *s, uint32_t state) noexcept nogil:
-    cdef uint32_t who, other, crashes = 0
+    cdef uint32_t who, other, crashes = 0, delivered = 0
     cdef bint more
     for who in range(NODES):
         crashes += s.about[_node(s, s.states[state].nodes[who]).local].crashes
+        delivered = max(delivered, s.about[_node(s, s.states[state].nodes[who]).local].delivered)
     for who in range(NODES):
         more = crashes < s.scope.all_crashes and s.about[_node(s, s.states[state].nodes[who]).local].may_crash
         _follow(s, state, who, _own_events(s, s.states[state].nodes[who], more))
+        if s.about[_node(s, s.states[state].nodes[who]).local].may_read:
+            _follow(s, state, who, _read(s, s.states[state].nodes[who], delivered))
         for other in range(NODES):
             if other != who:
                 _follow(s, state, who,
@@ -419,6 +437,10 @@ WRONGS = {
     WRONG_AHEAD: "a value was accepted at an instance whose voters are not settled",
     WRONG_UNPROMISED: "a ballot was used without a durable majority of promises",
     WRONG_LEFT: "new voters chose a value, and no majority of them knows all earlier ones",
+    WRONG_STALE: "a read misses a value that was delivered before the read arrived",
+    WRONG_UNCONFIRMED: "a read was confirmed without a majority of the old and of the new voters",
+    WRONG_NO_VOTE: "a node without a vote confirmed a round of heartbeats",
+    WRONG_NO_TIMER: "a read waits, and no timer repeats its question",
 }
 
 
@@ -428,27 +450,28 @@ cdef class Explorer:
 
     def __cinit__(self, *, uint32_t window, uint32_t instances, uint32_t carried, elections, values, expiries, crashes,
                   uint32_t all_crashes, uint32_t voters, uint64_t alpha, changes, losses, bint tables,
-                  bint plain=False):
+                  reads, uint32_t apart, bint plain=False):
         cdef Search *s = <Search *>xzalloc(sizeof(Search))
         cdef uint32_t nodes[3]
         cdef uint32_t i, k
         cdef Node node
         self.search = s
         s.scope.window, s.scope.instances, s.scope.carried = window, instances, carried
-        s.scope.all_crashes, s.scope.plain = all_crashes, plain
+        s.scope.all_crashes, s.scope.apart, s.scope.plain = all_crashes, apart, plain
         s.scope.voters, s.scope.alpha, s.scope.tables = voters, alpha, tables
         s.scope.moves = any(changes) or voters != (1 << NODES) - 1
         s.scope.alone = voters if popcount(voters) == 1 else 0
         for i in range(NODES):
             s.scope.elections[i], s.scope.values[i] = elections[i], values[i]
             s.scope.expiries[i], s.scope.crashes[i] = expiries[i], crashes[i]
-            s.scope.losses[i] = min(losses[i], 1)
+            s.scope.losses[i], s.scope.reads[i] = min(losses[i], 1), min(reads[i], READS)
             s.scope.changes[i] = min(len(changes[i]), CHANGES)
             for k in range(s.scope.changes[i]):
                 s.scope.wanted[i][k] = changes[i][k]
                 if popcount(s.scope.wanted[i][k] & 0xFF) == 1:
                     s.scope.alone |= s.scope.wanted[i][k] & 0xFF
         book_init(&s.book)
+        s.book.reads = any(reads)
         strings_init(&s.locals)
         strings_init(&s.nodes)
         map_init(&s.steps)
@@ -501,6 +524,7 @@ cdef class Explorer:
             "states": s.count, "waiting": s.count - s.next, "transitions": s.transitions, "steps": s.outcome_count,
             "chosen": s.chosen, "filled": s.filled, "outcomes": s.results.count, "rivals": s.rivals, "moved": s.moved,
             "leaders": s.elected.count, "choices": bin(s.facts).count("1"), "depth": s.depth, "frames": s.book.known,
+            "covered": max(s.hosts[0].covered, s.hosts[1].covered, s.hosts[2].covered),
         }
 
     def wrong(self):
@@ -572,7 +596,7 @@ cdef class Explorer:
             known = self._known(before)
             told = {at: value for at, value in self._known(after).items() if known.get(at) != value}
             name, first = "receive", event
-            for name, first in (("lose", EVENT_LOSE), ("change", EVENT_CHANGE), ("expire", EVENT_EXPIRE),
+            for name, first in (("read", EVENT_READ), ("lose", EVENT_LOSE), ("change", EVENT_CHANGE), ("expire", EVENT_EXPIRE),
                                 ("submit", EVENT_SUBMIT), ("stand", EVENT_STAND), ("crash", EVENT_CRASH),
                                 ("durable", EVENT_DURABLE), ("receive", 0)):
                 if event >= first:

@@ -9,6 +9,7 @@ from proof._tables cimport Strings
 cdef enum:
     ROOM = 96                       # limit of the records, and of the waiting frames, of one node
     CHANGES = 4                     # limit of the membership changes that one node is asked for
+    READS = 4                       # limit of the reads of one node
 
 # An event at a node. A number below FIRST_EVENT means that the node receives the message with this number.
 cdef enum Event:
@@ -20,6 +21,7 @@ cdef enum Event:
     EVENT_EXPIRE = 0x10400          # the deadlines of all values of the node pass
     EVENT_CHANGE = 0x10500          # the node, which is leader, is asked for other voters
     EVENT_LOSE = 0x10600            # the node loses its disk, and restarts as another incarnation
+    EVENT_READ = 0x10700            # + k: a read arrives, after some node has delivered k instances
 
 cdef enum Wrong:                    # violations; WRONGS in _explorer.pyx describes them
     RIGHT = 0
@@ -37,13 +39,17 @@ cdef enum Wrong:                    # violations; WRONGS in _explorer.pyx descri
     WRONG_OWNER = 12
     WRONG_READ = 13
     WRONG_REUSE = 14
-    WRONG_TWO_ACCEPTS = 15          # this violation and all later ones concern several nodes
+    WRONG_TWO_ACCEPTS = 15
     WRONG_TWO_VALUES = 16
     WRONG_NOT_CHOSEN = 17
     WRONG_REFUSED = 18
     WRONG_AHEAD = 19
     WRONG_UNPROMISED = 20
     WRONG_LEFT = 21
+    WRONG_STALE = 22
+    WRONG_UNCONFIRMED = 23
+    WRONG_NO_VOTE = 24
+    WRONG_NO_TIMER = 25
 
 cdef enum:
     LIFE = 100                      # difference between two incarnations of a node; first incarnations are lower
@@ -63,6 +69,8 @@ cdef struct Scope:                  # limits of a search; Scope in explore.py ex
     uint32_t expiries[3]
     uint32_t crashes[3]
     uint32_t all_crashes
+    uint32_t reads[3]
+    uint32_t apart                  # mask of the nodes that get no messages from one another
     bint moves                      # true if the voters change, or if not all nodes are voters
     uint32_t alone                  # mask of the nodes that are the only voter at some time
     uint32_t voters                 # the first voters
@@ -89,6 +97,10 @@ cdef struct Host:
     uint32_t crashes
     uint32_t changes
     uint32_t losses
+    uint32_t reads
+    uint32_t token                  # number of reads since the last restart
+    uint32_t needed[4]              # for each of these reads: the lowest correct read index
+    uint32_t delivered              # in scopes with reads: the highest `known_count` over all restarts
     uint16_t written[96]            # the records that are not durable yet, in order
     uint32_t written_count
     Held held[96]
@@ -104,6 +116,8 @@ cdef struct Host:
     uint16_t sent[96]               # numbers of the sent messages
     uint32_t sent_count
     int wrong
+    uint32_t confirmed              # mask of the members whose newest questions this leader has confirmed
+    uint32_t covered                # over the whole search: see Result.covered in explore.py
 
 cdef struct About:                  # facts about a saved node that the search needs
     uint64_t votes[2]               # for each incarnation: mask of its acceptances
@@ -117,6 +131,8 @@ cdef struct About:                  # facts about a saved node that the search n
     bint may_crash
     bint may_change
     bint may_lose
+    bint may_read
+    uint32_t delivered
     int role
     bint idle                       # true if the node will only be acceptor and learner from now on
     uint32_t ballot                 # the node's own ballot

@@ -10,7 +10,7 @@ from libc.string cimport memcpy, memset
 from paxos.protocol._codec cimport chain_next, out_clear, value_head
 from paxos._core cimport (
     replica_change, replica_durable, replica_free, replica_members, replica_new, replica_pump, replica_receive,
-    replica_allow_leading, replica_restore, replica_start, replica_submit, replica_tick,
+    replica_allow_leading, replica_read, replica_restore, replica_start, replica_submit, replica_tick,
 )
 from paxos.protocol._membership cimport (
     membership_derive, membership_read, membership_remove, membership_size, membership_write, votes,
@@ -22,6 +22,7 @@ from paxos.protocol._types cimport (
     FRAME_HEARTBEAT, FRAME_LEARNED, FRAME_MEMBERS, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE,
     FRAME_PROMISE_VALUE, FRAME_REJECT, Frame, Learned, MEMBER_OBSERVER, MEMBER_VOTER, Member, Membership,
     MembershipHead, PrevoteReply, Promise, PromiseValue, RECORD_ACCEPT, RecordAccept, Reject, SETTLE_UNKNOWN,
+    EFFECT_READ_INDEX, FRAME_HEARTBEAT_REPLY, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, Heartbeat, HeartbeatReply,
     VALUE_BATCH, Value, ValueHead, ballot_compare, bit, value_new, value_unref,
 )
 from proof._book cimport (
@@ -38,12 +39,13 @@ from proof._tables cimport Strings, strings_data, strings_number, strings_size
 cdef bint _idle(const Host *h) noexcept nogil:
     """Whether the node will only be acceptor and learner from now on.
 
-    Such a node is neither leader nor candidate, will not stand for election, and has nothing to propose.
+    Such a node is neither leader nor candidate, will not stand for election, and has nothing to propose or to read.
 
     A former leader is not idle in scopes with forwarded proposals, because it still answers them.
     """
     return (not h.scope.plain and h.core.role == ROLE_FOLLOWER and h.elections == h.scope.elections[h.index]
             and h.values == h.scope.values[h.index] and h.core.pending_first == h.core.pending_end
+            and h.reads == h.scope.reads[h.index] and h.core.read_token == 0
             and (h.core.ballot.round == 0 or not h.scope.carried & bit(FRAME_FORWARD - FRAME_PREVOTE)))
 
 
@@ -63,6 +65,13 @@ cdef uint32_t host_save(Host *h, Strings *saved, About *about) noexcept nogil:
     put(&t, h.crashes)
     put(&t, h.changes)
     put(&t, h.losses)
+    if h.book.reads:
+        h.delivered = max(h.delivered, h.known_count)
+        put(&t, h.delivered)
+        put(&t, h.reads)
+        put(&t, h.token)
+        for i in range(h.token):
+            put(&t, h.needed[i] if h.core.read_token else 0)
     put64(&t, h.votes)
     put64(&t, h.votes_lost)
     put(&t, h.promised_lost)
@@ -94,6 +103,7 @@ cdef uint32_t host_save(Host *h, Strings *saved, About *about) noexcept nogil:
     about.may_crash = h.crashes < h.scope.crashes[h.index]
     about.may_change = h.changes < h.scope.changes[h.index] and h.core.role == ROLE_LEADER
     about.may_lose = h.losses < h.scope.losses[h.index]
+    about.may_read, about.delivered = h.reads < h.scope.reads[h.index], h.delivered
     about.role, about.idle, about.attempt = h.core.role, idle, h.core.attempt
     about.collects = h.core.role == ROLE_PREPARING or (h.core.role == ROLE_LEADER and h.core.extending)
     about.chosen[0], about.promised[0] = <uint32_t>h.core.chosen, ballot_number(h.book, &h.core.promised)
@@ -148,6 +158,12 @@ cdef void host_load(Host *h, const Strings *saved, uint32_t number) noexcept nog
     h.crashes = get(&t)
     h.changes = get(&t)
     h.losses = get(&t)
+    if h.book.reads:
+        h.delivered = get(&t)
+        h.reads = get(&t)
+        h.token = get(&t)
+        for i in range(h.token):
+            h.needed[i] = get(&t)
     h.votes = get64(&t)
     h.votes_lost = get64(&t)
     h.promised_lost = get(&t)
@@ -203,18 +219,18 @@ cdef bint host_is_deaf(Book *b, const Scope *scope, const About *about, uint32_t
     if frame.type == FRAME_ACCEPT:
         return low or (about.idle and (<const Accept *>body).instance < chosen and frame.chosen <= chosen)
     if frame.type == FRAME_HEARTBEAT:
-        return low or (about.idle and frame.chosen <= chosen)
+        return low or (about.idle and frame.chosen <= chosen and (<const Heartbeat *>body).sent_at == 0)
     if frame.type == FRAME_LEARNED:
         return (<const Learned *>body).first < chosen
     if frame.type == FRAME_MEMBERS:
         return (<const MembershipHead *>body).version <= about.version[crashes]
-    return frame.type == FRAME_REJECT and about.idle
+    return frame.type in (FRAME_REJECT, FRAME_HEARTBEAT_REPLY, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY) and about.idle
 
 
 # ---- checks of what a node sends ----
 
 cdef void _judge(Host *h, const Frame *frame) noexcept nogil:
-    """Checks that all records that a sent frame depends on are durable (rules 1 and 2)."""
+    """Checks that all records that a sent frame depends on are durable (rules 1 and 2), and that only voters confirm reads."""
     cdef const uint8_t *body = <const uint8_t *>frame + sizeof(Frame)
     cdef const Ballot *ballot = <const Ballot *>body        # every checked body begins with a ballot
     cdef const PromiseValue *report = <const PromiseValue *>body
@@ -237,6 +253,9 @@ cdef void _judge(Host *h, const Frame *frame) noexcept nogil:
     elif frame.type == FRAME_REJECT:
         if ballot_compare(&(<const Reject *>body).promised, &h.disk.promised) > 0:
             h.wrong = WRONG_REJECT
+    elif frame.type == FRAME_HEARTBEAT_REPLY:
+        if (<const HeartbeatReply *>body).sent_at != 0 and not votes(h.core):
+            h.wrong = WRONG_NO_VOTE
 
 
 cdef bint _voted(Host *h, uint32_t instance, uint32_t ballot) noexcept nogil:
@@ -266,6 +285,8 @@ cdef void _send(Host *h, uint32_t peers, uint64_t after, const uint8_t *head, ui
         return
     if frame.type == FRAME_ACCEPT and (<const Accept *>(head + sizeof(Frame))).instance >= h.scope.instances:
         return
+    if h.scope.apart & bit(h.index):
+        peers &= ~h.scope.apart
     for to in range(NODES):
         if peers & bit(to):
             message = message_number(h.book, to, head, size, value)
@@ -355,6 +376,12 @@ cdef void _take(Host *h) noexcept nogil:
         elif e.type == EFFECT_READ:
             if e.instance >= e.end or e.end > r.chosen:
                 h.wrong = WRONG_READ
+        elif e.type == EFFECT_READ_INDEX:
+            # The answer also serves all earlier reads, but they need no higher index.
+            if not 0 < e.after <= h.token or e.instance < h.needed[e.after - 1]:
+                h.wrong = WRONG_STALE
+            elif h.crashes == h.scope.crashes[h.index]:
+                h.covered = max(h.covered, h.needed[e.after - 1])
         elif e.type == EFFECT_SETTLED:
             if e.code != SETTLE_UNKNOWN:
                 h.refused |= <uint64_t>1 << chunk_number(h.book, r.options.node, r.restart_count, e.instance)
@@ -427,7 +454,7 @@ cdef void _crash(Host *h, uint32_t count) noexcept nogil:
     cdef uint32_t i
     for i in range(count):
         _to_disk(h, h.written[i])
-    h.written_count, h.held_count = 0, 0
+    h.written_count, h.held_count, h.token = 0, 0, 0
     t.at, t.full = 0, False
     put_core(&t, h.book, h.disk)
     if t.full:
@@ -451,7 +478,7 @@ cdef void _lose(Host *h) noexcept nogil:
     get_core(&h.fresh, h.book, h.core)
     h.fresh.at = 0
     get_core(&h.fresh, h.book, h.disk)
-    h.written_count, h.held_count, h.known_count, h.core.logged = 0, 0, 0, 0
+    h.written_count, h.held_count, h.known_count, h.core.logged, h.token = 0, 0, 0, 0, 0
     replica_start(h.core, NOW)
 
 
@@ -525,12 +552,18 @@ cdef void _change(Host *h) noexcept nogil:
     h.changes += replica_change(r, NOW, &next)
 
 
+cdef uint32_t _confirmed(const Replica *r) noexcept nogil:
+    return r.asked_reads[0].answered | r.asked_reads[1].answered << 1 | r.asked_reads[2].answered << 2
+
+
 cdef void host_event(Host *h, uint32_t event) noexcept nogil:
     """Plays one event. Then h.sent and h.wrong have the results. The caller must save the node afterwards."""
     cdef Replica *r = h.core
     cdef Ballot before = r.promised
     cdef uint8_t text[1024]
     cdef size_t size
+    cdef uint32_t confirmed = _confirmed(r)
+    cdef uint64_t rounds = h.elections + h.scope.reads[0] + h.scope.reads[1] + h.scope.reads[2]
     cdef Membership members
     if event < FIRST_EVENT:
         size = strings_size(&h.book.messages, event) - 8
@@ -540,7 +573,7 @@ cdef void host_event(Host *h, uint32_t event) noexcept nogil:
             if membership_read(&members, text + sizeof(Frame), size - sizeof(Frame)) != 0:
                 h.wrong = WRONG_RESTORE
             replica_members(r, NOW, &members)
-        else:
+        elif (<const Frame *>text).type != FRAME_READ_INDEX or r.round < NOW + rounds:      # see "Reads" in explore.py
             replica_receive(r, NOW, <const Frame *>text)
     elif event < EVENT_CRASH:
         _durable(h, event - EVENT_DURABLE)
@@ -555,9 +588,14 @@ cdef void host_event(Host *h, uint32_t event) noexcept nogil:
         _expire(h)
     elif event < EVENT_LOSE:
         _change(h)
-    else:
+    elif event < EVENT_READ:
         _lose(h)
         before = h.disk.promised
+    else:
+        h.needed[h.token] = event - EVENT_READ
+        h.reads += 1
+        h.token += 1
+        replica_read(r, NOW, h.token)
     _take(h)
     replica_pump(r, NOW)
     _take(h)
@@ -567,6 +605,9 @@ cdef void host_event(Host *h, uint32_t event) noexcept nogil:
         _take(h)
     if ballot_compare(&r.promised, &before) < 0:
         h.wrong = WRONG_LOWERED
+    if r.read_token != 0 and r.read_due >= FAR:
+        h.wrong = WRONG_NO_TIMER
+    h.confirmed = _confirmed(r) & ~confirmed
 
 
 cdef void host_init(Host *h, Book *book, const Scope *scope, uint32_t index) noexcept nogil:

@@ -12,9 +12,9 @@ from libc.stdlib cimport free
 from libc.string cimport memset
 
 from paxos.protocol._membership cimport membership_rows, membership_self, membership_value
-from paxos.protocol._replica cimport Chunk, Pending, Replica, Slot, slot_free
+from paxos.protocol._replica cimport Asked, Chunk, Pending, Replica, Slot, slot_free
 from paxos.protocol._types cimport (
-    Ballot, CHUNK_WINDOW, Change, Membership, Prepare, Value, value_ref, value_unref, xalloc, xzalloc,
+    Ballot, CHUNK_WINDOW, Change, Membership, Prepare, Value, value_ref, value_unref, xalloc, xrealloc, xzalloc,
 )
 from proof._book cimport Book, DEEPEST, NODES, ballot_number, ballot_of, table_number, table_read, value_number
 from proof.saved_fields import check_fields
@@ -90,12 +90,62 @@ cdef void _get_members(Tape *t, Book *b, Replica *r) noexcept nogil:
     value_unref(wanted)
 
 
+cdef void _put_round(Tape *t, uint64_t round) noexcept nogil:
+    put(t, round - NOW + 1 if round else 0)
+
+
+cdef uint64_t _get_round(Tape *t) noexcept nogil:
+    cdef uint64_t number = get(t)
+    return number + NOW - 1 if number else 0
+
+
+cdef void _put_reads(Tape *t, const Replica *r) noexcept nogil:
+    cdef const Asked *a
+    cdef uint32_t i
+    put(t, r.read_token)
+    put(t, r.earlier_count)
+    _put_round(t, r.round)
+    for i in range(NODES):
+        _put_round(t, r.answered[i])
+    for i in range(NODES + r.earlier_count):
+        a = <Asked *>&r.asked_reads[i] if i < NODES else &r.earlier_reads[i - NODES]
+        put(t, a.read.token)
+        put(t, a.read.restart_count)
+        put(t, a.read.incarnation_tag)
+        put(t, a.answered)
+        put(t, a.member)
+        put(t, a.index)
+        _put_round(t, a.round)
+
+
+cdef void _get_reads(Tape *t, Replica *r) noexcept nogil:
+    cdef Asked *a
+    cdef uint32_t i
+    r.read_token = get(t)
+    r.earlier_count = get(t)
+    r.earlier_reads = <Asked *>xrealloc(r.earlier_reads, (r.earlier_count + 1) * sizeof(Asked))
+    r.round = _get_round(t)
+    for i in range(NODES):
+        r.answered[i] = _get_round(t)
+    for i in range(NODES + r.earlier_count):
+        a = &r.asked_reads[i] if i < NODES else &r.earlier_reads[i - NODES]
+        a.read.token = get(t)
+        a.read.restart_count = get(t)
+        a.read.incarnation_tag = get(t)
+        a.answered = get(t) != 0
+        a.member = get(t)
+        a.index = get(t)
+        a.round = _get_round(t)
+
+
 cdef void put_core(Tape *t, Book *b, const Replica *r) noexcept nogil:
     cdef uint32_t i, used = 0
     cdef const Slot *s
     cdef const Pending *p
     cdef const Chunk *c
     _put_members(t, b, r)
+    if b.reads:
+        _put_reads(t, r)
     put(t, r.role)
     put(t, ballot_number(b, &r.promised))
     put(t, _pending_number(r, r.promise_record))
@@ -170,7 +220,7 @@ cdef void _clear_core(Replica *r) noexcept nogil:
         free(c)
     r.queue_tail = NULL
     r.queue_bytes = 0
-    # After the end of an event, no scope needs the values of these fields.
+    # After the end of an event, no scope needs the values of these fields, except those that _get_reads loads.
     r.may_lead, r.was_member, r.throttled = True, False, False
     r.disk_full, r.full = False, 0
     r.first_instance, r.before_base = 0, False
@@ -209,6 +259,8 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
     r.accept_at, r.notice_wait, r.awaiting, r.notice_due, r.expire_due, r.forward_due, r.settle_due, r.down = 0, 0, 0, 0, FAR, FAR, FAR, 0
     r.late, r.late_at = 0, 0
     _get_members(t, b, r)
+    if b.reads:
+        _get_reads(t, r)
     r.role = <int>get(t)
     r.promised = ballot_of(b, get(t))
     r.promise_record = get(t)
@@ -288,9 +340,9 @@ cdef void forget_roles(Replica *r) noexcept nogil:
     r.promises, r.attempt, r.prepare_from, r.highest_round = 0, 0, 0, 0
     r.own_from, r.takeover_end, r.next_instance, r.noticed = 0, 0, 0, 0
     r.settle_old, r.pending_first, r.pending_end, r.pending_scan = False, 1, 1, 1
-    r.change_at = 0
+    r.change_at, r.round = 0, 0
     for i in range(NODES):
-        r.promise_wanted[i], r.promise_got[i] = 0, 0
+        r.promise_wanted[i], r.promise_got[i], r.answered[i] = 0, 0, 0
     for i in range(DEEPEST):
         s = &r.slots[i]
         value_unref(s.report_value)

@@ -46,6 +46,10 @@ quorum is then a majority of these voters, and an acceptance counts only if the 
 - After new voters have chosen a value, a majority of them durably know that all earlier instances are chosen. From then
   on, the disks of removed nodes may be destroyed.
 
+**Reads** (rule 20) arrive at any moment. The index of a read must cover all instances that any node had delivered by then.
+Only voters confirm a round, ``_electorate`` counts their answers again, and a waiting read has a timer. Repeated questions
+of two starts of a node could cause rounds without end. So a leader gets no questions after one round more than the scope needs.
+
 **Why it is fast.** The effect of an event depends only on the node where it happens. So the core runs only once for
 each pair of a saved node and an event, and the explorer looks up the result of all other transitions. A state consists
 of only three numbers. Saved nodes are compared byte by byte, not by hashes.
@@ -54,7 +58,7 @@ of only three numbers. Saved nodes are compared byte by byte, not by hashes.
 
 1. Some frames are not needed, or have the same effect as others:
 
-   - prevotes and answers to heartbeats, because elections do not need them here;
+   - prevotes, and answers to heartbeats unless the scope has reads, because elections do not need them here;
    - questions of learners, because nodes send the answers without being asked;
    - repeated Accepts, because the first Accept can still be delivered, and heartbeats have the same watermark;
    - the heartbeats of a leader before a value is chosen, because its Accepts have the same effect;
@@ -67,7 +71,7 @@ of only three numbers. Saved nodes are compared byte by byte, not by hashes.
    its own votes. But all messages can be late anyway, and a late vote of the node has the same effect as late votes of
    other nodes. The exception is a node that is the only voter: its records become durable one by one. A node that
    counts its vote before the vote is durable is still found, by the scopes with crashes.
-4. Some nodes are neither leader nor candidate, and will not stand for election or propose again. For such a node, the
+4. Some nodes are neither leader nor candidate, and will not stand for election, propose or read again. For such a node, the
    fields for these roles are cleared.
 5. A message is dropped if it can never have an effect again. Examples are answers for a ballot that its owner has given
    up, and messages below a promise or watermark that survives every crash.
@@ -80,7 +84,7 @@ just its own oldest records, and the model tries every number of them. So every 
 for each of them. The engine has everything that groups share. So the scopes with two groups run whole engines: see
 ``explore_groups``.
 
-The model has no timers besides the events above. It also has no checkpoints, reads, leases and log files. A record is
+The model has no timers besides the events above. It also has no checkpoints, leases and log files. A record is
 either complete or missing. The tests of the log cover damaged and incomplete files.
 """
 
@@ -93,6 +97,7 @@ import sys
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import partial
 
 from proof import explore_groups
 from proof._explorer import Explorer
@@ -100,8 +105,8 @@ from proof._explorer import Explorer
 PREVOTE = 16
 BATCH, CHANGE, LEADER = 1, 2, 3
 KINDS = {
-    9: "Members", 18: "Prepare", 19: "Report", 20: "Promise", 21: "Reject", 22: "Accept", 23: "Accepted",
-    24: "Heartbeat", 27: "Learned", 28: "Forward", 29: "ForwardRefused",
+    9: "Members", 18: "Prepare", 19: "Report", 20: "Promise", 21: "Reject", 22: "Accept", 23: "Accepted", 24: "Heartbeat",
+    25: "HeartbeatReply", 27: "Learned", 28: "Forward", 29: "ForwardRefused", 32: "ReadIndex", 33: "ReadIndexReply",
 }  # fmt: skip
 VOTING = frozenset({"Prepare", "Report", "Promise", "Accept", "Accepted"})
 NEWS = frozenset({"Heartbeat", "Learned"})
@@ -109,6 +114,7 @@ REJECTS = frozenset({"Reject"})
 FORWARDS = frozenset({"Forward", "ForwardRefused"})
 LEARNING = frozenset({"Learned"})
 TABLES = frozenset({"Learned", "Members"})
+READING = VOTING | {"Heartbeat", "HeartbeatReply", "ReadIndex", "ReadIndexReply"}
 PORTION = 100_000
 """Number of states to expand between two checks of the limit on states."""
 
@@ -142,6 +148,10 @@ class Scope:
     """A change that is chosen at instance c is in force from instance c + alpha."""
     expiries: Numbers = (0, 0, 0)
     """How often the deadlines of all values of a node pass."""
+    reads: Numbers = (0, 0, 0)
+    """How many reads arrive at a node, over all restarts: at most 4."""
+    apart: str = ""
+    """Two nodes between which all messages are lost. This makes a scope much smaller."""
     window: int = 2
     instances: int = 2
     """The number of instances. Accepts for higher instances are lost."""
@@ -150,6 +160,9 @@ class Scope:
     """Turns off simplifications 3 to 5 (see above). The search then takes much longer."""
 
 
+_reads = partial(Scope, reads=(1, 0, 0), carried=READING)
+_split = partial(_reads, apart="12", carried=READING | LEARNING)
+_moves = partial(_reads, alpha=2, instances=4, carried=READING | LEARNING)
 CI = (
     Scope("rivals", "two leaders, one value each", (1, 1, 0), (1, 1, 0)),
     Scope("return", "a leader comes back after another one; window 1", (2, 1, 0), (1, 0, 0), window=1),
@@ -295,6 +308,16 @@ CI = (
         losses=(0, 0, 1),
         alpha=2,
     ),
+    _split("read-deposed", "two leaders that do not hear each other; both read", (1, 1, 0), reads=(2, 1, 0)),
+    _split("read-between", "as read-deposed, but their follower reads", (1, 1, 0), reads=(0, 0, 2)),
+    _split("read-voter", "two leaders; their follower crashes", (1, 1, 0), (0, 0, 0), (0, 0, 1), 1, reads=(2, 1, 0)),
+    _reads("read-lives", "a leader restarts", (2, 1, 0), (0, 0, 0), (1, 0, 0), 1, reads=(2, 0, 0), apart="12"),
+    _reads("read-observer", "an observer reads and crashes", (1, 0, 0), (1, 0, 0), (0, 0, 1), 1, "12", reads=(0, 0, 2)),
+    _moves("read-swap", "an observer replaces a voter", (1, 0, 0), voters="12", changes=("13", "", "")),
+    _moves("read-shrink", "the leader becomes the only voter", (1, 0, 0), voters="12", changes=("1", "", "")),
+    _split("read-grow", "a new voter leads", (2, 1, 0), voters="1", changes=("123", "", ""), alpha=1, instances=3),
+    _moves("read-replace", "a lost disk", (1, 1, 0), changes=("123'", "", ""), losses=(0, 0, 1), apart="12"),
+    _reads("read-rivals", "two leaders that hear each other", (1, 1, 0)),
 )
 LARGE = (
     Scope("again", "a leader comes back after another one", (2, 1, 0), (1, 0, 0)),
@@ -327,10 +350,10 @@ LARGE = (
     ),
     Scope(
         "everything",
-        "two leaders, one forwarded value; every kind of frame",
+        "two leaders, one forwarded value; every kind of frame that writes need",
         elections=(1, 1, 0),
         values=(0, 1, 0),
-        carried=frozenset(KINDS.values()),
+        carried=VOTING | NEWS | REJECTS | FORWARDS | TABLES,
     ),
     Scope(
         "hearsay",
@@ -391,6 +414,8 @@ class Result:
     """States in which two nodes are leader, each under its own ballot."""
     moved: int
     """States in which the voters after a membership change have chosen a value."""
+    covered: int
+    """The most instances that an answered read had to cover. At a node that crashes, only reads after its last crash count."""
     frames: int
     """Different frames sent, counted for each receiver."""
     depth: int
@@ -408,7 +433,7 @@ class Result:
             f"and {self.filled:,} with more than no-ops, {self.choices} values chosen in {self.outcomes} "
             f"outcomes, {self.leaders} ballots with a leader, {self.rivals:,} states with two leaders, "
             f"{self.moved:,} after a change, {self.transitions:,} transitions, {self.steps:,} steps of the core, "
-            f"depth {self.depth}, {self.seconds:.1f} s"
+            f"reads covered {self.covered} instances, depth {self.depth}, {self.seconds:.1f} s"
         )
 
 
@@ -437,6 +462,8 @@ def explore(scope: Scope, max_states: int = 0, *, progress: bool = False) -> Res
         changes=[[_voters(word) for word in words.split()] for words in scope.changes],
         losses=scope.losses,
         tables="Members" in scope.carried,
+        reads=scope.reads,
+        apart=_voters(scope.apart),
         plain=scope.plain,
     )
     done = False
@@ -487,6 +514,7 @@ def _step(
         "expire": "sees the deadlines of its values pass",
         "change": "is asked to change the members",
         "lose": "loses its disk, and restarts as another incarnation",
+        "read": f"gets a read that must cover {number} instance(s)",
     }[event]
     if frame is not None:
         text += f"{_frame(frame)} from {_sender(frame)}"
@@ -552,6 +580,9 @@ def _frame(frame: bytes) -> str:
         return f"Members({version} changes, in force from {in_force}, valid from {as_of})"
     if name == "Learned":
         return f"Learned({struct.unpack_from('<Q', body)[0]}: {_value(body[16:])})"
+    if name.startswith("ReadIndex"):
+        token, start = struct.unpack_from("<QI", body)
+        return f"{name}(read {token} of start {start}" + (f": {body[16]})" if name == "ReadIndexReply" else ")")
     text = f"{name}({_ballot(body, 0)}"
     if name == "Prepare":
         text += f" from {struct.unpack_from('<Q', body, 64)[0]}"
@@ -565,6 +596,8 @@ def _frame(frame: bytes) -> str:
         text += f", {struct.unpack_from('<Q', body, 32)[0]}: {_value(body[48:])}"
     elif name == "Accepted":
         text += f", {struct.unpack_from('<Q', body, 32)[0]}"
+    elif name.startswith("Heartbeat") and (sent := struct.unpack_from("<Q", body, 32 if "Reply" in name else 48)[0]):
+        text += f", round {sent % 1000 + 1}"
     elif name == "Forward":
         text += f", {_chunks(body[40:])}"
     return text + known + ")"
@@ -592,8 +625,10 @@ def _listing(scopes: Iterable[Scope]) -> str:
             bounds += f", voters {scope.voters}, changes {scope.changes}, alpha {scope.alpha}"
         if any(scope.losses):
             bounds += f", losses {scope.losses}"
+        if any(scope.reads):
+            bounds += f", reads {scope.reads}, apart {scope.apart or None}"
         bounds += f", window {scope.window}, {scope.instances} instances"
-        lines.append(f"  {scope.name:<12} {scope.about}\n{'':15}{bounds}; {', '.join(sorted(scope.carried))}")
+        lines.append(f"  {scope.name:<13} {scope.about}\n{'':16}{bounds}; {', '.join(sorted(scope.carried))}")
     return "\n".join(lines)
 
 

@@ -422,7 +422,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "protocol/_read_index.pyx:_answered",
         "    return is_quorum_of_all(&r.members, index, mask)\n",
         "    return is_quorum(&r.members, index, mask)\n",
-        hunt="test protocol/test_membership.py::test_a_read_needs_both_quorums_while_a_change_is_pending",
+        hunt="explore read-swap",
         imports="from paxos.protocol._types cimport is_quorum\n",
     ),
     Mutant(
@@ -431,7 +431,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "protocol/_read_index.pyx:read_index_due",
         " or not r.leader_settled or not membership_led(r):\n",
         " or not r.leader_settled:\n",
-        hunt="test protocol/test_membership.py::test_new_voters_confirm_no_read_before_they_promise_the_ballot",
+        hunt="explore read-grow",
     ),
     Mutant(
         "lease-under-a-ballot-that-was-not-extended",
@@ -447,7 +447,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "protocol/_read_index.pyx:_passed",
         "    return asked.round != 0 and asked.index < r.members.in_force <= r.chosen\n",
         "    return False\n",
-        hunt="test protocol/test_membership.py::test_a_read_below_a_change_is_not_confirmed_by_later_voters",
+        hunt="explore read-shrink",
     ),
     Mutant(
         "second-lease-granted-while-one-lasts",

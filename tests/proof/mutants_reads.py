@@ -14,8 +14,8 @@ READING: Final[tuple[Mutant, ...]] = (
         "20: an answer to heartbeats that were sent before the read arrived confirms the read",
         "protocol/_read_index.pyx:read_index_begin",
         "            asked.round = r.round\n",
-        "            asked.round = 1\n",
-        hunt="test protocol/test_read_index.py::test_a_read_during_a_round_waits_for_the_next_one",
+        "            asked.round = r.round - 1\n",
+        hunt="explore read-deposed",
     ),
     Mutant(
         "read-inherits-a-round-under-way",
@@ -23,7 +23,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "protocol/_read_index.pyx:_renew",
         "    asked.round = 0\n",
         "    asked.round = 0 if asked.answered else asked.round\n",
-        hunt="test protocol/test_read_index.py::test_each_question_under_way_waits_for_its_own_round",
+        hunt="explore read-deposed",
     ),
     Mutant(
         "read-takes-an-earlier-answer",
@@ -60,7 +60,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "protocol/_read_index.pyx:_answered",
         "    return is_quorum_of_all(&r.members, index, mask)\n",
         "    return True\n",
-        hunt="test protocol/test_read_index.py::test_a_leader_of_five_needs_two_answers_for_a_read",
+        hunt="explore read-deposed",
     ),
     Mutant(
         "read-confirmed-for-who-was-deposed",
@@ -75,7 +75,7 @@ READING: Final[tuple[Mutant, ...]] = (
             "            reply.sent_at = body.sent_at\n"
             "            frame_end(r, NULL)\n"
         ),
-        hunt="test protocol/test_leadership.py::test_a_lease_is_granted_only_after_a_durable_promise",
+        hunt="explore read-deposed",
     ),
     Mutant(
         "read-confirmed-under-another-ballot",
@@ -91,7 +91,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "_core.pyx:_answer_heartbeat",
         "    reply.sent_at = sent_at if votes(r) else 0\n",
         "    reply.sent_at = sent_at\n",
-        hunt="test protocol/test_read_index.py::test_a_node_without_a_vote_says_so_in_its_answer",
+        hunt="explore read-observer",
     ),
     Mutant(
         "read-confirmed-by-who-is-not-in-force",
@@ -99,7 +99,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "protocol/_read_index.pyx:_answered",
         "        if r.answered[i] >= round and r.members.since[i] <= index:\n",
         "        if r.answered[i] >= round:\n",
-        hunt="test protocol/test_read_index.py::test_a_new_voter_confirms_reads_after_its_change_is_in_force",
+        hunt="explore read-replace",
     ),
     Mutant(
         "read-from-the-beginning",
@@ -133,7 +133,7 @@ READING: Final[tuple[Mutant, ...]] = (
             "            and body.read.incarnation_tag == incarnation_tag_of(r.inc_lo)):\n"
         ),
         "    if 0 < body.read.token <= r.read_token:\n",
-        hunt="test protocol/test_read_index.py::test_an_answer_to_another_question_is_ignored",
+        hunt="explore read-observer",
     ),
     Mutant(
         "read-tokens-begin-again",
@@ -149,7 +149,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "protocol/_read_index.pyx:read_index_pump",
         "        r.read_due = r.now + r.options.resend + slack(r, leader) + slack_of_voters(r)\n",
         "        r.read_due = 0x7FFFFFFFFFFFFFFF\n",
-        hunt="test protocol/test_read_index.py::test_a_node_repeats_an_unanswered_question",
+        hunt="explore read-observer",
     ),
     Mutant(
         "fresh-since-the-answer",

@@ -42,8 +42,8 @@ class Struct:
     declared: str
     prefix: str
     file: str = SAVED
-    write: tuple[str, ...] = ("put_core", "_put_members")
-    read: tuple[str, ...] = ("get_core", "_get_members", "_clear_core")
+    write: tuple[str, ...] = ("put_core", "_put_members", "_put_reads")
+    read: tuple[str, ...] = ("get_core", "_get_members", "_get_reads", "_clear_core")
 
 
 #: Replica and the structs in it. Ballot and Value are not listed, because all their bytes are saved.
@@ -52,6 +52,8 @@ STRUCTS: Final = (
     Struct("Slot", REPLICA, "s."),
     Struct("Pending", REPLICA, "p."),
     Struct("Chunk", REPLICA, "c."),
+    Struct("Asked", REPLICA, "a."),
+    Struct("ReadIndex", TYPES, "a.read."),
     Struct("Origin", REPLICA, "r.origins[i]."),
     Struct("Prepare", TYPES, "r.owed_prepare."),
     Struct(
@@ -78,8 +80,6 @@ LEFT_OUT: Final[dict[str, str]] = {
     "Replica.admitted": "only an engine sets it, and it only delays a change",
     "Replica.links": "no scope measures its links; they only decide when frames are sent",
     "Replica.link_indexes": "no scope measures its links",
-    "Replica.earlier_reads": "no scope has reads",
-    "Replica.earlier_count": "no scope has reads",
     "Slot.under_way": "no scope measures its links",
     "Slot.arrived": "no scope measures its links",
     "Replica.asleep": "the first group never sleeps",

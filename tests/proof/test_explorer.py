@@ -21,6 +21,7 @@ from proof.explore import (
     LARGE,
     LEARNING,
     NEWS,
+    READING,
     REJECTS,
     SCOPES,
     TABLES,
@@ -56,18 +57,24 @@ SEEN = {
     "replace": (795_407, 8, 4),
     "catch-up": (355_777, 4, 1),
     "newcomer": (251_788, 17, 8),
+    "read-deposed": (31_366, 3, 2),
+    "read-between": (190_450, 3, 2),
+    "read-voter": (296_590, 3, 2),
+    "read-lives": (93_149, 7, 3),
+    "read-observer": (57_040, 3, 1),
+    "read-swap": (39_590, 4, 1),
+    "read-shrink": (14_470, 4, 1),
+    "read-grow": (84_359, 7, 3),
+    "read-replace": (1_804_203, 7, 2),
+    "read-rivals": (7_713_457, 6, 4),
 }
 LONG = 100_000
 """Scopes with more states run only in ``make proofs``."""
+MARKS = {name: [pytest.mark.proof] for name, seen in SEEN.items() if seen[0] > LONG}
+MARKS |= {name: [pytest.mark.proof, pytest.mark.nightly] for name in ("read-replace", "read-rivals")}
 
 
-@pytest.mark.parametrize(
-    "scope",
-    [
-        pytest.param(scope, marks=[pytest.mark.proof] if SEEN[scope.name][0] > LONG else [], id=scope.name)
-        for scope in CI
-    ],
-)
+@pytest.mark.parametrize("scope", [pytest.param(scope, marks=MARKS.get(scope.name, []), id=scope.name) for scope in CI])
 def test_scope_holds_to_its_end(scope: Scope, record_property: Callable[[str, object], None]) -> None:
     result = explore(scope)
     record_property("seen", str(result))
@@ -78,6 +85,7 @@ def test_scope_holds_to_its_end(scope: Scope, record_property: Callable[[str, ob
     assert result.states > result.chosen > result.states // 2
     assert (result.filled > result.chosen // 20) == any(scope.values)
     assert (result.moved > result.states // 100) == any(scope.changes)
+    assert result.covered == (scope.instances if any(scope.reads) else 0), "a read after the last instance is answered"
     if scope.voters == "123":  # with only two voters, both must promise each ballot, so there are no rivals
         assert (result.rivals > 0) == (sum(n > 0 for n in scope.elections) > 1)
 
@@ -90,6 +98,7 @@ SMALL = (
     Scope("news", "", (1, 0, 0), (0, 0, 0), (0, 0, 1), 1, carried=VOTING | NEWS),
     Scope("refused", "", (1, 1, 0), instances=1, carried=VOTING | REJECTS),
     Scope("forward", "", (1, 0, 0), (0, 1, 0), expiries=(0, 1, 0), carried=VOTING | FORWARDS),
+    Scope("read", "", (1, 1, 0), reads=(1, 0, 1), apart="12", carried=READING),
     Scope("move", "", (1, 1, 0), carried=VOTING | LEARNING, instances=3, voters="12", changes=("13", "", ""), alpha=1),
     Scope("told", "", (1, 0, 0), carried=VOTING | TABLES, instances=4, voters="12", changes=("13", "", ""), alpha=2),
     Scope(

@@ -465,44 +465,6 @@ def test_the_place_of_a_removed_learner_is_free() -> None:
 # ---- reads and elections ----
 
 
-def test_a_read_needs_both_quorums_while_a_change_is_pending() -> None:
-    core, _ = moving()
-    core.read(T + 10 * MS, 1)
-    (round_,) = {fields["sent_at"] for _, fields, _ in sent(core.pump(T + 10 * MS), "heartbeat")}
-    answer = {"ballot": ballot(1, 1), "sent_at": round_}
-    effects = core.receive(T + 11 * MS, frame(HEARTBEAT_REPLY, 2, **answer))
-    effects += core.receive(T + 11 * MS, frame(HEARTBEAT_REPLY, 3, **answer))
-    assert "read_index" not in kinds(effects), "nodes 4 and 5 may already follow another leader"
-    effects = core.receive(T + 11 * MS, frame(HEARTBEAT_REPLY, 4, **answer))
-    assert "read_index" not in kinds(effects), "node 4 does not vote yet, so its answer does not count"
-
-
-def confirmed(core: Core, now: int, token: int, nodes: Sequence[int]) -> Effects:
-    """The leader reads, and these nodes answer its round. Returns the confirmed reads."""
-    core.read(now, token)
-    rounds = {fields["sent_at"] for _, fields, _ in sent(core.pump(now), "heartbeat") if "sent_at" in fields}
-    effects: Effects = []
-    for round_ in rounds:
-        for sender in nodes:
-            effects += core.receive(now, frame(HEARTBEAT_REPLY, sender, ballot=ballot(1, 1), sent_at=round_, chosen=E))
-    return [effect for effect in effects if effect[0] == "read_index"]
-
-
-def test_new_voters_confirm_no_read_before_they_promise_the_ballot() -> None:
-    """Nodes 4 and 5 may have elected node 4 under a lower ballot, which no follower of this leader has seen, and have
-    chosen a value at E."""
-    core, _ = moving()
-    carry_on(core, [3], E)
-    assert core.state()["extending"]
-    assert confirmed(core, T + 10 * MS, 1, [4, 5]) == []
-    promise(core, 4, [(1, E, Y)], chosen=E)
-    assert not core.state()["extending"]
-    core.pump(T + 11 * MS)
-    assert confirmed(core, T + 11 * MS, 2, [4, 5]) == [], "the leader does not yet know that their value is chosen"
-    agree(core, E, [4], T + 12 * MS)
-    assert confirmed(core, T + 12 * MS, 3, [4, 5]) == [("read_index", E + 1, 3)]
-
-
 def test_new_voters_grant_no_lease_before_they_promise_the_ballot() -> None:
     core = leader()
     core.lease(T, 3000 * MS)
@@ -551,21 +513,6 @@ def test_a_node_bound_by_another_lease_does_not_take_over() -> None:
     core.receive(now, frame(HEARTBEAT, 1, ballot=ballot(2, 1), settled=1, chosen=1))
     core.receive(now, frame(TRANSFER, 1, ballot=ballot(2, 1), chosen=1))
     assert core.state()["role"] == "preparing"
-
-
-def test_a_read_below_a_change_is_not_confirmed_by_later_voters() -> None:
-    """Node 1 has lost nodes 3, 4 and 5 to another leader. It fetches the values of that leader, with a change to the
-    voters {1, 2, 6}. Node 1 no longer knows the voters of the instance where the read arrived, and the answer of node 2
-    is older than the change."""
-    core = leader(5)
-    core.read(T + 10 * MS, 1)
-    (round_,) = {fields["sent_at"] for _, fields, _ in sent(core.pump(T + 10 * MS), "heartbeat")}
-    six = [row(1), row(2), row(3), row(4), row(5), row(6, LEARNER)]
-    three = [row(1), row(2), row(3, LEAVING), row(4, LEAVING), row(5, LEAVING), row(6)]
-    core.receive(T + 11 * MS, learned(1, [(1, X), (CHANGE, change(six)), (CHANGE, change(three, 1)), *noops(ALPHA)]))
-    assert [member[0] for member in core.state()["members"]] == [1, 2, 0, 0, 0, 6]
-    effects = core.receive(T + 11 * MS, frame(HEARTBEAT_REPLY, 2, ballot=ballot(1, 1), sent_at=round_))
-    assert "read_index" not in kinds(effects)
 
 
 def test_a_node_without_a_vote_tells_a_candidate_its_watermark() -> None:

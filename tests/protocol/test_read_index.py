@@ -102,15 +102,6 @@ def test_one_round_confirms_all_waiting_reads() -> None:
     assert core.pump(AT) == []
 
 
-def test_a_leader_of_five_needs_two_answers_for_a_read() -> None:
-    core = leader(5)
-    core.read(AT, 7)
-    assert short(core.pump(AT)) == [beat(AT, (2, 3, 4, 5))]
-    assert core.receive(AT, answer(4, AT)) == []
-    assert core.receive(AT, answer(4, AT)) == [], "a repeated answer counts once"
-    assert core.receive(AT, answer(2, AT)) == [("read_index", 1, 7)]
-
-
 def test_a_leader_confirms_no_read_before_it_is_established() -> None:
     core = leader(takeover=False)
     core.read(T, 7)
@@ -152,15 +143,6 @@ def test_answers_under_another_ballot_do_not_count() -> None:
     for other in (ballot(0, 1), ballot(2, 1), (1, 1, 99, 99)):
         assert core.receive(AT, answer(2, AT, other)) == []
         assert core.receive(AT, answer(3, AT, other)) == []
-    assert core.receive(AT, answer(2, AT)) == [("read_index", 1, 7)]
-
-
-def test_a_node_without_a_vote_confirms_no_read() -> None:
-    core = leader()
-    core.read(AT, 7)
-    core.pump(AT)
-    assert core.receive(AT, answer(2, 0)) == []
-    assert core.receive(AT, answer(3, 0)) == []
     assert core.receive(AT, answer(2, AT)) == [("read_index", 1, 7)]
 
 
@@ -219,16 +201,6 @@ def test_the_read_index_is_the_watermark_when_the_round_began() -> None:
     assert beat(AT + 1, chosen=2) in short(core.pump(AT))
     assert core.receive(AT, answer(3, AT)) == [("read_index", 1, 7)], "the first round confirms only the first read"
     assert short(core.receive(AT, answer(3, AT + 1))) == [told(2, 70, 2, chosen=2)]
-
-
-def test_a_read_during_a_round_waits_for_the_next_one() -> None:
-    core = leader()
-    core.read(AT, 7)
-    core.pump(AT)
-    core.receive(AT, ask(2, 70))
-    assert short(core.pump(AT)) == [beat(AT + 1)]
-    assert core.receive(AT, answer(2, AT)) == [("read_index", 1, 7)]
-    assert short(core.receive(AT, answer(2, AT + 1))) == [told(2, 70, 1)]
 
 
 def test_each_question_under_way_waits_for_its_own_round() -> None:
