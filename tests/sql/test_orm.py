@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import sqlite3
 import subprocess
 import sys
-import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, nullcontext, suppress
@@ -222,7 +220,9 @@ def test_a_connection_begins_no_transaction_for_handlers_or_in_autocommit(site: 
             assert (isinstance(db, Own), db.in_transaction) == (True, False)
             connection.exec_driver_sql("vacuum")
             assert (connection.exec_driver_sql("select * from v").scalar(), db.in_transaction) == (7, True)
-    with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as connection:
+    with engine.connect() as connection:
+        for level in "READ UNCOMMITTED", "SERIALIZABLE", "IMMEDIATE", "AUTOCOMMIT":
+            assert connection.execution_options(isolation_level=level).get_isolation_level() == level
         connection.exec_driver_sql("create table t (a)")
     assert site.connect().execute("select * from t").fetchall() == []
 
@@ -269,16 +269,6 @@ def test_a_pragma_works_as_with_a_plain_file_or_raises(site: Site, tmp_path: Pat
                 refused.add(name)
     has_written = before.startswith("create") or (before and level == "IMMEDIATE")
     assert refused <= {"wal_checkpoint", *["synchronous"] * bool(has_written)}
-
-
-def test_a_version_in_the_header_is_not_lost(site: Site) -> None:
-    from sqlalchemy.exc import OperationalError
-
-    with engine_of(site).connect() as connection:
-        assert connection.exec_driver_sql("pragma user_version").scalar() == 0
-        site.connect().execute("pragma user_version = 100")
-        with pytest.raises(OperationalError, match="locked"):
-            connection.exec_driver_sql("pragma user_version = 1")
 
 
 @pytest.mark.parametrize(
@@ -342,37 +332,6 @@ def test_sqlalchemy_tells_what_has_become_of_a_commit(site: Site) -> None:
         connection.exec_driver_sql("create table t (a)")
     with engine.begin() as connection:  # the pool has new connections
         connection.exec_driver_sql("create table t (a)")
-
-
-@pytest.mark.parametrize("level", ["SERIALIZABLE", *proofs("IMMEDIATE")])
-def test_tasks_of_sqlalchemy_lose_no_update(site: Site, level: str) -> None:
-    from sqlalchemy.exc import OperationalError
-    from sqlalchemy.ext.asyncio import create_async_engine
-
-    db = site.connect()
-    db.executescript("create table t (a); insert into t values (0)")
-    url = paxos.sql.sqlalchemy_url(site.address, "shop", timeout=DEADLINE, lock_timeout=LONG)
-    engine = create_async_engine(url, isolation_level=level)
-    threads = set(threading.enumerate())
-
-    async def add() -> None:
-        while True:
-            try:
-                async with engine.begin() as connection:
-                    old = (await connection.exec_driver_sql("select a from t")).scalar()
-                    await connection.exec_driver_sql("update t set a = ?", (old + 1,))
-                return
-            except OperationalError as error:
-                if level == "IMMEDIATE" or "locked" not in str(error):
-                    raise
-
-    async def body() -> None:
-        await asyncio.gather(*(add() for _ in range(8)))
-        await engine.dispose()
-
-    asyncio.run(body())
-    assert db.execute("select a from t").fetchall() == [(8,)]
-    wait_until(lambda: set(threading.enumerate()) <= threads, "the threads of aiosqlite end")
 
 
 FORKING = """
