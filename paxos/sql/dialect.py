@@ -62,14 +62,14 @@ class Dialect(SQLiteDialect_pysqlite):
 
     def get_isolation_level(self, dbapi_connection: Any) -> str:
         word = dbapi_connection.isolation_level
-        if word == "" and getattr(self.get_driver_connection(dbapi_connection), "_paxos_read_uncommitted", False):
+        if word == "" and getattr(self.get_driver_connection(dbapi_connection), "paxos_read_uncommitted", False):
             return "READ UNCOMMITTED"
         return "AUTOCOMMIT" if word is None else "SERIALIZABLE" if word in ("", "DEFERRED") else "IMMEDIATE"
 
     def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
         dbapi_connection.isolation_level = _LEVELS[level]
         # As with a plain file without a shared cache, this level has no effect, but a program reads it back.
-        self.get_driver_connection(dbapi_connection)._paxos_read_uncommitted = level == "READ UNCOMMITTED"
+        self.get_driver_connection(dbapi_connection).paxos_read_uncommitted = level == "READ UNCOMMITTED"
 
     def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
         """The pool must make new connections, because the old ones do not move on to a restored database."""

@@ -11,7 +11,7 @@ import pytest
 from sql_nodes import environment
 from sql_site import Site
 
-pytestmark = [pytest.mark.programs, pytest.mark.nightly]
+pytestmark = [pytest.mark.programs, pytest.mark.nightly, pytest.mark.timeout(1200)]
 SUITE = """from sqlalchemy.testing.suite import *
 ServerSideCursorsTest._is_server_side = lambda _, cursor: cursor.server_side  # the suite does so only for drivers that it knows
 """
