@@ -12,15 +12,16 @@ the voters agrees. :mod:`paxos.system.results` applies this record.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import Diverged, PaxosError
 from paxos.group.applier import Applier
-from paxos.group.divergence import UNDECIDED, Verdict, decide, electorate
+from paxos.group.divergence import UNDECIDED, Verdict, decide
 from paxos.group.proposals import Proposals
+from paxos.group.voters import electorate
 from paxos.machine.samples import LARGEST
 from paxos.system.records import Check, Checksums, Samples
 from paxos.system.results import NO_SAMPLE, OtherResults, describe, ways_on
@@ -200,14 +201,14 @@ class Checks:
             self._judge(round_, asked=True)
 
     def _record_if_agreed(self, round_: _Round, question: AskResults) -> None:
-        voters, votes = electorate(self._engine)
+        voters = electorate(self._engine)
         up = self._engine.node.peers()
-        majority, agreed = (len(voters) + votes) // 2 + 1, []
+        majority, agreed = voters.majority, []
         for own in map(Checksums._make, question.checksums):
-            answers = self._answers(round_, own, voters)
-            counted = [own] * votes + list(answers.values())
+            answers = self._answers(round_, own)
+            counted, missing = voters.votes(own, answers), voters.nodes - {voters.own, *answers}
             # Without a majority, the range stays unchecked only if no further answer can be expected.
-            complete = len(counted) >= majority and not any([up.get(node) for node in voters - answers.keys()])
+            complete = len(counted) >= majority and not any([up.get(node) for node in missing])
             values: list[int | None] = []
             for field in _FIELDS:
                 known = [value for each in counted if (value := getattr(each, field)) is not None]
@@ -281,22 +282,22 @@ class Checks:
             self._present_round().heard[node] = {each[:3]: Checksums(*each) for each in message.checksums}
 
     @staticmethod
-    def _answers(round_: _Round, own: Checksums, nodes: Collection[int]) -> dict[int, Checksums]:
-        return {node: heard[own.key] for node, heard in round_.heard.items() if node in nodes and own.key in heard}
+    def _answers(round_: _Round, own: Checksums) -> dict[int, Checksums]:
+        return {node: heard[own.key] for node, heard in round_.heard.items() if own.key in heard}
 
     def _judge(self, round_: _Round, *, asked: bool = False) -> None:
         """Stops this node if it is wrong, or if no majority agrees. Otherwise a leader may make its record."""
         if self._applier.stopped or self._applier.state.closed or self._results.revision is None:
             return
-        voters, votes = electorate(self._engine)
+        voters = electorate(self._engine)
         undecided = False
         for own in self._computed():
-            answers = self._answers(round_, own, voters)
+            answers = self._answers(round_, own)
             for field in _FIELDS:
                 known = {node: value for node, each in answers.items() if (value := getattr(each, field)) is not None}
                 if getattr(own, field) is None or not known:
                     continue
-                verdict = decide(getattr(own, field), known, voters, votes)
+                verdict = decide(getattr(own, field), known, voters)
                 undecided = undecided or verdict is Verdict.OPEN
                 if verdict is Verdict.WRONG:
                     self._applier.failures.diverge(
@@ -338,11 +339,11 @@ class Checks:
 
     def _judged(self, objections: _Objections, node: int, first: int, what: str | None, _: object) -> None:
         objections[node] = None if what is None else OtherResults(what, first)
-        voters, votes = electorate(self._engine)
-        against = voters & objections.keys()
+        voters = electorate(self._engine)
+        against = voters.nodes & objections.keys()
         # Often only the leader has applied the last values. So one of these nodes is enough to show a difference.
         errors = [error for each in sorted(against) if isinstance(error := objections[each], OtherResults)]
-        if errors and 2 * len(against) > len(voters) + votes and not self._applier.stopped:
+        if errors and len(against) >= voters.majority and not self._applier.stopped:
             self._applier.failures.diverge(errors[0].instance, self._applier.failures.explain(errors[0]))
         self.follow_objections()
 

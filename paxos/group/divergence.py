@@ -23,14 +23,14 @@ from __future__ import annotations
 import enum
 import itertools
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
-from functools import lru_cache, partial
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.engine._node_engine import GroupEngine
 from paxos.errors import Diverged
-from paxos.members.member_table import Table
+from paxos.group.voters import Voters, electorate
 from paxos.tasks.messages import AskChain, Chain
 from paxos.tasks.peers import Peers
 from paxos.tasks.runner import Future, Tasks
@@ -56,37 +56,22 @@ class Verdict(enum.Enum):
     UNHEARD = "no voter has answered"
 
 
-def decide(own: int, answers: Mapping[int, int], voters: Collection[int], votes: bool) -> Verdict:
+def decide(own: int, answers: Mapping[int, int], voters: Voters) -> Verdict:
     """Decides whether this node is wrong.
 
     - ``own``: the checksum of this node.
     - ``answers``: the checksums of the other nodes that have answered. Those of members without a vote are compared, but
       do not count for the majority.
-    - ``voters``: the ids of the other voters.
-    - ``votes``: whether this node is a voter.
     """
     if {own}.issuperset(answers.values()):
         return Verdict.EQUAL
-    counted = Counter([own] * votes + [answer for node, answer in answers.items() if node in voters])
+    counted = Counter(voters.votes(own, answers))
     if {own}.issuperset(counted):
         return Verdict.RIGHT if counted else Verdict.UNHEARD
     value, count = counted.most_common(1)[0]
-    members = len(voters) + votes
-    majority = members // 2 + 1
-    if count >= majority:
+    if count >= voters.majority:
         return Verdict.RIGHT if value == own else Verdict.WRONG
-    return Verdict.OPEN if count + members - counted.total() >= majority else Verdict.NOBODY
-
-
-@lru_cache(maxsize=256)  # each busy group asks several times in a second, and most groups have the same members
-def _voters(membership: bytes) -> frozenset[int]:
-    return Table.decode(membership).voters
-
-
-def electorate(engine: GroupEngine) -> tuple[frozenset[int], bool]:
-    """Returns the other voters of a group, and whether this node votes."""
-    own, all_ = engine.node.node_id, _voters(engine.membership())
-    return all_ - {own}, own in all_
+    return Verdict.OPEN if count + len(voters.nodes) - counted.total() >= voters.majority else Verdict.NOBODY
 
 
 class Divergence:
@@ -170,12 +155,9 @@ class Divergence:
         if not self._engine.node.formed() or self._ended:
             return
         own = self._engine.chosen()
-        voters, votes = electorate(self._engine)
-        known = [chosen for node, chosen in self._chosen.items() if node in voters]
-        if votes or not known:
-            known.append(own)
-        known.sort(reverse=True)
-        common = known[min((len(voters) + votes) // 2, len(known) - 1)]
+        voters = electorate(self._engine)
+        known = sorted(voters.votes(own, self._chosen), reverse=True) or [own]
+        common = known[min(voters.majority, len(known)) - 1]
         instance = min(own, common) - 1
         self._number = (self._number + 1) & 0xFFFFFFFF
         self._instance = max(instance, 0)
@@ -192,11 +174,11 @@ class Divergence:
         self._chosen, answers = self._heard, self._answers
         if not self._own or not answers:
             return
-        voters, votes = electorate(self._engine)
-        verdict = decide(self._own, answers, voters, votes)
+        voters = electorate(self._engine)
+        verdict = decide(self._own, answers, voters)
         self._undecided = self._undecided + 1 if verdict is Verdict.OPEN else 0
         if verdict is Verdict.EQUAL:
-            if 2 * (len(voters & answers.keys()) + votes) > len(voters) + votes:
+            if len(voters.votes(self._own, answers)) >= voters.majority:
                 self.compared = instance + 1
         elif verdict is Verdict.WRONG:
             self._in_the_minority(instance)

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from functools import partial
 
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
-from paxos.group.divergence import electorate
+from paxos.group.voters import electorate
 from paxos.group.group import Group
 from paxos.members.known_leader import LEASE_MAX, Leader, Leadership, ask
 from paxos.system.records import EMPTY
@@ -55,8 +55,8 @@ def has_majority(group: Group, without: Iterable[int] = ()) -> bool:
     """Returns whether this node is connected to a majority of the voters, also ``without`` some other nodes."""
     if not group.engine.node.formed():
         return False
-    (others, votes), up = electorate(group.engine), group.engine.node.peers()
-    return 2 * (sum([up.get(node, False) for node in others.difference(without)]) + votes) > len(others) + votes
+    voters, up = electorate(group.engine), group.engine.node.peers()
+    return sum(voters.votes(True, {**up, **dict.fromkeys(without, False)})) >= voters.majority
 
 
 def propose_timestamp(group: Group, *, as_follower: bool = False) -> None:

@@ -38,8 +38,8 @@ from paxos.errors import (
 )
 from paxos.group.applier import Applier
 from paxos.group.proposals import Proposals
+from paxos.group.voters import electorate
 from paxos.logger import logger
-from paxos.members.current_members import KnownMembers
 from paxos.system.answers import Runs
 from paxos.system.records import SKIPS, Skip
 from paxos.system.skip_list import UNDECIDED, ValueId, skipped_by
@@ -80,7 +80,6 @@ class Skipping:
         alarms: Alarms,
         applier: Applier,
         proposals: Proposals,
-        members: KnownMembers,
         checkpoints: CheckpointManager,
         diverged: Callable[[int, Diverged], object],
     ) -> None:
@@ -90,7 +89,6 @@ class Skipping:
         self._alarms = alarms
         self._applier = applier
         self._proposals = proposals
-        self._members = members
         self._checkpoints = checkpoints
         self._diverged = diverged
         self._node = applier.state.node_id
@@ -170,19 +168,19 @@ class Skipping:
         replies: dict[int, int] = {}
         ask_at = 0
         while not self._is_skipped(value):
-            voters = self._members.present().voters
-            if self._node in voters:
+            voters = electorate(self._engine)
+            if self._node in voters.nodes:
                 replies[self._node] = self._reply(value, agree)
-            failed = [node for node in voters if replies.get(node) == Reply.FAILED]
-            applied = [node for node in voters if replies.get(node) == Reply.APPLIED]
-            if len(failed) * 2 > len(voters):
+            failed = [node for node in voters.nodes if replies.get(node) == Reply.FAILED]
+            applied = [node for node in voters.nodes if replies.get(node) == Reply.APPLIED]
+            if len(failed) >= voters.majority:
                 return
-            if len(applied) * 2 >= len(voters):
+            if len(voters.nodes) - len(applied) < voters.majority:
                 raise Refused(
                     f"nodes {', '.join(map(str, sorted(applied)))} have applied this value, so it cannot be skipped. Restart "
                     "this node. If it fails again, let a node with a new id take its place: `paxos member replace`"
                 )
-            others = [node for node in sorted(voters) if node not in failed]
+            others = [node for node in sorted(voters.nodes) if node not in failed]
             if (now := self._engine.now()) >= deadline:
                 raise NotAvailable(
                     f"a value is skipped only if a majority of the voters has failed at it. This was not heard from nodes "

@@ -23,9 +23,9 @@ from paxos.engine.engine_events import Chosen, Event
 from paxos.errors import PaxosError, ValueTooLarge
 from paxos.group.applier import Applier
 from paxos.group.checks import OVERHEAD, TIMEOUT
-from paxos.group.divergence import electorate
 from paxos.group.proposals import Proposals
 from paxos.group.reads import Reads
+from paxos.group.voters import electorate
 from paxos.group.withheld import ANY_NODE
 from paxos.machine._checksums import checksum_of
 from paxos.machine.samples import LARGEST
@@ -364,13 +364,12 @@ class Verdicts:
 
     def _count(self, round_: _Round, question: AskFailures) -> None:
         """Sets ``agreed`` if a majority has the outcome of this node. Stops this node if no majority can have it."""
-        others, votes = electorate(self._engine)
-        voters = others | {self._applier.state.node_id} if votes else others
-        majority, own = len(voters) // 2 + 1, self._own_answer(question)
+        voters = electorate(self._engine)
+        majority, own = voters.majority, self._own_answer(question)
         failed = bool(self._calls.raised[round_.first].errors)
-        shared = [_shared(own, answer, question.end, failed) for node, answer in round_.heard.items() if node in voters]
+        shared = [_shared(own, answer, question.end, failed) for node, answer in round_.heard.items() if node in voters.nodes]
         ends = sorted([end for end in shared if end is not None and end > round_.first], reverse=True)
-        if len(voters) - shared.count(round_.first) < majority or _has_succeeded(own):
+        if len(voters.nodes) - shared.count(round_.first) < majority or _has_succeeded(own):
             why = max(other_initial(own.initial, answer.initial) for answer in round_.heard.values())
             self._applier.failures.overruled(self._applier.applied, OtherInitial(why, round_.first) if why else None)
         elif len(ends) >= majority:

@@ -258,7 +258,7 @@ class _GroupBuilder:
         diverged = applier.failures.diverge
         # Each node has the first group, so its comparison is the one that never rests. An idle named group has no timer.
         divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.self_repair, timed=not id_)
-        skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, members, checkpoints, diverged)
+        skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, checkpoints, diverged)
         leadership = Leadership(alarms)
         last_resort = LastResort(engine, peers, state, leadership, upkeep, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)

@@ -15,6 +15,7 @@ from nodes import Cluster as RealCluster
 from nodes import other_than, run, until
 from paxos.errors import Diverged
 from paxos.group.divergence import Verdict, decide
+from paxos.group.voters import Voters
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
 from paxos.testing.cluster import Cluster
 from proof.wrongwriter import substitute
@@ -39,7 +40,7 @@ from proof.wrongwriter import substitute
 )
 def test_the_majority_decides_which_node_is_wrong(own: int, answers: list[int], members: int, verdict: Verdict) -> None:
     """Rule 19."""
-    assert decide(own, dict(enumerate(answers)), range(members - 1), votes=True) is verdict
+    assert decide(own, dict(enumerate(answers)), Voters(members - 1, frozenset(range(members)))) is verdict
 
 
 @pytest.mark.parametrize(
@@ -66,7 +67,7 @@ def test_members_without_a_vote_do_not_decide(
     own: int, answers: list[int], others: list[int], votes: bool, verdict: Verdict
 ) -> None:
     said = {**dict(enumerate(answers)), **dict(enumerate(others, 10))}
-    assert decide(own, said, range(3 - votes), votes) is verdict
+    assert decide(own, said, Voters(2 if votes else 3, frozenset(range(3)))) is verdict
 
 
 # ---- the comparison, between nodes that do nothing else ----

@@ -94,7 +94,7 @@ import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from proof import explore_groups
+from proof import explore_groups, explore_votes
 from proof._explorer import Explorer
 
 PREVOTE = 16
@@ -572,12 +572,14 @@ def _frame(frame: bytes) -> str:
 
 # ---- the command line ----
 
+OF_NODES = explore_groups.SCOPES | explore_votes.SCOPES
+
 
 def explore_named(name: str, most: int = 0, *, progress: bool = False) -> Result | explore_groups.Result:
-    """Explores a scope of the core, or one with two groups."""
+    """Explores a scope of the core, or one with whole nodes."""
     if name in SCOPES:
         return explore(SCOPES[name], most, progress=progress)
-    return explore_groups.explore(explore_groups.SCOPES[name], most, progress=progress)
+    return explore_groups.explore(OF_NODES[name], most, progress=progress)
 
 
 def _listing(scopes: Iterable[Scope]) -> str:
@@ -613,14 +615,14 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.list:
         print("Scopes that the tests run:\n" + _listing(CI) + "\nLarger scopes:\n" + _listing(LARGE))
-        print("Scopes with two groups on one log:")
-        for scope in explore_groups.SCOPES.values():
+        print("Scopes with two groups on one log, and with the votes in Python:")
+        for scope in OF_NODES.values():
             print(f"  {scope.name:<14} {scope.about}")
         return 0
-    if unknown := [name for name in options.scopes if name not in SCOPES and name not in explore_groups.SCOPES]:
+    if unknown := [name for name in options.scopes if name not in SCOPES and name not in OF_NODES]:
         parser.error(f"no such scope: {', '.join(unknown)} (see --list)")
     failed = False
-    for name in options.scopes or [scope.name for scope in CI] + [scope.name for scope in explore_groups.CI]:
+    for name in options.scopes or [scope.name for scope in (*CI, *explore_groups.CI, *explore_votes.CI)]:
         result = explore_named(name, options.max_states, progress=sys.stderr.isatty())
         print(result, flush=True)
         if result.violation is not None:

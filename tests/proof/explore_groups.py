@@ -24,6 +24,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from enum import Enum
 from itertools import combinations, count, product
+from typing import Any, Protocol
 
 from paxos.errors import PaxosError
 from paxos.testing._sim import Violation
@@ -233,6 +234,17 @@ class Scope:
     direct: bool = True
     """Whether a write is durable at once. Otherwise it needs a sync."""
 
+    def run(self, faults: Schedule, result: Result) -> list[Schedule]:
+        if (played := play(self, faults)) is None:
+            return []
+        moments, torn = played
+        result.runs += 1
+        result.torn += torn
+        further = [(*faults, fault) for fault in _faults(self, moments)] if len(faults) < self.faults else []
+        if faults and (last := faults[-1]).kind in IN_CALL:
+            further.append((*faults[:-1], Fault(last.at, last.kind, last.nodes, last.number + 1)))
+        return further
+
 
 CI = (
     Scope("groups-write", "one node leads both groups, and one log write has a value of each", _write),
@@ -254,12 +266,22 @@ LARGE = (
 SCOPES = {scope.name: scope for scope in CI + LARGE}
 
 
-# ---- the search ----
+# ---- the search, which ``explore_votes`` uses too ----
+
+Schedule = tuple[Any, ...]
+
+
+class Searchable(Protocol):
+    name: str
+    about: str
+
+    def run(self, schedule: Schedule, result: Result, /) -> list[Schedule]:
+        """Plays a schedule, counts the run, and returns the schedules that follow from it. The first schedule is empty."""
 
 
 @dataclass(slots=True)
 class Result:
-    scope: Scope
+    scope: Searchable
     runs: int = 0
     torn: int = 0
     """The number of runs in which a crash has left a part of a write on a disk."""
@@ -270,7 +292,8 @@ class Result:
 
     def __str__(self) -> str:
         state = "VIOLATION" if self.violation else "complete" if self.complete else "not complete"
-        return f"{self.scope.name}: {state}, {self.runs:,} runs, {self.torn:,} of them with a torn write, {self.seconds:.1f} s"
+        torn = f" {self.torn:,} of them with a torn write," if self.torn else ""
+        return f"{self.scope.name}: {state}, {self.runs:,} runs,{torn} {self.seconds:.1f} s"
 
 
 def play(scope: Scope, faults: tuple[Fault, ...]) -> tuple[list[int], bool] | None:
@@ -311,15 +334,15 @@ def _faults(scope: Scope, moments: list[int]) -> Iterator[Fault]:
                 yield Fault(at, Kind.WIPE, (node,))
 
 
-def explore(scope: Scope, max_runs: int = 0, *, progress: bool = False) -> Result:
+def explore(scope: Searchable, max_runs: int = 0, *, progress: bool = False) -> Result:
     """Searches a scope until its end, the first violation, or ``max_runs`` runs (0: no limit)."""
     begun = time.monotonic()
     result = Result(scope)
-    waiting: deque[tuple[Fault, ...]] = deque([()])
+    waiting: deque[Schedule] = deque([()])
     while waiting and (max_runs == 0 or result.runs < max_runs):
         faults = waiting.popleft()
         try:
-            played = play(scope, faults)
+            waiting += scope.run(faults, result)
         except (Violation, PaxosError) as error:  # a PaxosError is, for example, a node that refuses its log
             result.runs += 1
             result.violation, result.schedule = str(error), (scope.about, *map(str, faults))
@@ -327,15 +350,6 @@ def explore(scope: Scope, max_runs: int = 0, *, progress: bool = False) -> Resul
         except Exception as error:
             error.add_note("; ".join([f"in scope {scope.name}", *map(str, faults)]))
             raise
-        if played is None:
-            continue
-        moments, torn = played
-        result.runs += 1
-        result.torn += torn
-        if faults and (last := faults[-1]).kind in IN_CALL:
-            waiting.appendleft((*faults[:-1], Fault(last.at, last.kind, last.nodes, last.number + 1)))
-        if len(faults) < scope.faults:
-            waiting.extend((*faults, fault) for fault in _faults(scope, moments))
         if progress and result.runs % 20 == 0:
             print(
                 f"\r{scope.name}: {result.runs:,} runs, {len(waiting):,} waiting",

@@ -88,7 +88,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "skipped-without-a-majority",
         "33: one node alone decides to skip a value",
         "group/skip_vote.py:_win_majority",
-        "if len(failed) * 2 > len(voters):",
+        "if len(failed) >= voters.majority:",
         "if failed:",
         hunt="test group/test_skip_vote.py::test_a_value_is_not_skipped_without_a_majority",
     ),

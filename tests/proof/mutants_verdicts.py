@@ -53,9 +53,17 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "verdict-without-a-majority",
         "64: one node decides that a call has failed",
         "group/verdicts.py:_count",
-        "len(voters) // 2 + 1",
+        "voters.majority",
         "1",
         hunt="test cluster/test_failed_calls.py::test_a_node_that_raises_alone_stops_alone",
+    ),
+    Mutant(
+        "observers-count-for-a-verdict",
+        "64: one voter and one observer decide that a call has failed",
+        "group/verdicts.py:_count",
+        "node in voters.nodes",
+        "True",
+        hunt="explore verdict",
     ),
     Mutant(
         "verdict-without-the-taker",
