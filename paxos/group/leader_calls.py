@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from functools import partial
 
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
-from paxos.group.voters import electorate
 from paxos.group.group import Group
+from paxos.group.voters import electorate
 from paxos.members.known_leader import LEASE_MAX, Leader, Leadership, ask
 from paxos.system.records import EMPTY
 from paxos.tasks.completion import NOBODY, Completion

@@ -367,7 +367,9 @@ class Verdicts:
         voters = electorate(self._engine)
         majority, own = voters.majority, self._own_answer(question)
         failed = bool(self._calls.raised[round_.first].errors)
-        shared = [_shared(own, answer, question.end, failed) for node, answer in round_.heard.items() if node in voters.nodes]
+        shared = [
+            _shared(own, answer, question.end, failed) for node, answer in round_.heard.items() if node in voters.nodes
+        ]
         ends = sorted([end for end in shared if end is not None and end > round_.first], reverse=True)
         if len(voters.nodes) - shared.count(round_.first) < majority or _has_succeeded(own):
             why = max(other_initial(own.initial, answer.initial) for answer in round_.heard.values())

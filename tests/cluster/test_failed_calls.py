@@ -23,11 +23,10 @@ import paxos
 from failing import Failing
 from marks import proofs
 from mirror_machines import Prices
-from nodes import DEADLINE, Cluster
+from nodes import Cluster
 from paxos.checkpoints import maker
 from paxos.group.verdicts import Verdicts
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
-from paxos.node import last_checkpoints
 from paxos.offline import newcluster
 from paxos.recipes import Dict
 from paxos.system.failed_calls import as_verdict, comparisons_in
@@ -272,33 +271,6 @@ def test_the_error_of_a_nested_command_fails_the_call_and_is_kept_however_large(
 
 
 @KINDS
-def test_nothing_leaves_a_node_before_the_verdict(options: dict[str, Any]) -> None:
-    sim = Banks(*ALL, **options)
-
-    async def story() -> None:
-        _, cursor = await sim[1].read(Bank.view(), with_cursor=True)
-        event = asyncio.ensure_future(anext(sim[1].events("", after=cursor, timeout=30)))
-        await sim[1].execute(Bank.gift())
-        await sim.sleep(0.5)
-        sim.deafen(1, 2, 3)
-        failing = asyncio.ensure_future(sim[1].execute(Bank.transfer(30), timeout=30))
-        await sim.sleep(0.5)
-        later = [sim[2].execute(Bank.gift(), key="k", timeout=30), sim[1].admin.checkpoint()]
-        for node, consistency in itertools.product(sim.lacks, ("linearizable", "lease", "stale")):
-            later.append(sim[node].read(Bank.view(), consistency=consistency, timeout=30))
-        waiting = [event, *map(asyncio.ensure_future, later)]
-        done, _ = await asyncio.wait([failing, *waiting], timeout=12)
-        assert not done
-        assert "only heard the nodes [2]" in sim.alarmed("command-failed")[2].text
-        sim.deafen(1, 2, 3, deaf=False)
-        assert (await asyncio.gather(*waiting))[-1] == (70, 2)
-        with pytest.raises(paxos.CommandFailed):
-            await failing
-
-    sim.play(story)
-
-
-@KINDS
 @pytest.mark.parametrize("taker", [1, *proofs(3)])
 def test_a_node_that_raises_alone_stops_alone(options: dict[str, Any], taker: int) -> None:
     sim = Banks("", "", "KeyError", **options)
@@ -386,17 +358,6 @@ def test_an_overruled_node_offers_no_checkpoint_that_ends_after_the_verdict() ->
     sim.play(story)
 
 
-def test_without_a_majority_for_one_outcome_all_stop() -> None:
-    sim = Banks("KeyError", "ValueError", "late")
-
-    async def story() -> None:
-        with pytest.raises(paxos.OutcomeUnknown):
-            await sim[1].execute(Bank.transfer(30))
-        assert await sim.stopped() == [1, 2, 3]
-
-    sim.play(story)
-
-
 @pytest.mark.parametrize("way", ["repair", "skip", "skip a key", "observer"])
 def test_an_acknowledged_call_stops_the_majority_that_has_raised(way: str) -> None:
     sim = Banks(*ALL, "", first=3) if way == "observer" else Banks(*ALL[:2], "")
@@ -429,37 +390,6 @@ def test_an_acknowledged_call_stops_the_majority_that_has_raised(way: str) -> No
     sim.play(story)
 
 
-def test_nodes_in_doubt_outvote_nobody_in_the_regular_comparison() -> None:
-    sim = Banks(*ALL[:2], "")
-
-    async def story() -> None:
-        sim.deafen(1, 2, 3)
-        assert await sim[3].execute(Bank.transfer(30)) == 30
-        assert await sim.stopped() == []
-
-    sim.play(story)
-
-
-@pytest.mark.parametrize("lost", [(1,), (2,), (3,), (1, 2, 3)], ids=str)
-def test_a_verdict_comes_after_the_loss_of_the_taker_or_the_leader(lost: tuple[int, ...]) -> None:
-    sim = Banks(*ALL)
-
-    async def story() -> None:
-        sim.deafen(1, 2, 3)
-        with pytest.raises(paxos.OutcomeUnknown):
-            await sim[lost[0]].execute(Bank.transfer(30), key="k", timeout=0.5)
-        await sim.crash(lost[0])
-        others = sorted({1, 2, 3} - {lost[0]})
-        sim.deafen(*others, deaf=False)
-        await sim.restart(*lost[1:])
-        with pytest.raises(paxos.CommandFailed):
-            await sim[others[0]].execute(Bank.transfer(30), key="k", timeout=20)
-        await sim.start(lost[0])
-        assert await sim.views() == {(70, 0)}
-
-    sim.play(story)
-
-
 def test_only_the_first_verdict_on_an_instance_counts() -> None:
     assert [as_verdict(Verdict(5, 9), judged) for judged in (5, 6)] == [Verdict(5, 9), None]
 
@@ -470,24 +400,6 @@ def test_a_recovery_drops_a_verdict_that_may_be_about_other_values() -> None:
     kept: Any = newcluster._unchecked(value)
     assert len(kept) == len(data)
     assert [as_verdict(each, 0) for each in comparisons_in([(SYSTEM, [kept])])] == [None]
-
-
-@pytest.mark.parametrize("lost", [False, True])
-def test_a_call_that_fails_only_in_the_replay_is_not_undone(lost: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    if lost:  # without the checksums of the last process, only the log protects the call
-        monkeypatch.setattr("paxos.node.shutdown_checksums.stored_checksums", lambda *_: {})
-    sim = Banks("", "", "")
-
-    async def story() -> None:
-        assert await sim[1].execute(Bank.transfer(30)) == 30
-        await sim.sleep(5)
-        for lacks, stopped in ("KeyError", [1, 2, 3]), ("", []):
-            sim.lacks = dict.fromkeys(sim.lacks, lacks)
-            await sim.restart(1, 2, 3)
-            assert await sim.stopped() == stopped
-        assert await sim.views() == {(70, 30)}
-
-    sim.play(story)
 
 
 @KINDS
@@ -579,46 +491,6 @@ def test_a_timer_that_raises_pauses_and_those_of_recipes_go_on(bug: str) -> None
         assert (await sim[1].status()).chosen < 40
 
     sim.play(story)
-
-
-def test_a_fetched_checkpoint_releases_no_answer_of_the_old_state() -> None:
-    sim = Banks("", "", "KeyError", check_results=False)
-
-    async def story() -> None:
-        await sim[1].create_group("busy", kind="sum")
-        sim.deafen(3)
-        call = asyncio.ensure_future(sim[3].propose(Bank.transfer(30), timeout=200))
-        await sim.sleep(1)
-        sim.partition([1, 2], [3])
-        await sim[1].execute(Bank.gift(), timeout=30)
-        await sim.cut_log("", (await sim[1].status()).applied - 1, 1, 2)
-        sim.heal()
-        with pytest.raises(paxos.OutcomeUnknown):
-            await call
-        assert await sim.views() == {(70, 31)}
-
-    sim.play(story)
-
-
-def test_the_last_calls_before_a_close_are_not_undone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(last_checkpoints, "SMALL", 0)  # the close makes no checkpoint
-    without: list[str] = []
-
-    async def main() -> None:
-        async with Cluster(tmp_path, lambda: Prices(os.getpid(), tuple(without)), 1) as c:
-            for _ in range(2):  # the replay then stops before it can compare the checksums of the close
-                await c.nodes[1].execute(Prices.sell())
-            await c.stop()
-            without.append("node")
-            await c.start(1)
-            with pytest.raises(paxos.NotAvailable, match=r"KeyError|before its restart"):
-                await c.nodes[1].read_many((), timeout=DEADLINE)
-            await c.stop()
-            without.clear()
-            await c.start(1)
-            await c.nodes[1].execute(Prices.sell(), timeout=DEADLINE)
-
-    asyncio.run(main())
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.group.proposals import Proposals
 from paxos.system.records import SKIPS, Skip
 from support.alarm_causes import causes
 from support.failing import Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
@@ -24,57 +23,6 @@ async def move_on(sim: Failing, name: str, *nodes: int) -> int:
         await sim.total(node, name)
         instance: int = await sim.at(node, name).admin.checkpoint()
     return instance
-
-
-@GROUPS
-def test_a_value_is_skipped_after_the_log_was_cut_and_the_nodes_were_restarted(name: str, code: Any) -> None:
-    async def story() -> None:
-        await sim.make(name, busy=True)
-        value = await sim.poison(name, 1, 2, 3)
-        await sim.cut_log(name, value[0], 1, 2, 3)
-        await sim.restart(1, 2, 3)
-        await sim.until(lambda: all(sim.failed(node, name) for node in (1, 2, 3)))
-        await sim.at(1, name).admin.skip(*value, timeout=20)
-        await sim.until(lambda: sum(alarm.cause == "value-skipped" for alarm in sim.alarms) == 3)
-        await sim.restart(1, 2, 3)
-        assert [await sim.total(node, name) for node in (1, 2, 3)] == [100] * 3
-
-    with Failing(code) as sim:
-        sim.run(story())
-
-
-@GROUPS
-@pytest.mark.parametrize("agreed", [False, True])
-def test_a_node_that_was_down_during_a_skip_takes_a_checkpoint(
-    name: str, code: Any, agreed: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Rules 17 and 34. The others have deleted the record. A node that has ``agreed`` must ask them for its instance."""
-
-    def lost(*arguments: object) -> None:
-        raise paxos.NotAvailable("lost")
-
-    async def story() -> None:
-        await sim.make(name, busy=True)
-        value = await sim.poison(name, 1, 2, 3)
-        if agreed:
-            with monkeypatch.context() as patch:
-                patch.setattr(Proposals, "propose_unapplied", lost)
-                with pytest.raises(paxos.OutcomeUnknown, match="lost"):
-                    await sim.at(3, name).admin.skip(*value)
-        await sim.crash(3)
-        await sim.at(1, name).admin.skip(*value, timeout=20)
-        await sim.sleep(1)
-        await sim.restart(1, 2)
-        await sim.cut_log(name, await move_on(sim, name, 1, 2) - 1, 1, 2)
-        await sim.at(1, name).execute(b"1")
-        await sim.start(3)
-        assert await sim.total(3, name) == 102
-        assert await sim.at(3, name).execute(b"1") == 103
-        await sim.restart(3)
-        assert await sim.total(3, name) == 103
-
-    with Failing(code) as sim:
-        sim.run(story())
 
 
 def test_a_second_record_does_not_stop_a_node_whose_checkpoint_has_the_first() -> None:

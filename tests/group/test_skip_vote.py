@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import shutil
 from collections.abc import Sequence
-from concurrent.futures import Future
-from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -16,14 +12,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, Cluster, book, until
 from paxos.alarm import Alarm
-from paxos.group.proposals import Proposals
-from paxos.group.skip_vote import AGAIN, Reply, Skipping
 from paxos.offline import Recovery, make_cluster
-from paxos.system.skip_list import SkipList, ValueId
-from paxos.tasks.messages import AskSkip, SkipReply, encode
-from paxos.tasks.peers import Peers
-from stub_engine import StubEngine
-from virtual_time import VirtualTime
 
 POISON = b"poison"
 
@@ -117,59 +106,6 @@ def operator_comes_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos.group.fetcher.FIRST_PAUSE", 1e6)
 
 
-class Fake(StubEngine):
-    """Stands for the group, the engine and the applier of node 1, whose state machine has failed."""
-
-    applied, newest, node_id = 5, 0, 1
-
-    def __init__(self, value: ValueId, time: VirtualTime) -> None:
-        self.failed, self.skips, self.machines, self.state = value, SkipList(), self, self
-        self.now = lambda: time.now
-        self.voters = (1, 2, 3, 4, 5)
-        self.proposed, self.closed = 0, False
-
-    def peers(self) -> dict[int, bool]:
-        return {}
-
-    def present(self) -> Fake:
-        return self
-
-    @property
-    def sure(self) -> int:
-        return self.applied + 1
-
-    def send(self, node: int, data: bytes) -> None: ...
-
-    def propose_unapplied(self, *arguments: object) -> None:
-        self.proposed += 1
-
-
-def test_a_majority_of_the_replies_decides_about_a_value() -> None:
-    """Rule 33, with all replies that four other voters can give in both steps."""
-    value = ValueId(7, 0, "00000000")
-    for replies in product((None, *Reply), repeat=4):
-        time = VirtualTime()
-        fake: Any = Fake(value, time)
-        peers = Peers(fake)
-        skipping = Skipping(fake, peers, time.tasks(), fake, fake, fake, fake, fake, fake)
-        answer: Future[None] = Future()
-        skipping.begin(answer, value, 1)
-        time.deliver()
-        for agree in (0, 1):
-            for node, reply in enumerate(replies, 2):
-                if reply is not None:
-                    peers.receive(node, encode(SkipReply(AskSkip(bool(agree), *value[:2], 0), reply)))
-            time.advance(AGAIN)
-            if answer.done() or fake.proposed:
-                break
-        skipped = replies.count(Reply.FAILED) >= 2
-        refused = replies.count(Reply.APPLIED) >= 3
-        assert fake.proposed == skipped, replies
-        assert answer.done() == refused, replies
-        if refused:
-            assert isinstance(answer.exception(), paxos.Refused)
-
-
 @pytest.mark.usefixtures("all_nodes_fail")
 @pytest.mark.parametrize("count", [1, 3])
 def test_all_nodes_skip_a_value_that_none_can_apply(tmp_path: Path, count: int) -> None:
@@ -186,86 +122,6 @@ def test_all_nodes_skip_a_value_that_none_can_apply(tmp_path: Path, count: int) 
         await nodes.agree(b"a", b"b", b"c", b"d", b"e")
 
     run(tmp_path, story, count)
-
-
-def test_a_value_that_a_majority_has_applied_is_not_skipped(tmp_path: Path) -> None:
-    async def story(nodes: Nodes) -> None:
-        await nodes.restart(1, 2, machine=Cured)
-        for node in nodes.nodes.values():
-            await node.wait_ready(DEADLINE)
-        await nodes.nodes[1].propose(POISON, timeout=DEADLINE)
-        await nodes.failed(3)
-        alarm = nodes.alarms[3][0]
-        with pytest.raises(paxos.Refused, match="nodes 1, 2 have applied this value"):
-            await nodes.nodes[3].admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=DEADLINE)
-        with pytest.raises(paxos.ConfigError, match="has not failed at the value"):
-            await nodes.nodes[1].admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=DEADLINE)
-        await nodes.restart(3, machine=Cured)
-        await nodes.agree(POISON)
-
-    run(tmp_path, story)
-
-
-def test_a_value_is_not_skipped_without_a_majority(tmp_path: Path) -> None:
-    async def story(nodes: Nodes) -> None:
-        value = await nodes.poisoned()
-        await nodes.stop(2, 3)
-        with pytest.raises(paxos.NotAvailable, match="not heard from nodes 2, 3"):
-            await nodes.nodes[1].admin.skip(*value, timeout=0.5)
-        await nodes.stop(1)
-        await nodes.start(machine=Cured)
-        await nodes.agree(b"a", b"b", b"c", POISON, b"d")
-
-    run(tmp_path, story)
-
-
-@pytest.mark.usefixtures("all_nodes_fail")
-def test_nodes_that_have_agreed_never_apply_the_value(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All nodes end after they have agreed, before the cluster has decided (rule 33)."""
-
-    def lost(self: Proposals, completion: Any, record: bytes, deadline: int) -> None:
-        raise paxos.NotAvailable("lost")
-
-    async def story(nodes: Nodes) -> None:
-        value = await nodes.poisoned()
-        with monkeypatch.context() as patch:
-            patch.setattr(Proposals, "propose_unapplied", lost)
-            await nodes.restart()
-            await nodes.failed(1, 2, 3)
-            with pytest.raises(paxos.OutcomeUnknown, match=r"lost.*may have agreed"):
-                await nodes.nodes[1].admin.skip(*value, timeout=DEADLINE)
-        await nodes.restart(machine=Cured)
-        await nodes.failed(1, 2)
-        assert b"half" not in nodes.values(1)
-        await nodes.nodes[2].admin.skip(*value, timeout=DEADLINE)
-        await nodes.restart(machine=Cured)
-        await nodes.agree(b"a", b"b", b"c", b"d")
-
-    run(tmp_path, story)
-
-
-def test_a_node_that_has_applied_the_value_builds_its_state_again(tmp_path: Path) -> None:
-    """Its checkpoint contains the value, and is not used any more (rule 34)."""
-
-    async def story(nodes: Nodes) -> None:
-        await nodes.restart(3, machine=Cured)
-        for node in nodes.nodes.values():
-            await node.wait_ready(DEADLINE)
-        await nodes.nodes[3].propose(POISON, timeout=DEADLINE)
-        await nodes.failed(1, 2)
-        await nodes.nodes[3].propose(b"a", timeout=DEADLINE)
-        await nodes.nodes[3].admin.checkpoint()
-        alarm = nodes.alarms[1][0]
-        await nodes.nodes[1].admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=DEADLINE)
-        await nodes.failed(3)
-        assert nodes.alarms[3][0].kind == "diverged"
-        await nodes.restart(machine=Cured)
-        await nodes.ready()
-        await nodes.agree(b"a")  # if the next value reached node 3 inside a checkpoint, its result would be unknown
-        await nodes.nodes[3].propose(b"b", timeout=DEADLINE)
-        await nodes.agree(b"a", b"b")
-
-    run(tmp_path, story)
 
 
 @pytest.mark.proof
@@ -310,23 +166,6 @@ def test_the_key_of_a_skipped_value_is_never_applied(tmp_path: Path) -> None:
         with pytest.raises(paxos.Fenced):
             await nodes.nodes[1].execute(POISON, key="k", timeout=DEADLINE)
         await nodes.agree()
-
-    run(tmp_path, story)
-
-
-@pytest.mark.usefixtures("all_nodes_fail")
-def test_a_node_with_a_new_disk_skips_the_value_too(tmp_path: Path) -> None:
-    async def story(nodes: Nodes) -> None:
-        value = await nodes.poisoned()
-        await nodes.nodes[1].admin.skip(*value, timeout=DEADLINE)
-        await nodes.stop(3)
-        shutil.rmtree(tmp_path / "3")
-        await nodes.restart(1, 2)
-        await nodes.start(3)
-        await until(lambda: "skipped" in os.listdir(tmp_path / "3" / "checkpoints"), "node 3 knows the skipped value")
-        if (await nodes.nodes[3].status()).state_machine_error:  # it has reached the value before it knew this
-            await nodes.restart(3)
-        await nodes.agree(b"a", b"b", b"c", b"d")
 
     run(tmp_path, story)
 

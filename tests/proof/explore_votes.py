@@ -142,7 +142,9 @@ class Votes(Failing):
         require(outcome != "M", "an error of the host is an outcome")
         if outcome in RAISES:
             proved = any(any(self.majorities(nodes & self.computed[outcome])) for nodes in self.heard.values())
-            require(proved, f"the failure {outcome} is shown, but no node has heard of it from a majority of the voters")
+            require(
+                proved, f"the failure {outcome} is shown, but no node has heard of it from a majority of the voters"
+            )
             require(self.silent or not self.acknowledged, "an acknowledged call is shown as failed")
         return outcome
 
@@ -163,6 +165,7 @@ class Votes(Failing):
             await self.do(f"skip {min(self.agreed)}", "wait 1")
         states, members = await self.states(), self.tables[-1] | {4}
         results, failures = {each for each in self.computed if each.islower()}, self.shown & {*RAISES}
+        # An outcome wins with a majority, unless the call has succeeded at its taker. A result also wins without a rival.
         for outcome, nodes in self.computed.items():
             overruled = outcome in RAISES and any(self.taker in self.computed[each] for each in results)
             wins = all(self.majorities(nodes)) and outcome != "M" and not overruled
@@ -171,10 +174,13 @@ class Votes(Failing):
                 require(all(states.get(node) == outcome for node in right), f"a right node has stopped: {states}")
             elif len(results) > 1 and not any(self.majorities(nodes)):
                 require(outcome not in states.values(), f"the result of a minority is served: {states}")
+        # A shown failure and a skip are final. With the right code, each stopped node comes to the same state.
         if self.skipped or (len(results) <= 1 and not self.agreed):
             final = "" if self.skipped else min(failures or results or {"a"})
             require(failures <= {final} and {*states.values()} <= {final}, f"the outcome has changed: {states}")
             if stopped := members - states.keys():
+                told = {alarm.node_id for alarm in self.alarms if alarm.cause == "value-skipped"}
+                require(not self.skipped or self.due or stopped <= told, "no alarm asks for the restart after a skip")
                 self.outcomes = dict.fromkeys(NODES, final or "a")
                 await self.restart(*stopped)
                 await self.until(lambda: not any(self.failed(node, self.name) for node in stopped))
@@ -198,6 +204,9 @@ class Votes(Failing):
 
     def begin(self, work: Any) -> None:
         self.tasks.append(self.loop.create_task(work))
+
+    async def do_alarm(self, node: str) -> None:
+        await self.until(lambda: any(f"only heard the nodes [{node}]" in alarm.text for alarm in self.alarms), 12)
 
     async def do_wait(self, seconds: str) -> None:
         await self.sleep(float(seconds))
@@ -224,13 +233,13 @@ class Votes(Failing):
         self.begin(self.see(event))
         await self.sleep(0.5)
 
-    async def do_look(self, node: str) -> None:
-        async def checkpoint() -> str:
-            await self[node].admin.checkpoint()
-            return self.machine(int(node), group=self.name).outcome
+    async def do_checkpoint(self, node: str) -> str:
+        await self[node].admin.checkpoint()
+        return self.machine(int(node), group=self.name).outcome
 
+    async def do_look(self, node: str) -> None:
         reads = [partial(self[node].read, Note.show(), consistency=way) for way in ("linearizable", "lease", "stale")]
-        for call in checkpoint, partial(self[node].execute, Note.other(), key="other"), *reads:
+        for call in partial(self.do_checkpoint, node), partial(self[node].execute, Note.other(), key="other"), *reads:
             self.begin(self.see(call))
         await self.sleep(0.5)
 
@@ -279,6 +288,10 @@ class Votes(Failing):
         await asyncio.gather(*[self.crash(int(node), power=True) for node in nodes])
         await self.do(outcomes and f"outcomes {outcomes}", f"start {nodes}", "wait 1")
 
+    async def do_wipe(self, node: str) -> None:
+        self.agreed.discard(int(node))
+        await self.wipe(int(node))
+
     async def do_close(self) -> None:
         with patch("paxos.node.last_checkpoints.SMALL", 0):  # a checkpoint would leave nothing to replay
             await asyncio.gather(*[node.close() for node in self.nodes])
@@ -313,7 +326,10 @@ class Scope:
 
     def run(self, schedule: Schedule, result: Result) -> list[Schedule]:
         if not schedule:
-            return [(", ".join(filter(None, steps)),) for each in self.stories for steps in product(*_alternatives(each))]
+            stories = [
+                ", ".join(filter(None, steps)) for each in self.stories for steps in product(*_alternatives(each))
+            ]
+            return [tuple(story.split("; ")) for story in stories]  # a story may end with its own moment and fault
         (kind, *steps), faults = schedule[0].split(", "), dict(each.split(": ") for each in schedule[1:])
         with Votes(kind, self.vote, faults) as sim, sim.patches:
             sim.patches.enter_context(patch.object(Peers, "receive", lambda *all_: sim.receive(*all_)))
@@ -339,31 +355,33 @@ def _all(outcomes: str, first: str = "") -> str:
 
 
 KINDS = "first|named|thread|unchecked"
-FAULTS = "restart 1|2|3|4|1234, deafen 1|2|3, change 2|4"
+MISSED = "crowd, outcomes MMMM, call 1, skip 1, restart 124, cut 124"
 
 # fmt: off
 SMALL = (
     Scope("verdict", "a call fails on some nodes, and some nodes do not hear the others", "verdict", (
         "first, outcomes KaaK|KLaL|KKLa|MMMM, call 1",
         f"{KINDS}, outcomes KKKa, subscribe 1, deafen 1234, call 1, look 1|2",
-        "first, outcomes KKaK, deafen 1234, call 3, wait 5",
+        "first, outcomes KKaK, deafen 1234, call 3, alarm 2",
         "first, outcomes KKKa, deafen 4, call 4, wait 2",
     )),
     Scope("verdict-late", "a call fails only in a replay, or its node restarts or fetches a checkpoint", "verdict", (
         "first, outcomes aaaa, call 1, wait 5, forget?, restart 1234 KKKK",
-        "first, outcomes aaaa, call 1, write 1, close, restart 1234 KKKK",
+        "first, outcomes aaaa, call 1, write 1, write 1, close, restart 1234 KKKK",
         "first, outcomes KKKK, deafen 1234, call 1|2 key, kill 1, restart 234?, hear, retry 3",
         "unchecked, crowd, outcomes aaKa, deafen 3, call 3 propose, isolate 3, cut 124",
     )),
     Scope("skip", "an operator skips a value that some nodes have applied, or have not judged yet", "skip", (
         "first, outcomes MaaM, call 1, skip 1|2",
         "first, outcomes MKKM, deafen 23 verdict, call 1, deafen 3?, skip 1",
-        "first, outcomes MMaM, call 3 execute|key, look 3, skip 1",
+        "first, outcomes MMaM|KKaK, call 3, checkpoint 3, skip 1",
         "first|named|thread, crowd, outcomes MMMM, call 1, cut 1234, restart 1234, skip 1",
+        f"first|named|thread, {MISSED}; node 1 gets SkipReply to agree from node 3: kill 3",
+        "first, outcomes MMaM, call 1, skip 1, restart 1234 aaaa; node 2 gets AskSkip to agree from node 1: deafen 1",
+        "first, outcomes MMMM, call 1, skip 1, wait 1, wipe 3",
     )),
 )
-CI = (
-    *SMALL,
+PROOFS = (
     Scope("verdict-all", "each set of nodes fails, with two, three or four voters", "verdict", (
         f"first, change 2|4?, {_all('aK')}, call 1|4",
     )),
@@ -371,22 +389,15 @@ CI = (
     Scope("check-all", "the same for other results", "check", (f"first, change 2|4?, {_all('ab', 'a')}, call 1",)),
     Scope("verdict-faults", "each fault at each moment of a verdict", "verdict", (
         "first, outcomes KKaK, call 3, wait 4",
-    ), FAULTS),
+    ), "restart 1|2|3|4|1234, deafen 1|2|3, change 2|4"),
     Scope("skip-faults", "restarts with corrected code, or changes of members, at each moment of a skip", "skip", (
         "first, outcomes MMaM, call 1, skip 1",
     ), "restart 1|1234 aaaa, change 4"),
-    Scope("skip-missed", "a node ends at each moment of a skip, and the others delete the record", "skip", (
-        "first, crowd, outcomes MMMM, call 1, skip 1, restart 124, cut 124",
-    ), "kill 3"),
+    Scope("skip-missed", "a node ends during a skip, and the others delete the record", "skip", (f"first, {MISSED}",), "kill 3"),
     Scope("check-faults", "restarts, or changes of members, at each moment of a comparison", "check", (
         "first, outcomes baab, call 1, wait 4",
     ), "restart 1|2, change 4"),
 )
-LARGE = (
-    Scope("verdict-large", "each set of nodes fails, with each fault", "verdict", (
-        f"first, {_all('aK')}, call 1|3|4, wait 4",
-    ), FAULTS),
-    Scope("skip-large", "the same for a skip", "skip", (f"first, {_all('aM', 'M')}, call 1, skip 1",), FAULTS),
-)
 # fmt: on
-SCOPES = {scope.name: scope for scope in CI + LARGE}
+CI = SMALL + PROOFS
+SCOPES = {scope.name: scope for scope in CI}

@@ -45,7 +45,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "group/checks.py:_record_if_agreed",
         "voters.majority",
         "1",
-        hunt="test cluster/test_checks.py::test_a_node_that_differs_stops_alone",
+        hunt="explore check-all",
     ),
     Mutant(
         "replay-serves-before-its-records",

@@ -74,7 +74,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "group/group.py:start",
         "self.engine.deliver_after(log.first_instance - 1)",
         "pass",
-        hunt=RESCUE + "test_a_value_is_skipped_after_the_log_was_cut_and_the_nodes_were_restarted",
+        hunt="explore skip",
     ),
     Mutant(
         "decision-not-asked-for",
@@ -82,7 +82,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "group/group.py:start",
         "self.skip_vote.await_decisions()",
         "pass",
-        hunt=RESCUE + "test_a_node_that_was_down_during_a_skip_takes_a_checkpoint",
+        hunt="explore skip",
     ),
     Mutant(
         "skipped-without-a-majority",
@@ -90,7 +90,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "group/skip_vote.py:_win_majority",
         "if len(failed) >= voters.majority:",
         "if failed:",
-        hunt="test group/test_skip_vote.py::test_a_value_is_not_skipped_without_a_majority",
+        hunt="explore skip",
     ),
     Mutant(
         "agrees-without-the-log",
@@ -106,7 +106,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "system/machines.py:_without_skipped",
         "        if (value := self.skips.undecided(instance)) is not None:\n",
         "        if (value := self.skips.undecided(instance)) is not None and self.skips.add(value, 0):\n",
-        hunt="test group/test_skip_vote.py::test_nodes_that_have_agreed_never_apply_the_value",
+        hunt="explore skip",
         more=(
             (
                 "system/skip_list.py:leave_out",
@@ -121,6 +121,6 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "system/skip_list.py:contains_skipped",
         "i < instance <= at",
         "i < instance < i",
-        hunt="test group/test_skip_vote.py::test_a_node_that_has_applied_the_value_builds_its_state_again",
+        hunt="explore skip",
     ),
 )

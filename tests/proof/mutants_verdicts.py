@@ -15,7 +15,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/applier.py:_applied",
         "self.failed_calls.doubt is not None and",
         "False and",
-        hunt="test cluster/test_failed_calls.py::test_nothing_leaves_a_node_before_the_verdict",
+        hunt="explore verdict",
     ),
     Mutant(
         "overruled-checkpoint-offered",
@@ -31,7 +31,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/applier.py:readable",
         "self.failed_calls.doubt is not None",
         "False",
-        hunt="test cluster/test_failed_calls.py::test_nothing_leaves_a_node_before_the_verdict",
+        hunt="explore verdict",
     ),
     Mutant(
         "checkpoint-before-the-verdict",
@@ -39,7 +39,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/applier.py:unproven",
         "self.failed_calls.doubt is not None",
         "False",
-        hunt="test cluster/test_failed_calls.py::test_nothing_leaves_a_node_before_the_verdict",
+        hunt="explore verdict",
     ),
     Mutant(
         "events-before-the-verdict",
@@ -47,7 +47,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/publisher.py:_publish",
         "self._applier.failed_calls.doubt is not None",
         "False",
-        hunt="test cluster/test_failed_calls.py::test_nothing_leaves_a_node_before_the_verdict",
+        hunt="explore verdict",
     ),
     Mutant(
         "verdict-without-a-majority",
@@ -55,7 +55,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/verdicts.py:_count",
         "voters.majority",
         "1",
-        hunt="test cluster/test_failed_calls.py::test_a_node_that_raises_alone_stops_alone",
+        hunt="explore verdict",
     ),
     Mutant(
         "observers-count-for-a-verdict",
@@ -71,7 +71,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/verdicts.py:_on_answer",
         "takers <= round_.heard.keys()",
         "True",
-        hunt="test cluster/test_failed_calls.py::test_an_acknowledged_call_stops_the_majority_that_has_raised",
+        hunt="explore verdict",
     ),
     Mutant(
         "verdict-ignores-the-state",
@@ -79,7 +79,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/verdicts.py:_shared",
         "own.first if differs else end",
         "end",
-        hunt="test cluster/test_failed_calls.py::test_without_a_majority_for_one_outcome_all_stop",
+        hunt="explore verdict",
     ),
     Mutant(
         "verdict-not-compared",
@@ -87,7 +87,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "system/failed_calls.py:apply",
         "self.compare(verdict, instance)",
         "pass",
-        hunt="test cluster/test_failed_calls.py::test_a_node_that_differs_from_the_verdict_stops_alone",
+        hunt="explore verdict",
     ),
     Mutant(
         "second-verdict-counts",
@@ -95,7 +95,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "system/failed_calls.py:as_verdict",
         "judged <= record.first",
         "record.first",
-        hunt="test cluster/test_failed_calls.py::test_only_the_first_verdict_on_an_instance_counts",
+        hunt="explore verdict",
     ),
     Mutant(
         "verdict-on-a-checked-call",
@@ -103,7 +103,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "system/failed_calls.py:as_verdict",
         "if end > judged",
         "if False",
-        hunt="test cluster/test_failed_calls.py::test_a_call_that_fails_only_in_the_replay_is_not_undone",
+        hunt="explore verdict-late",
     ),
     Mutant(
         "verdict-against-the-last-process",
@@ -111,7 +111,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/verdicts.py:_own_answer",
         "< results.tail_end",
         "< 0",
-        hunt="test cluster/test_failed_calls.py::test_the_last_calls_before_a_close_are_not_undone",
+        hunt="explore verdict-late",
     ),
     Mutant(
         "doubt-outvotes-the-taker",
@@ -119,7 +119,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/checks.py:_computed",
         "each.end <= doubt",
         "True",
-        hunt="test cluster/test_failed_calls.py::test_nodes_in_doubt_outvote_nobody_in_the_regular_comparison",
+        hunt="explore verdict",
     ),
     Mutant(
         "mirror-fails-alone",
@@ -135,7 +135,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/applier.py:restored",
         "self.withheld.discard()",
         "pass",
-        hunt="test cluster/test_failed_calls.py::test_a_fetched_checkpoint_releases_no_answer_of_the_old_state",
+        hunt="explore verdict-late",
     ),
     Mutant(
         "local-error-fails-the-call",
@@ -143,7 +143,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "machine/undeclared.py:_is_local",
         "isinstance(error, _LOCAL)",
         "False",
-        hunt="test cluster/test_failed_calls.py::test_some_exceptions_stop_the_node",
+        hunt="explore verdict",
     ),
     Mutant(
         "initial-state-not-recorded",

@@ -1,4 +1,4 @@
-"""The scopes with two groups on one log. ``mutants_groups`` has the bugs that they must find."""
+"""The scopes with two groups on one log, and those of the votes. The lists of mutants have the bugs that they must find."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from proof.explore import main
+from marks import proofs
+from proof import explore_votes
+from proof.explore import OF_NODES, main
 from proof.explore_groups import CI, SCOPES, WINDOW, WRITTEN, Cluster, Scope, explore
 
 
@@ -20,6 +22,13 @@ def test_no_fault_breaks_a_rule(scope: Scope) -> None:
     assert result.complete, (result.violation, result.schedule)
     assert result.runs > 200
     assert result.torn > 0
+
+
+@pytest.mark.parametrize("scope", [*explore_votes.SMALL, *proofs(*explore_votes.PROOFS)], ids=lambda scope: scope.name)
+def test_no_story_breaks_a_vote(scope: explore_votes.Scope) -> None:
+    result = explore(scope)
+    assert result.complete, (result.violation, result.schedule)
+    assert result.runs > (20 if scope.faults else 5)
 
 
 @pytest.mark.parametrize(
@@ -57,7 +66,7 @@ def test_command_prints_the_fault_behind_a_violation(
         CI[0].scenario(cluster)
         cluster.checkpoints[1] = 0, 1  # after a restart, the first value is applied twice
 
-    monkeypatch.setitem(SCOPES, "wrong", replace(CI[0], scenario=wrong_checkpoint))
+    monkeypatch.setitem(OF_NODES, "wrong", replace(CI[0], scenario=wrong_checkpoint))
     assert main(["wrong"]) == 1
     printed = capsys.readouterr().out
     assert "group 1 has lost, changed or repeated an applied value" in printed
@@ -67,5 +76,5 @@ def test_command_prints_the_fault_behind_a_violation(
 def test_command_lists_the_scopes_and_says_when_it_gave_up(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--list"]) == main(["groups-twice", "--max-states", "3"]) == 0
     printed = capsys.readouterr().out
-    assert all(f"  {name} " in printed for name in SCOPES)
+    assert all(f"  {name} " in printed for name in OF_NODES)
     assert "groups-twice: not complete, 3 runs" in printed
