@@ -206,7 +206,8 @@ class Votes(Failing):
         self.tasks.append(self.loop.create_task(work))
 
     async def do_alarm(self, node: str) -> None:
-        await self.until(lambda: any(f"only heard the nodes [{node}]" in alarm.text for alarm in self.alarms), 12)
+        await self.sleep(11)
+        require(any(f"only heard the nodes [{node}]" in each.text for each in self.alarms), "no node waits in doubt")
 
     async def do_wait(self, seconds: str) -> None:
         await self.sleep(float(seconds))
@@ -360,7 +361,8 @@ MISSED = "crowd, outcomes MMMM, call 1, skip 1, restart 124, cut 124"
 # fmt: off
 SMALL = (
     Scope("verdict", "a call fails on some nodes, and some nodes do not hear the others", "verdict", (
-        "first, outcomes KaaK|KLaL|KKLa|MMMM, call 1",
+        "first, outcomes KaaK, deafen 23, call 1",
+        "first, outcomes KLaL|KKLa|MMMM, call 1",
         f"{KINDS}, outcomes KKKa, subscribe 1, deafen 1234, call 1, look 1|2",
         "first, outcomes KKaK, deafen 1234, call 3, alarm 2",
         "first, outcomes KKKa, deafen 4, call 4, wait 2",

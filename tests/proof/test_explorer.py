@@ -133,7 +133,7 @@ def test_command_prints_the_events_that_lead_to_a_violation(tmp_path: Path) -> N
     folder = build(find("vote-counted-twice"), tmp_path)
     run = subprocess.run(
         [sys.executable, "-m", "proof.explore", "rivals"],
-        env={**os.environ, "PYTHONPATH": f"{folder}:{TESTS}"},
+        env={**os.environ, "PYTHONPATH": f"{folder}:{TESTS}:{TESTS}/support"},
         cwd=folder,
         capture_output=True,
         text=True,
