@@ -13,8 +13,8 @@
 #   make fuzz         decoders and replicas under libFuzzer; needs clang              ARGS="frames --seconds 600", ARGS=--help
 #   make log-lives    lives of a log on a simulated disk                              ARGS="0 10000"
 #   make idle-leases  leases of an idle cluster, for many simulated seconds           ARGS=1000000
-#   make sql-campaign the database under faults of real processes; needs root         ARGS="--seconds 1800"
-#   make corruption-rounds, kill-rounds, fault-rounds   damaged directories, kills, faults of real processes
+#   make faults       real processes under faults, judged by Porcupine; needs Go      ARGS="--seconds 3600", ARGS=--help
+#   make corruption-rounds   damaged data directories
 # And:
 #   make mutant-sample  generated bugs: which of them does `make test` miss?          ARGS="--seed 7", ARGS=--help
 #   make programs     tests that need other programs, such as Prometheus and Ray          PART="not nightly" is shorter
@@ -57,7 +57,7 @@ unexport PYTHONDONTWRITEBYTECODE
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(shell find paxos -name "_*.pyi")))
 SOURCES := $(shell find paxos tests/proof -name "*.pyx" -o -name "*.pxd") setup.py
 
-.PHONY: build demo quick test check nightly programs proofs mutants mutant-sample campaign explore log-lives idle-leases corruption-rounds kill-rounds fault-rounds sql-campaign lint site format hints cross \
+.PHONY: build demo quick test check nightly programs proofs mutants mutant-sample campaign explore log-lives idle-leases corruption-rounds faults lint site format hints cross \
         debug-test newest sim-coverage bench bench-once peers wheel failover fuzz instructions django-suite clean
 
 # -- set-up: a stamp each, so that nothing is done twice
@@ -217,16 +217,8 @@ sim-coverage: $(VENV)/.test
 wheel: $(VENV)/.dev
 	bash wheels/build.sh $(PY)
 
-# The closing check of durability: 50 times all three nodes are killed at once, 50 times the power fails.
-kill-rounds: build
-	PAXOS_KILL_ROUNDS=50 PAXOS_POWER_ROUNDS=50 $(PY) -m pytest tests/cluster/test_processes.py tests/cluster/test_power_loss.py -k survive $(ARGS)
-
-# Many rounds of kill -9, SIGSTOP and partitions, each history judged. A seed printed on failure draws the same faults.
-fault-rounds: build
-	PAXOS_FAULT_ROUNDS=20 $(PY) -m pytest tests/cluster/test_real_faults.py $(ARGS)
-
-sql-campaign: build
-	$(PROOF) proof.sql_campaign $(ARGS)
+faults: build
+	$(PROOF) faults $(ARGS)
 
 # Every byte of a node's directory flipped, every file cut, lost, doubled: of a node with others, and of one that is alone.
 # About a quarter of an hour; ARGS="--every 20 --scan 20" for a look.

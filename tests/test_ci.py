@@ -86,6 +86,8 @@ def test_mutants_are_only_where_make_looks_for_them() -> None:
         ("check", "-m fuzz --runs 0$"),
         ("check", r"\.ci/newest"),
         ("check", "wheels/build"),
+        ("check", "-m faults --seconds 180$"),
+        ("nightly", "-m faults --seconds 900$"),
         ("nightly", "-m fuzz$"),
         ("nightly", r"debug_test.sh .*python$"),
     ],

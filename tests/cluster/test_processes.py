@@ -1,21 +1,16 @@
-"""Three real processes with real sockets and files are killed, paused, cut off and started again."""
+"""Three real processes with real sockets and files take writes and reads, with and without a majority."""
 
 from __future__ import annotations
 
 import contextlib
-import os
-import random
 
 import pytest
 import redis
 
 import paxos
-from marks import proofs
-from process_cluster import Load, MakeCluster, wait_until
+from process_cluster import MakeCluster, wait_until
 
 pytestmark = pytest.mark.processes
-
-ROUNDS = int(os.environ.get("PAXOS_KILL_ROUNDS", "2"))
 
 
 @pytest.mark.proof
@@ -33,66 +28,6 @@ def test_any_node_takes_writes(make_cluster: MakeCluster) -> None:
     assert len({fields["paxos_checksum"] for fields in infos.values()}) == 1
     for node in cluster:
         assert node.stop() == 0, node.last_words()
-
-
-@pytest.mark.proof  # in `make test`, the demo kills a leader
-@pytest.mark.parametrize("victim", ["leader", "follower"])
-def test_writes_go_on_without_a_killed_node_and_it_catches_up(make_cluster: MakeCluster, victim: str) -> None:
-    cluster = make_cluster()
-    leader = cluster.wait_ready()
-    load = Load(cluster)
-    load.start()
-    load.wait(100)
-    node = leader if victim == "leader" else next(other for other in cluster if other is not leader)
-    node.kill()
-    load.wait(200)
-    survivor = cluster.wait_ready()
-    assert survivor is not node
-    node.start()
-    load.wait(100)
-    load.stop()
-    cluster.wait_level()
-    load.check(node)
-    assert load.acknowledged >= 400
-
-
-@pytest.mark.proof
-def test_acknowledged_writes_survive_a_kill_of_all_nodes(make_cluster: MakeCluster) -> None:
-    """All three are killed at once, at a random moment, in PAXOS_KILL_ROUNDS rounds."""
-    cluster = make_cluster()
-    cluster.wait_ready()
-    load = Load(cluster)
-    for _ in range(ROUNDS):
-        load.start()
-        load.wait(random.randint(1, 200))
-        cluster.kill_all()
-        load.stop()
-        cluster.start()
-        cluster.wait_ready()
-        load.check()
-        cluster.wait_level()
-    assert load.acknowledged >= ROUNDS
-
-
-@pytest.mark.parametrize("victim", proofs("leader", "follower"))
-def test_writes_go_on_while_one_node_is_paused(make_cluster: MakeCluster, victim: str) -> None:
-    cluster = make_cluster()
-    leader = cluster.wait_ready()
-    node = leader if victim == "leader" else next(other for other in cluster if other is not leader)
-    others = [other for other in cluster if other is not node]
-    node.pause()
-    try:
-        # Any node may become leader. Both remaining nodes must be able to write.
-        for other in others:
-            wait_until(lambda other=other: cluster.writes(other), f"a write through node {other.id}")
-        with contextlib.closing(others[0].client()) as client:
-            assert client.incrby("counter", 41) == 41
-    finally:
-        node.resume()
-    cluster.wait_ready()
-    with contextlib.closing(node.client()) as client:
-        assert client.incr("counter") == 42
-    cluster.wait_level()
 
 
 @pytest.mark.proof
@@ -117,25 +52,6 @@ def test_writes_without_a_quorum_fail_until_it_is_back(make_cluster: MakeCluster
         if str(first.value).startswith("UNAVAILABLE"):
             assert client.get("a") is None, "the write was refused for certain, but it was executed"
     cluster.wait_level()
-
-
-@pytest.mark.proof
-def test_writes_go_on_while_nodes_restart_one_by_one(make_cluster: MakeCluster) -> None:
-    """One node after the other is stopped in good order, so two of them are always up."""
-    cluster = make_cluster()
-    cluster.wait_ready()
-    load = Load(cluster)
-    load.start()
-    for node in cluster:
-        load.wait(50)
-        assert node.stop() == 0, node.last_words()
-        load.wait(50)
-        node.start()
-        cluster.wait_ready()
-    load.stop()
-    cluster.wait_level()
-    for node in cluster:
-        load.check(node)
 
 
 @pytest.mark.proof

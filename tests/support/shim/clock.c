@@ -3,8 +3,11 @@
 #include "shim.h"
 
 #include <dlfcn.h>
+#include <fcntl.h>
 #include <poll.h>
+#include <stdlib.h>
 #include <sys/epoll.h>
+#include <sys/mman.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -12,12 +15,23 @@
 int64_t shim_ahead;
 uint64_t shim_waits, shim_spins;
 
+static int64_t *wall_ahead;
+
+__attribute__((constructor)) static void map_clock(void) {
+    if (!getenv("SHIM_CLOCK")) return;
+    int file = (int)syscall(SYS_openat, AT_FDCWD, getenv("SHIM_CLOCK"), O_RDONLY);
+    wall_ahead = mmap(NULL, sizeof *wall_ahead, PROT_READ, MAP_SHARED, file, 0);
+    if (wall_ahead == MAP_FAILED) shim_die("SHIM_CLOCK: no such file");
+    syscall(SYS_close, file);
+}
+
 int clock_gettime(clockid_t clock, struct timespec *out) {
     static int (*next)(clockid_t, struct timespec *);
     if (!next) *(void **)&next = dlsym(RTLD_NEXT, "clock_gettime");
     int result = next(clock, out);
-    if (result == 0 && clock == CLOCK_BOOTTIME) {
-        int64_t now = out->tv_sec * 1000000000LL + out->tv_nsec + __atomic_load_n(&shim_ahead, __ATOMIC_SEQ_CST);
+    int64_t *ahead = clock == CLOCK_BOOTTIME ? &shim_ahead : clock == CLOCK_REALTIME ? wall_ahead : NULL;
+    if (result == 0 && ahead) {
+        int64_t now = out->tv_sec * 1000000000LL + out->tv_nsec + __atomic_load_n(ahead, __ATOMIC_SEQ_CST);
         out->tv_sec = now / 1000000000;
         out->tv_nsec = now % 1000000000;
     }

@@ -24,6 +24,8 @@
  *   - flag: 1 if the write is durable when it returns
  *   - bytes: in hex; "-" for none, and for a write of zeros
  *
+ * Wall clock. The file $SHIM_CLOCK holds an int64_t, which may change: the ns that CLOCK_REALTIME is ahead.
+ *
  * Clock. A program that runs under this library can move its own CLOCK_BOOTTIME: see shim_ahead. A suspend of the
  * machine has the same effect.
  *

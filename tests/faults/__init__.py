@@ -1,0 +1,1 @@
+"""``make faults``: real processes under faults, judged by Porcupine. See docs/internals/simulation.md."""

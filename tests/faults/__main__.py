@@ -1,0 +1,159 @@
+"""Runs clusters of real processes under faults, and lets Porcupine judge what their callers have seen.
+
+It needs Linux and Go. Partitions also need root and ip. The exit status is 0 only if all checks have passed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import math
+import random
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+import netns
+import shim
+from faults import judge
+from faults.life import Life
+from faults.machines import Machines, make_releases
+from faults.rounds import FAULTS, PARTITIONS, PROCEDURES, play
+
+#: A cluster is judged after so many seconds, or when it has no addresses left for new machines. Then a new one begins.
+LIFE = 180
+MACHINES = 10
+
+
+class Deck:
+    """No fault comes again before all others have come. The same holds for the procedures."""
+
+    def __init__(self, names: Sequence[str], seed: int) -> None:
+        self.names, self.choose = names, random.Random(seed)
+        self.faults: list[str] = []
+        self.procedures: list[str] = []
+        self.rounds = 0
+
+    def shuffled(self, known: Mapping[str, object]) -> list[str]:
+        return sorted((name for name in known if name in self.names), key=lambda _: self.choose.random())
+
+    def draw(self, release: int) -> list[str]:
+        self.rounds += 1
+        self.faults, self.procedures = (
+            self.faults or self.shuffled(FAULTS),
+            self.procedures or self.shuffled(PROCEDURES),
+        )
+        # The first rounds have more faults, so that a short run meets all kinds.
+        count = 3 if self.rounds <= 7 else self.choose.choice([1, 1, 2])
+        drawn, self.faults = self.faults[:count], self.faults[count:]
+        # While the members change, the harness could not tell which disks a majority needs.
+        if self.procedures and "lost_disk" not in drawn and (not drawn or self.choose.random() < count / 4):
+            name = self.procedures.pop()
+            drawn.append(("deploy", "rollback")[release - 1] if name in ("deploy", "rollback") else name)
+            if drawn[-1] == "deploy":  # the rollback comes next, while this cluster lives
+                self.procedures.sort(key=("deploy", "rollback").__contains__)
+        return drawn
+
+
+def prepare(folder: Path) -> None:
+    judge.build(folder)
+    shim.build(folder)
+    make_releases(folder)
+
+
+@contextlib.contextmanager
+def living(base: Path, seed: int, counts: Mapping[str, Counter[str]], *, direct: bool = True) -> Iterator[Life]:
+    with contextlib.ExitStack() as stack:
+        network = None if netns.missing() else stack.enter_context(netns.Network(MACHINES))
+        yield Life(stack.enter_context(contextlib.closing(Machines(base, network, seed, direct))), counts)
+
+
+def run(folder: Path, given: argparse.Namespace, counts: Mapping[str, Counter[str]]) -> None:
+    prepare(folder)
+    deck, began, number = Deck(given.faults, given.seed), time.monotonic(), 0
+    span = given.seconds / max(len(given.voters), math.ceil(given.seconds / LIFE))
+    while number < len(given.voters) or time.monotonic() < began + given.seconds - span / 4:
+        voters, direct = given.voters[number % len(given.voters)], (given.seed + number + number // 2) % 2 == 0
+        number += 1
+        end, base = min(time.monotonic() + span, began + given.seconds), folder / str(number)
+        print(f"cluster {number}: {voters} voters, the log {'with' if direct else 'without'} O_DIRECT", flush=True)
+        with living(base, given.seed * 1000 + number, counts, direct=direct) as life:
+            life.begin(voters)
+            while True:
+                print(f"{time.monotonic() - began:5.0f} s, {time.strftime('%X')}: ", end="", flush=True)
+                play(life, deck.draw(life.cluster.release))
+                print(f"healed, {len(life.history.calls)} calls", flush=True)
+                if time.monotonic() > end or len(life.cluster.made) + 2 > MACHINES:
+                    break
+                if life.choose.random() < 0.2:
+                    with life.audit():
+                        pass
+            life.finish()
+        counts["clusters"][f"{voters} voters"] += 1
+        if pages := list(base.glob("*.html")):
+            print("unknown, because the search did not end:", *pages)
+        else:
+            shutil.rmtree(base)
+    histories = counts["histories"]
+    assert 100 * histories["unknown"] < histories.total(), "at least 1 % of the histories are unknown"
+
+
+def interrupt(*_: object) -> None:
+    for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
+        signal.signal(number, signal.SIG_IGN)  # a second signal must not stop the cleaning up
+    raise KeyboardInterrupt
+
+
+def main() -> None:
+    names = [*FAULTS, *PROCEDURES]
+    parser = argparse.ArgumentParser(prog="make faults", description=__doc__)
+    parser.add_argument(
+        "--seconds", type=float, default=180, help="after this time, no further round begins (default: 180)"
+    )
+    parser.add_argument(
+        "--seed", type=int, default=random.randrange(1 << 20), help="draws the same faults; the timing differs"
+    )
+    parser.add_argument(
+        "--voters", type=int, nargs="+", choices=[3, 5], default=[3, 5], help="of one cluster after the other"
+    )
+    parser.add_argument(
+        "--faults", nargs="+", choices=names, default=names, metavar="NAME", help=f"of {', '.join(names)}"
+    )
+    given = parser.parse_args()
+    if not shutil.which("go"):
+        parser.error("the command go is missing (Debian/Ubuntu: apt-get install golang-go)")
+    if reason := netns.missing():
+        print(f"left out: {', '.join(PARTITIONS)}, because {reason}")
+        given.faults = [name for name in given.faults if name not in PARTITIONS] or parser.error("no fault is left")
+    for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
+        signal.signal(number, interrupt)
+    folder, counts = Path(tempfile.mkdtemp(prefix="paxos-faults-")), defaultdict(Counter)
+    counts["faults"].update(dict.fromkeys(given.faults, 0))
+    counts["histories"].update(ok=0, unknown=0, illegal=0)
+    print(f"seed {given.seed}, in {folder}", flush=True)
+    try:
+        run(folder, given, counts)
+    except KeyboardInterrupt:
+        shutil.rmtree(folder, ignore_errors=True)
+        sys.exit("interrupted: the last cluster was not judged")
+    except AssertionError as error:
+        sys.exit(f"{error}\nFAILED with seed {given.seed}. {folder} has the histories, the logs and the data.")
+    finally:
+        for title, counter in sorted(counts.items()):
+            print(f"\n{title}:", "; ".join(f"{name} {count}" for name, count in sorted(counter.items())), flush=True)
+    print(
+        "\nno violation: {ok} histories are right, {unknown} are unknown, and each control was rejected".format_map(
+            counts["histories"]
+        )
+    )
+    if not counts["histories"]["unknown"]:
+        shutil.rmtree(folder)
+
+
+if __name__ == "__main__":
+    main()

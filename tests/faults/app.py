@@ -1,0 +1,42 @@
+"""The first release of the user's classes. ``machines.make_releases`` derives the second one from this text."""
+
+import paxos
+
+
+class Undone(Exception):
+    pass
+
+
+class Objects(paxos.Replicated):
+    lists: dict[tuple[int, int], str]
+
+    def __init__(self) -> None:
+        self.lists = {}
+
+    @paxos.command(raises=Undone)
+    def append(self, part: int, keys: list[int], item: str, undo: bool) -> list[str]:
+        if undo:
+            raise Undone
+        for key in keys:
+            self.lists[part, key] = self.lists.get((part, key), "") + item
+        return self.get(part)
+
+    @paxos.query
+    def get(self, part: int) -> list[str]:
+        return [self.lists.get((part, key), "") for key in range(4)]
+
+
+class Tables(paxos.Replicated):
+    lists: paxos.Table[tuple[int, int], list[str]]
+
+    @paxos.command(raises=Undone)
+    def append(self, part: int, keys: list[int], item: str, undo: bool) -> list[str]:
+        for key in keys:
+            self.lists.setdefault((part, key), []).append(item)
+        if undo:
+            raise Undone  # the transaction must take the appends back
+        return self.get(part)
+
+    @paxos.query
+    def get(self, part: int) -> list[str]:
+        return ["".join(self.lists.get((part, key), [])) for key in range(4)]

@@ -1,0 +1,198 @@
+"""The life of one cluster: its start, what must hold after each round, and its end. No verdict depends on a time but DEADLINE."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import random
+import signal
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
+
+import paxos.sql
+from faults import judge, sql_callers
+from faults.history import ACKNOWLEDGED, FINAL, HOLD, History, present_part
+from faults.machines import CALLERS, DEADLINE, GROUPS, ROLES, Machine, Machines, group_of, kill
+from paxos.sql import session
+from paxos.system.marks import REPAIRS
+
+
+class Life:
+    def __init__(self, cluster: Machines, counts: Mapping[str, Counter[str]]) -> None:
+        self.cluster, self.counts = cluster, counts
+        self.choose = random.Random(cluster.seed)
+        self.history = History(cluster.base)
+        #: The leader of each group, after the last healing.
+        self.leaders: dict[str, int] = {}
+        self._first_part = present_part()
+
+    @property
+    def machines(self) -> list[Machine]:
+        return list(self.cluster)
+
+    def begin(self, voters: int) -> None:
+        for roles in ROLES[:voters]:
+            self.cluster.add(roles)
+        self.cluster.start()
+        for name in "tables", "lock":
+            self.operate(f"the group {name} is made", lambda client, name=name: client.create_group(name, kind=name))
+        self.wait(self.without_vote, "all nodes vote")
+        for name in "", "tables", "sql":
+            self.operate("leases are on", lambda client, name=name: group_of(client, name).admin.set_lease(0.5))
+        self.wait(self.make_tables, "the database has its tables")
+        self.heal()
+
+    def make_tables(self) -> object:
+        try:
+            with contextlib.closing(
+                paxos.sql.connect(self.machines[0].serve, sql_callers.GROUP, isolation_level=None)
+            ) as db:
+                db.executescript(sql_callers.SCHEMA)
+        except sqlite3.OperationalError as error:
+            return error
+        finally:
+            session.disconnect()
+        return None
+
+    def heal(self) -> None:
+        """Starts what is dead. Waits until all nodes vote, each caller writes, and even stale reads show new data."""
+        self.history.forget()
+        self.cluster.start()
+        for machine in self.machines:
+            machine.start_callers()
+        self.wait(self.without_vote, "all nodes vote and apply values")
+        self.wait(lambda: self.without_write(self.machines), "each caller writes")
+        self.wait(self.without_news, "stale reads of the database show new data")
+        self.wait(
+            lambda: judge.CONTROLS.keys() - {call.model for call in self.history.read() if call.writes},
+            "each model is written",
+        )
+
+    def without_vote(self) -> list[str]:
+        """Also restarts a node as its operator must: if its database was damaged again and again."""
+        self.restart_damaged(found := {machine: machine.statuses() for machine in self.machines})
+        missing = [f"node {machine.id}" for machine, statuses in found.items() if not statuses]
+        for machine, statuses in found.items():
+            for name, one in zip(GROUPS, statuses, strict=False):
+                self.leaders[name] = one.leader_id
+                if not one.votes or one.leader_id not in self.cluster.nodes or one.state_machine_error:
+                    missing.append(
+                        f"node {machine.id} in {name!r}: {one.member_role}, {one.alarms}, {one.state_machine_error}"
+                    )
+        return missing
+
+    def restart_damaged(self, found: Mapping[Machine, list[paxos.NodeStatus]]) -> None:
+        for machine, statuses in found.items():
+            if any(f"built again {REPAIRS} times" in (one.state_machine_error or "") for one in statuses):
+                self.counts["other"]["restarts after much damage"] += 1
+                kill([machine])
+                machine.start()
+
+    def without_write(self, machines: Iterable[Machine], only: Iterable[str] = ()) -> set[tuple[str, str]]:
+        wanted = {
+            (name, caller) for machine in machines for role, name in machine.names.items() for caller in CALLERS[role]
+        }
+        wanted -= {(call.process, call.caller) for call in self.history.read() if call.writes}
+        return {each for each in wanted if not only or each[1] in only}
+
+    def without_news(self) -> set[str]:
+        calls = [call for call in self.history.read() if call.model == "sql"]
+        new = {call.token for call in calls}
+        stale = [call for call in calls if call.kind == "stale"]
+        fresh = {call.process for call in stale for step in call.steps if new.intersection(step["text"].split())}
+        return {machine.names["clients"] for machine in self.machines} - fresh
+
+    @contextlib.contextmanager
+    def audit(self) -> Iterator[None]:
+        """Holds the calls until all nodes have the same sound file, and the same checksum of the values in each group."""
+
+        def other_files() -> object:
+            audits = {(*call.note.split(), call.process) for call in self.history.read() if call.kind == "audit"}
+            states = Counter(state for state, _, _ in audits)
+            assert len({each[:2] for each in audits}) == len(states), (
+                f"the nodes have different bytes: {sorted(audits)}"
+            )
+            return len(self.machines) not in states.values() and f"more audits than {audits}"
+
+        def other_values() -> set[str]:
+            for name, *statuses in zip(GROUPS, *map(Machine.statuses, self.machines), strict=False):
+                states = {(one.applied, one.checksum) for one in statuses}
+                assert len(states) == len(dict(states)), f"the nodes have diverged in the group {name!r}: {states}"
+                if len(states) == 1:
+                    groups.discard(name)
+            return groups
+
+        groups = set(GROUPS)
+        (hold := self.cluster.base / HOLD).touch()
+        self.history.forget()
+        self.wait(other_files, "all nodes have the same database")
+        self.wait(other_values, "all nodes have applied the same values")
+        self.counts["other"]["audits"] += 1
+        yield
+        hold.unlink()
+
+    def finish(self) -> None:
+        def idle() -> set[str]:
+            self.history.read()
+            done = {call.caller for call in self.history.calls.values() if call.writes and call.outcome == ACKNOWLEDGED}
+            return {"lock at a node", "lock by a client", "sqlite3, in chains"} - done
+
+        self.wait(idle, "the callers have written for which no round waits")
+        with self.audit():
+            (parts := self.cluster.base / "parts").write_text(
+                json.dumps(list(range(self._first_part, present_part() + 1)))
+            )
+            parts.rename(self.cluster.base / FINAL)
+            names = {machine.names["clients"] for machine in self.machines}
+            self.wait(
+                lambda: names - {call.process for call in self.history.read() if call.kind == "finished"},
+                "all data is read",
+            )
+            kill(self.machines, callers=True)
+        self.history.read()
+        calls = self.history.calls.values()
+        for call in calls:
+            if call.steps and call.kind != "final" and not call.token.endswith("-end"):
+                self.counts[f"calls {call.outcome}"][call.caller] += 1
+        judge.judge(self.cluster.base.parent / "porcupine", calls, self.cluster.base, self.counts)
+
+    def operate(self, what: str, order: Callable[[paxos.SyncClient], Any]) -> None:
+        """Repeats the call of an operator at node after node, until it succeeds."""
+        self.wait(lambda: all(machine.ask(order) is False for machine in self.cluster.running()), what)
+
+    def wait(self, missing: Callable[[], object], what: str) -> None:
+        """Waits until ``missing`` returns nothing."""
+        began = looked = time.monotonic()
+        while lacking := missing():
+            for machine in self.machines:
+                machine.check_alive()
+            if time.monotonic() > began + DEADLINE:
+                raise AssertionError(
+                    "\n".join([f"not within {DEADLINE:.0f} s: {what}. Missing: {lacking}", *self.describe()])
+                )
+            if time.monotonic() > looked + 10:  # a node may find the damage of an earlier round at any time
+                self.restart_damaged({machine: machine.statuses() for machine in self.cluster.running()})
+                looked = time.monotonic()
+            time.sleep(0.2)
+        waits = self.counts["longest waits, s"]
+        waits[what] = max(waits[what], round(time.monotonic() - began))
+
+    def describe(self) -> Iterator[str]:
+        self.history.read()
+        failed = [
+            call
+            for call in self.history.calls.values()
+            if call.outcome != ACKNOWLEDGED and call.ended > self.history.since
+        ]
+        for text, count in Counter(f"{call.process}, {call.caller}: {call.note}" for call in failed).most_common(12):
+            yield f"{count} x {text}"
+        yield f"the last error of the operator: {self.cluster.last_error}"
+        for machine in self.machines:
+            yield machine.last_words()
+            for process in machine.callers.values():
+                process.send_signal(signal.SIGUSR1)
+                time.sleep(0.5)
+        yield "The output of each machine ends with the stacks of its callers."

@@ -1,0 +1,116 @@
+"""The callers of ``execute``, ``read`` and locks, at a node or through a client."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import time
+from dataclasses import replace
+from typing import Any
+
+import app  # the release on this machine
+
+import paxos
+from faults.history import ACKNOWLEDGED, BROKEN, KEYS, REFUSED, UNKNOWN, Call, Caller, Place
+from paxos.recipes import Lock, LockBusy, LockLost
+
+READS = ("linearizable", "linearizable", "lease", "stale")
+WRITES = ("execute", "execute", "propose", "keyed", "abandon", "undo")
+
+
+class InThread:
+    """Lets a task use a client for threads."""
+
+    def __init__(self, target: Any) -> None:
+        self._target = target
+
+    def __getattr__(self, name: str) -> Any:
+        return functools.partial(asyncio.to_thread, getattr(self._target, name))
+
+
+class Typed(Caller):
+    def __init__(self, place: Place, name: str, model: str, target: Any) -> None:
+        super().__init__(place, f"{model} {name}", model)
+        self.target = target
+        self.machine = app.Objects if model == "objects" else app.Tables
+
+    @property
+    def group(self) -> Any:
+        group = self.target if self.model == "objects" else self.target.group(self.model)
+        return InThread(group) if isinstance(self.target, paxos.SyncClient) else group
+
+    def outcome_of(self, error: Exception, call: Call) -> str:
+        if isinstance(error, paxos.InvalidValue | paxos.KeyReused | paxos.VersionRefused | paxos.StateMachineFailed):
+            return BROKEN
+        if isinstance(error, paxos.Refused | app.Undone | LockBusy | LockLost):
+            return REFUSED
+        if isinstance(error, paxos.OutcomeUnknown | paxos.ResultNotKept):
+            return REFUSED if call.kind == "undo" else UNKNOWN
+        return BROKEN
+
+    async def work(self) -> None:
+        while True:
+            if self.may_call():
+                kind = self.choose.choice(READS + WRITES)
+                await (self.lock() if self.model == "lock" else self.read(kind) if kind in READS else self.write(kind))
+            await asyncio.sleep(self.pause())
+
+    async def read(self, kind: str) -> Call:
+        options = {"consistency": kind if kind in READS else "linearizable", "timeout": self.choose.choice([0.3, 3])}
+        with self.attempt(kind) as call:
+            for key, text in enumerate(await self.group.read(self.machine.get(call.part), **options)):
+                call.step("read", key, text)
+        return call
+
+    async def write(self, kind: str) -> None:
+        with self.attempt(kind) as call:
+            keys = self.choose.sample(KEYS, self.choose.randint(1, 3))
+            for key in keys:
+                call.step("append", key, call.item)
+            self.record(call)
+            command = self.machine.append(call.part, keys, call.item, kind == "undo")
+            if kind in ("keyed", "abandon"):
+                texts = await self.settle(call, command)
+            else:
+                send = self.group.propose if kind == "propose" else self.group.execute
+                texts = await send(command, timeout=self.choose.choice([0.3, 3]))
+            for key, text in enumerate(texts):
+                call.step("read", key, text)
+
+    async def settle(self, call: Call, command: Any) -> list[str]:
+        """Gives up early, and then finds out the outcome by the key."""
+        try:
+            return await self.group.execute(command, key=call.token, timeout=self.choose.choice([0.003, 0.3]))
+        except paxos.OutcomeUnknown as error:
+            unknown = error
+        while time.monotonic_ns() - call.began < 5e9:
+            try:
+                if call.kind == "abandon" and not (await self.group.abandon(call.token, timeout=1)).applied:
+                    raise app.Undone
+                return await self.group.execute(command, key=call.token, timeout=1)
+            except paxos.PaxosError as error:  # a refusal says nothing of the earlier attempts
+                if self.outcome_of(error, call) == BROKEN:
+                    raise
+                await asyncio.sleep(0.2)
+        raise unknown
+
+    async def lock(self) -> None:
+        """The holder counts as inside from its entry to the moment before the last ``is_held`` that was true."""
+        with self.attempt("block") as block:
+            handle = Lock.on(
+                self.group, "one", lease=self.choose.choice([0.5, 1, 3]), wait=self.choose.choice([0, 0.5])
+            )
+            async with handle as token:
+                # All claims are in one part, because the tokens must rise through all faults.
+                entry = replace(
+                    block, token=next(self.tokens), part=0, ended=time.monotonic_ns(), outcome=ACKNOWLEDGED, steps=[]
+                )
+                leaving = replace(entry, token=f"{entry.token}-end", steps=[])
+                entry.step("lock", 0, token)
+                leaving.step("unlock", 0, token)
+                for _ in range(self.choose.choice([1] * 9 + [25])):
+                    leaving.began = leaving.ended = time.monotonic_ns()
+                    if handle.is_held():
+                        self.record(entry, leaving)
+                    await asyncio.sleep(0.03)
+        await asyncio.sleep(self.pause())
