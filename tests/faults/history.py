@@ -87,6 +87,8 @@ class Caller:
         self.tokens = map(f"{prefix}.{{}}".format, itertools.count())
         self.choose = random.Random(f"{place.seed} {prefix}")
         self.part = 0
+        #: The seconds of its last call.
+        self.took = 0.0
         self._file = os.open(Path(place.folder, f"{prefix}.history"), os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 
     def may_call(self) -> bool:
@@ -94,8 +96,9 @@ class Caller:
         return not os.path.exists(f"{self.place.folder}/{HOLD}")
 
     def pause(self) -> float:
-        """Half of the calls follow at once, and so meet others."""
-        return self.choose.choice([0, self.choose.uniform(0, 4 * self.PAUSE * len(self.place.sockets))])
+        """Half of the calls follow at once, and so meet others. A busy machine answers slowly, and then gets fewer calls."""
+        usual = 4 * self.PAUSE * len(self.place.sockets)
+        return self.choose.choice([0, self.choose.uniform(0, usual + min(20 * self.took, 2))])
 
     def work(self) -> None:
         while True:
@@ -123,8 +126,9 @@ class Caller:
             call.outcome = ACKNOWLEDGED
         except Exception as error:
             call.outcome = self.outcome_of(error, call)
-            call.note = traceback.format_exc() if call.outcome == BROKEN else f"{error!r:.300}"
+            call.note = traceback.format_exc() if call.outcome == BROKEN else f"{type(error).__name__}: {error!s:.300}"
         call.ended = time.monotonic_ns()
+        self.took = (call.ended - call.began) / 1e9
         self.record(call)
 
 

@@ -39,7 +39,7 @@ CALLERS = {
         "tables by a sync client",
     ),
     "sqlalchemy": ("SQLAlchemy", "SQLAlchemy async"),
-    "django": ("Django", "sqlite3"),
+    "django": ("Django",),
 }
 #: The roles on the first to the fifth machine. A machine without "embedded" has ``paxos run``.
 ROLES = (

@@ -56,7 +56,8 @@ async def clients(place: Place) -> None:
 
     start = threading.Barrier(3)
     in_threads(*[lambda: Sqlite(place, "sqlite3, in chains").burst(start)] * start.parties)
-    in_threads(Sqlite(place, "sqlite3").work, Redis(place, "Redis").work, Redis(place, "RedisCluster").work)
+    in_threads(*(Sqlite(place, name).work for name in sql_callers.KINDS))
+    in_threads(Redis(place, "Redis").work, Redis(place, "RedisCluster").work)
     client = await paxos.connect(place.sockets, timeout=3600)
     callers = [Typed(place, "by a client", model, client) for model in MODELS]
     callers += [
@@ -105,7 +106,7 @@ async def sqlalchemy(place: Place) -> None:
 
 
 async def django(place: Place) -> None:
-    in_threads(Django(place, "Django").work, Sqlite(place, "sqlite3").work)
+    in_threads(Django(place, "Django").work)
     await asyncio.Event().wait()
 
 

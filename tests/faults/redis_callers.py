@@ -53,6 +53,10 @@ class Redis(Caller):
                 self.client = connect(*self.place.redis[0], 3, PASSWORD)
             names = [f"{{{model}-{call.part}}}{key}" for key in KEYS]
             (self.read if kind in ("read", "final") else self.write)(call, names)
+        if call.outcome == UNKNOWN and self.name != "RedisCluster":
+            self.client = (
+                None  # a new one connects before its write is recorded, so a dead node causes no unknown writes
+            )
         return call
 
     def read(self, call: Call, names: list[str]) -> None:

@@ -52,7 +52,8 @@ class Sql(Caller):
     def __init__(self, place: Place, name: str) -> None:
         super().__init__(place, name, "sql")
         self.connections: dict[str, Any] = {}
-        self.options = {"address": place.sockets[0], "group": GROUP, "timeout": 5, "lock_timeout": 2}
+        timeout = 2 if name.startswith("sqlite3, ") else 20  # each round waits for the others, so they must not starve
+        self.options = {"address": place.sockets[0], "group": GROUP, "timeout": timeout, "lock_timeout": 2}
 
     def outcome_of(self, error: Exception, call: Call) -> str:
         if type(error).__module__.startswith(("django", "sqlalchemy")):
@@ -96,14 +97,14 @@ class Sql(Caller):
             time.sleep(0.03)  # a fault can come between the last read and the commit
 
 
-#: The kinds of calls through ``sqlite3``, and how often each is drawn.
-KINDS = {"immediate": 30, "deferred": 15, "run": 4, "large": 2, "rollback": 2, "vacuum": 0.2, "read": 20, "stale": 35}
-KINDS |= {"lone": 10, "failing": 8, "lease": 20, "request": 8}
+#: The kinds of calls through ``sqlite3``, and how often each is drawn. The readers go on while the writers wait.
+KINDS = {
+    "sqlite3": {"immediate": 30, "deferred": 15, "run": 4, "large": 2, "rollback": 2, "vacuum": 0.3, "lone": 8, "request": 8},
+    "sqlite3, reading": {"read": 1, "lease": 1, "stale": 1},
+}  # fmt: skip
 
 
 class Sqlite(Sql):
-    PAUSE = 0.06
-
     def connection(self, kind: str) -> paxos.sql.Connection:
         reads = kind if kind in ("stale", "lease", "request") else "linearizable"
         if reads in self.connections and self.choose.random() < 0.02:
@@ -125,7 +126,7 @@ class Sqlite(Sql):
             db.rollback()
 
     def once(self) -> None:
-        (kind,) = self.choose.choices(list(KINDS), list(KINDS.values()))
+        (kind,) = self.choose.choices(list(KINDS[self.name]), list(KINDS[self.name].values()))
         if kind == "request":
             self.request()
         else:
@@ -186,7 +187,7 @@ class Sqlite(Sql):
     def burst(self, start: threading.Barrier) -> None:
         """Makes lone writes at the same time as other threads, so that they form chains (rule 70)."""
         while True:
-            time.sleep(self.choose.uniform(0, len(self.place.sockets)))
+            time.sleep(self.choose.uniform(0, len(self.place.sockets) + min(10 * self.took, 15)))
             start.wait()
             for kind in self.choose.choices(["lone", "failing"], [5, 1], k=2):
                 if self.may_call():
@@ -215,14 +216,15 @@ class Alchemy(Sql):
 
     def once(self) -> None:
         engine = self.choose.choice(list(self.connections.values()))
-        with self.attempt(
-            self.choose.choice(["deferred"] * 5 + ["immediate", "immediate", "read", "rollback"])
-        ) as call:
-            if self.loop:
-                self.loop.run_until_complete(self.in_task(call, engine))
-            else:
-                with engine.connect() as db:
-                    self.use(call, db)
+        for kind in self.choose.choice(["deferred"] * 8 + ["read", "rollback"]), "immediate":
+            with self.attempt(kind) as call:
+                if self.loop:
+                    self.loop.run_until_complete(self.in_task(call, engine))
+                else:
+                    with engine.connect() as db:
+                        self.use(call, db)
+            if call.outcome == ACKNOWLEDGED:
+                return
 
     async def in_task(self, call: Call, engine: Any) -> None:
         async with engine.connect() as db:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import itertools
 import time
 from dataclasses import replace
 from typing import Any
@@ -32,6 +33,7 @@ class Typed(Caller):
     def __init__(self, place: Place, name: str, model: str, target: Any) -> None:
         super().__init__(place, f"{model} {name}", model)
         self.target = target
+        self.kinds = itertools.cycle([WRITES, READS])
         self.machine = app.Objects if model == "objects" else app.Tables
 
     @property
@@ -51,7 +53,7 @@ class Typed(Caller):
     async def work(self) -> None:
         while True:
             if self.may_call():
-                kind = self.choose.choice(READS + WRITES)
+                kind = self.choose.choice(next(self.kinds))
                 await (self.lock() if self.model == "lock" else self.read(kind) if kind in READS else self.write(kind))
             await asyncio.sleep(self.pause())
 
