@@ -23,6 +23,8 @@ KEYS = range(4)
 WRITES = ("append", "set", "setnx", "add", "lock")
 #: While a file of this name exists, the callers begin no calls, and each machine audits its database.
 HOLD = "hold"
+#: While this one exists, the harness has waited long. A caller that has just written leaves the processors to the others.
+SLOW = "slow"
 #: This file lists the parts that each machine must read at the end.
 FINAL = "final"
 
@@ -89,11 +91,13 @@ class Caller:
         self.part = 0
         #: The seconds of its last call.
         self.took = 0.0
+        self._rests_until = 0.0
         self._file = os.open(Path(place.folder, f"{prefix}.history"), os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 
     def may_call(self) -> bool:
         self.part = present_part()  # first, so that no call has a part that began after the hold
-        return not os.path.exists(f"{self.place.folder}/{HOLD}")
+        names = [HOLD, SLOW] if time.monotonic() < self._rests_until else [HOLD]
+        return not any(os.path.exists(f"{self.place.folder}/{name}") for name in names)
 
     def pause(self) -> float:
         """Half of the calls follow at once, and so meet others. A busy machine answers slowly, and then gets fewer calls."""
@@ -116,6 +120,8 @@ class Caller:
     def record(self, *calls: Call) -> None:
         """They share a line, so a kill leaves all or none."""
         os.write(self._file, json.dumps([vars(call) for call in calls]).encode() + b"\n")
+        if calls[0].writes and calls[0].outcome == ACKNOWLEDGED:
+            self._rests_until = time.monotonic() + 10
 
     @contextlib.contextmanager
     def attempt(self, kind: str) -> Iterator[Call]:

@@ -14,7 +14,7 @@ from typing import Any
 
 import paxos.sql
 from faults import judge, sql_callers
-from faults.history import ACKNOWLEDGED, FINAL, HOLD, History, present_part
+from faults.history import ACKNOWLEDGED, FINAL, HOLD, SLOW, History, present_part
 from faults.machines import CALLERS, DEADLINE, GROUPS, ROLES, Machine, Machines, group_of, kill
 from paxos.sql import session
 from paxos.system.marks import REPAIRS
@@ -27,7 +27,7 @@ class Life:
         self.history = History(cluster.base)
         #: The leader of each group, after the last healing.
         self.leaders: dict[str, int] = {}
-        self._first_part = present_part()
+        self._first_part = present_part() - sql_callers.LOOK_BACK
 
     @property
     def machines(self) -> list[Machine]:
@@ -176,7 +176,10 @@ class Life:
             if time.monotonic() > looked + 10:  # a node may find the damage of an earlier round at any time
                 self.restart_damaged({machine: machine.statuses() for machine in self.cluster.running()})
                 looked = time.monotonic()
-            time.sleep(0.2)
+            if time.monotonic() > began + 3:
+                (self.cluster.base / SLOW).touch()
+            time.sleep(min(0.15 + (time.monotonic() - began) / 20, 1))
+        (self.cluster.base / SLOW).unlink(missing_ok=True)
         waits = self.counts["longest waits, s"]
         waits[what] = max(waits[what], round(time.monotonic() - began))
 

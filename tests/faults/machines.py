@@ -25,7 +25,7 @@ from ports import free_port
 from process_cluster import TOP, Cluster, Node, wait_until
 
 #: Seconds for each wait. Only a cluster that is stuck needs them, also on a busy machine.
-DEADLINE = 180.0
+DEADLINE = 300.0
 GROUPS = ("", "tables", "lock", "sql", "redis")
 #: The callers in a process of each role. See process.py.
 CALLERS = {

@@ -29,7 +29,8 @@ class Redis(Caller):
 
     def outcome_of(self, error: Exception, call: Call) -> str:
         if type(error) is redis.ResponseError:
-            return {"UNAVAILABLE": REFUSED, "UNKNOWN": UNKNOWN}.get(str(error).split()[0], BROKEN)
+            word = str(error).rpartition("of pipeline caused error: ")[2].split()[0]
+            return {"UNAVAILABLE": REFUSED, "UNKNOWN": UNKNOWN}.get(word, BROKEN)
         return (
             UNKNOWN
             if isinstance(error, redis.RedisError | redis.exceptions.RedisClusterException | OSError)
@@ -95,6 +96,6 @@ class Redis(Caller):
             case "setnx":
                 call.step("exists", 0, not self.client.set(*announced("setnx", 0, call.item), nx=True))
                 call.steps.reverse()  # the reply tells of the state before the write
-            case "del":
-                call.step("exists", 0, bool(self.client.delete(announced("set", 0, "")[0])))
+            case "del":  # RedisCluster.delete uses a pipeline, which repeats its commands
+                call.step("exists", 0, bool(self.client.execute_command("DEL", announced("set", 0, "")[0])))
                 call.steps.reverse()

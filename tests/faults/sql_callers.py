@@ -24,6 +24,8 @@ MAX_VALUE = 1 << 16
 GIVES_UP = 1.0
 #: A row fills half a page, so a transaction changes several pages.
 FILLING = 1900
+#: A stale read goes back by at most so many parts.
+LOOK_BACK = 3
 SCHEMA = """
 begin immediate;
 create table if not exists lists (name text primary key, items text not null, filling blob not null);
@@ -53,7 +55,7 @@ class Sql(Caller):
         super().__init__(place, name, "sql")
         self.connections: dict[str, Any] = {}
         timeout = 2 if name.startswith("sqlite3, ") else 20  # each round waits for the others, so they must not starve
-        self.options = {"address": place.sockets[0], "group": GROUP, "timeout": timeout, "lock_timeout": 2}
+        self.options = {"address": place.sockets[0], "group": GROUP, "timeout": timeout, "lock_timeout": 4}
 
     def outcome_of(self, error: Exception, call: Call) -> str:
         if type(error).__module__.startswith(("django", "sqlalchemy")):
@@ -127,6 +129,8 @@ class Sqlite(Sql):
 
     def once(self) -> None:
         (kind,) = self.choose.choices(list(KINDS[self.name]), list(KINDS[self.name].values()))
+        if kind == "stale":  # on a busy machine, a write may end long after its part
+            self.part -= self.choose.choice([0, self.choose.randint(0, LOOK_BACK)])
         if kind == "request":
             self.request()
         else:
