@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import math
 import random
 import shutil
@@ -42,7 +43,7 @@ class Deck:
     def shuffled(self, known: Mapping[str, object]) -> list[str]:
         return sorted((name for name in known if name in self.names), key=lambda _: self.choose.random())
 
-    def draw(self, release: int) -> list[str]:
+    def draw(self, release: int, young: bool) -> list[str]:
         self.rounds += 1
         self.faults, self.procedures = (
             self.faults or self.shuffled(FAULTS),
@@ -52,7 +53,9 @@ class Deck:
         count = 3 if self.rounds <= 7 else self.choose.choice([1, 1, 2])
         drawn, self.faults = self.faults[:count], self.faults[count:]
         # While the members change, the harness could not tell which disks a majority needs.
-        if self.procedures and "lost_disk" not in drawn and (not drawn or self.choose.random() < count / 4):
+        if self.procedures and "lost_disk" not in drawn and (not drawn or count == 3 or self.choose.random() < 0.3):
+            if young:  # a cluster should meet some faults with its first number of voters
+                self.procedures.sort(key="resize".__ne__)
             name = self.procedures.pop()
             drawn.append(("deploy", "rollback")[release - 1] if name in ("deploy", "rollback") else name)
             if drawn[-1] == "deploy":  # the rollback comes next, while this cluster lives
@@ -84,17 +87,18 @@ def run(folder: Path, given: argparse.Namespace, counts: Mapping[str, Counter[st
         print(f"cluster {number}: {voters} voters, the log {'with' if direct else 'without'} O_DIRECT", flush=True)
         with living(base, given.seed * 1000 + number, counts, direct=direct) as life:
             life.begin(voters)
-            while True:
+            for played in itertools.count():
                 print(f"{time.monotonic() - began:5.0f} s, {time.strftime('%X')}: ", end="", flush=True)
-                play(life, deck.draw(life.cluster.release))
+                play(life, deck.draw(life.cluster.release, played < 2))
                 print(f"healed, {len(life.history.calls)} calls", flush=True)
-                if time.monotonic() > end or len(life.cluster.made) + 2 > MACHINES:
+                limit = end if life.cluster.release == 1 else began + given.seconds  # the rollback is still to come
+                if time.monotonic() > limit or len(life.cluster.made) + 2 > MACHINES:
                     break
                 if life.choose.random() < 0.2:
                     with life.audit():
                         pass
             life.finish()
-        counts["clusters"][f"{voters} voters"] += 1
+        counts["other"]["clusters"] += 1
         if pages := list(base.glob("*.html")):
             print("unknown, because the search did not end:", *pages)
         else:

@@ -180,8 +180,8 @@ class Life:
                 (self.cluster.base / SLOW).touch()
             time.sleep(min(0.15 + (time.monotonic() - began) / 20, 1))
         (self.cluster.base / SLOW).unlink(missing_ok=True)
-        waits = self.counts["longest waits, s"]
-        waits[what] = max(waits[what], round(time.monotonic() - began))
+        if (seconds := int(time.monotonic() - began)) >= 5:
+            self.counts["longest waits, s"][what] = max(self.counts["longest waits, s"][what], seconds)
 
     def describe(self) -> Iterator[str]:
         self.history.read()

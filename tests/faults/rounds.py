@@ -270,4 +270,5 @@ def play(life: Life, names: Sequence[str]) -> None:
                 life.wait(lambda: life.without_write(set(order) - hit, LOCAL), "the majority writes during the faults")
                 life.counts["other"]["rounds in which a majority had to write"] += 1
         life.heal()
+    life.counts["rounds"][f"with {len(life.machines)} voters"] += 1
     life.counts["faults"].update(names)
