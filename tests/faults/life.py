@@ -57,13 +57,16 @@ class Life:
             session.disconnect()
         return None
 
-    def heal(self) -> None:
-        """Starts what is dead. Waits until all nodes vote, each caller writes, and even stale reads show new data."""
-        self.history.forget()
+    def revive(self) -> None:
         self.cluster.start()
         for machine in self.machines:
             machine.start_callers()
         self.wait(self.without_vote, "all nodes vote and apply values")
+
+    def heal(self) -> None:
+        """Starts what is dead. Waits until all nodes vote, each caller writes, and even stale reads show new data."""
+        self.history.forget()
+        self.revive()
         self.wait(lambda: self.without_write(self.machines), "each caller writes")
         self.wait(self.without_news, "stale reads of the database show new data")
         self.wait(
@@ -86,7 +89,9 @@ class Life:
 
     def restart_damaged(self, found: Mapping[Machine, list[paxos.NodeStatus]]) -> None:
         for machine, statuses in found.items():
-            if any(f"built again {REPAIRS} times" in (one.state_machine_error or "") for one in statuses):
+            if not machine.full.exists() and any(
+                f"built again {REPAIRS} times" in (one.state_machine_error or "") for one in statuses
+            ):
                 self.counts["other"]["restarts after much damage"] += 1
                 kill([machine])
                 machine.start()

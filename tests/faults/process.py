@@ -68,10 +68,12 @@ async def clients(place: Place) -> None:
             await asyncio.to_thread(paxos.connect_sync, place.sockets, timeout=3600),
         )
     ]
-    await asyncio.gather(audit(place), *(caller.work() for caller in callers))
+    local = await paxos.connect(place.sockets[0], timeout=3600)
+    readers = [Typed(place, "at one node, reading", model, local).watch() for model in MODELS[:2]]
+    await asyncio.gather(audit(place, local), *readers, *(caller.work() for caller in callers))
 
 
-async def audit(place: Place) -> None:
+async def audit(place: Place, client: paxos.Client) -> None:
     """Audits the database during each hold. At the end, it reads each part of each model at the node of this machine."""
     from faults.redis_callers import COMMANDS, Redis
 
@@ -80,7 +82,6 @@ async def audit(place: Place) -> None:
         if not sql.may_call():
             await asyncio.to_thread(sql.audit)
         await asyncio.sleep(0.3)
-    client = await paxos.connect(place.sockets[0], timeout=3600)
     typed = [Typed(place, "audit", model, client) for model in MODELS[:2]]
     parts = json.loads(final.read_text())
     while parts:

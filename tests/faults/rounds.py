@@ -184,6 +184,12 @@ def rollback(life: Life) -> Iterator[None]:
     restart(life, life.machines[2:])
 
 
+def join(life: Life, machine: Machine) -> None:
+    """A node rightly refuses its first start on a full disk. So the faults wait until it is open."""
+    machine.start()
+    life.wait(lambda: not machine.ask(lambda client: client.status()), "a new node answers")
+
+
 def retire(life: Life, machine: Machine) -> Iterator[None]:
     """Its node runs until the cluster does without it."""
     kill([machine], node=False, callers=True)
@@ -197,7 +203,7 @@ def replace(life: Life) -> Iterator[None]:
     old = life.choose.choice(life.machines)
     new = life.cluster.add(old.roles)
     life.operate("a node is replaced", lambda client: client.admin.replace(old.id, new.id, new.address))
-    new.start()
+    join(life, new)
     yield from retire(life, old)
 
 
@@ -206,12 +212,13 @@ def resize(life: Life) -> Iterator[None]:
     for roles in ROLES[3:] if (grows := len(life.machines) == 3) else ():
         new = life.cluster.add(roles)
         life.operate("a node is added", lambda client, new=new: client.admin.add(new.id, new.address))
-        new.start()
+        join(life, new)
     for roles in () if grows else ROLES[3:]:
         old = next(machine for machine in life.machines if machine.roles == roles)
         with contextlib.contextmanager(retire)(life, old):
             life.operate("a node is removed", lambda client, old=old: client.admin.remove(old.id))
     yield
+    life.operate("the change is complete", lambda client: not client.members().pending)
 
 
 PARTITIONS = {
@@ -269,6 +276,7 @@ def play(life: Life, names: Sequence[str]) -> None:
             if len(hit) <= minority and not {"replace", "resize"} & set(names):  # a new node may have no vote yet
                 life.wait(lambda: life.without_write(set(order) - hit, LOCAL), "the majority writes during the faults")
                 life.counts["other"]["rounds in which a majority had to write"] += 1
-        life.heal()
+        life.revive()
+    life.heal()
     life.counts["rounds"][f"with {len(life.machines)} voters"] += 1
     life.counts["faults"].update(names)

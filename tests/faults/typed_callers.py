@@ -57,8 +57,17 @@ class Typed(Caller):
                 await (self.lock() if self.model == "lock" else self.read(kind) if kind in READS else self.write(kind))
             await asyncio.sleep(self.pause())
 
-    async def read(self, kind: str) -> Call:
-        options = {"consistency": kind if kind in READS else "linearizable", "timeout": self.choose.choice([0.3, 3])}
+    async def watch(self) -> None:
+        """Only reads. So a young read is waiting whenever its node returns from a fault, and has not caught up."""
+        while True:
+            if self.may_call():
+                self.part -= self.choose.random() < 0.2
+                if (await self.read(self.choose.choice(["linearizable", "lease"]), 0.7)).note and self.took > 0.5:
+                    continue
+            await asyncio.sleep(self.choose.uniform(0, 0.6))
+
+    async def read(self, kind: str, timeout: float = 3) -> Call:
+        options = {"consistency": kind if kind in READS else "linearizable", "timeout": timeout}
         with self.attempt(kind) as call:
             for key, text in enumerate(await self.group.read(self.machine.get(call.part), **options)):
                 call.step("read", key, text)
