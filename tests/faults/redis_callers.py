@@ -20,7 +20,7 @@ COMMANDS = {
 
 
 class Redis(Caller):
-    PAUSE = 0.04
+    PAUSE = 0.12
 
     def __init__(self, place: Place, name: str) -> None:
         super().__init__(place, name, "")

@@ -160,12 +160,13 @@ def hand_over(life: Life) -> Iterator[None]:
 
 def restart(life: Life, machines: Victims) -> None:
     """Stops one node after the other in good order, and starts it with the release of the cluster."""
-    for machine in machines:
+    for number, machine in enumerate(machines, 1):
         machine.process.terminate()
         assert machine.process.wait(DEADLINE) == 0, machine.last_words()
         machine.process, machine.release = None, life.cluster.release
         machine.start()
-        life.wait(life.without_vote, "a restarted node votes")
+        if number % (len(life.machines) // 2) == 0 or number == len(machines):  # a minority may be away
+            life.wait(life.without_vote, "a restarted node votes")
 
 
 def deploy(life: Life) -> Iterator[None]:

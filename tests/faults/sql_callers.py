@@ -191,7 +191,7 @@ class Sqlite(Sql):
     def burst(self, start: threading.Barrier) -> None:
         """Makes lone writes at the same time as other threads, so that they form chains (rule 70)."""
         while True:
-            time.sleep(self.choose.uniform(0, len(self.place.sockets) + min(10 * self.took, 15)))
+            time.sleep(self.choose.uniform(0, len(self.place.sockets) ** 2 / 3 + min(10 * self.took, 15)))
             start.wait()
             for kind in self.choose.choices(["lone", "failing"], [5, 1], k=2):
                 if self.may_call():
@@ -206,7 +206,7 @@ class Sqlite(Sql):
 
 
 class Alchemy(Sql):
-    PAUSE = 0.06
+    PAUSE = 0.18
 
     def work(self) -> None:
         from sqlalchemy import create_engine

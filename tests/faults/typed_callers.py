@@ -64,7 +64,7 @@ class Typed(Caller):
                 self.part -= self.choose.random() < 0.2
                 if (await self.read(self.choose.choice(["linearizable", "lease"]), 0.7)).note and self.took > 0.5:
                     continue
-            await asyncio.sleep(self.choose.uniform(0, 0.6))
+            await asyncio.sleep(self.choose.uniform(0, 0.3 * len(self.place.sockets)))
 
     async def read(self, kind: str, timeout: float = 3) -> Call:
         options = {"consistency": kind if kind in READS else "linearizable", "timeout": timeout}
