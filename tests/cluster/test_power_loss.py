@@ -6,18 +6,22 @@ not durable. ``make faults`` has many rounds, and also tears writes.
 
 from __future__ import annotations
 
+import contextlib
 import random
 from pathlib import Path
 
 import pytest
 
+from marks import proofs
 from process_cluster import Load, MakeCluster
 
 pytestmark = pytest.mark.processes
 
 
-def test_acknowledged_writes_survive_a_power_loss_of_all_nodes(make_cluster: MakeCluster, shim_library: Path) -> None:
-    cluster = make_cluster(library=shim_library)
+@pytest.mark.parametrize("lie", [False, *proofs(True)])
+def test_acknowledged_writes_survive_a_power_loss(make_cluster: MakeCluster, shim_library: Path, lie: bool) -> None:
+    """The counter-check: if the disks only pretend to sync, the same check must fail."""
+    cluster = make_cluster(library=shim_library, lie=lie)
     cluster.wait_ready()
     load = Load(cluster)
     load.start()
@@ -27,22 +31,6 @@ def test_acknowledged_writes_survive_a_power_loss_of_all_nodes(make_cluster: Mak
     assert sum(loss.records for loss in cluster.power_loss()), "the shim saw no write, so nothing was tested"
     cluster.start()
     cluster.wait_ready()
-    load.check()
-    cluster.wait_level()
-
-
-@pytest.mark.proof
-def test_a_disk_that_lies_loses_acknowledged_writes(make_cluster: MakeCluster, shim_library: Path) -> None:
-    """The counter-check: if syncs keep nothing, the same check must fail."""
-    cluster = make_cluster(library=shim_library, lie=True)
-    cluster.wait_ready()
-    load = Load(cluster)
-    load.start()
-    load.wait(50)
-    cluster.kill_all()
-    load.stop()
-    cluster.power_loss()
-    cluster.start()
-    cluster.wait_ready()
-    with pytest.raises(AssertionError, match=r"^lost: "):
+    with pytest.raises(AssertionError, match=r"^lost: ") if lie else contextlib.nullcontext():
         load.check()
+    cluster.wait_level()

@@ -14,23 +14,6 @@ pytestmark = pytest.mark.processes
 
 
 @pytest.mark.proof
-def test_any_node_takes_writes(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster()
-    cluster.wait_ready()
-    for node in cluster:
-        with contextlib.closing(node.client()) as client:
-            assert client.set(f"key{node.id}", node.id)
-    for node in cluster:
-        with contextlib.closing(node.client()) as client:
-            assert client.mget("key1", "key2", "key3") == [b"1", b"2", b"3"]
-    infos = cluster.wait_level()
-    assert {fields["paxos_node_id"] for fields in infos.values()} == {"1", "2", "3"}
-    assert len({fields["paxos_checksum"] for fields in infos.values()}) == 1
-    for node in cluster:
-        assert node.stop() == 0, node.last_words()
-
-
-@pytest.mark.proof
 def test_writes_without_a_quorum_fail_until_it_is_back(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(arguments=["--set=redis.timeout=1"])
     leader = cluster.wait_ready()

@@ -69,10 +69,8 @@ class Life:
         self.revive()
         self.wait(lambda: self.without_write(self.machines), "each caller writes")
         self.wait(self.without_news, "stale reads of the database show new data")
-        self.wait(
-            lambda: judge.CONTROLS.keys() - {call.model for call in self.history.read() if call.writes},
-            "each model is written",
-        )
+        models = set(judge.CONTROLS)
+        self.wait(lambda: models - {call.model for call in self.history.read() if call.writes}, "each model is written")
 
     def without_vote(self) -> list[str]:
         """Also restarts a node as its operator must: if its database was damaged again and again."""
@@ -152,10 +150,8 @@ class Life:
             )
             parts.rename(self.cluster.base / FINAL)
             names = {machine.names["clients"] for machine in self.machines}
-            self.wait(
-                lambda: names - {call.process for call in self.history.read() if call.kind == "finished"},
-                "all data is read",
-            )
+            read = self.history.read
+            self.wait(lambda: names - {call.process for call in read() if call.kind == "finished"}, "all data is read")
             kill(self.machines, callers=True)
         self.history.read()
         calls = self.history.calls.values()

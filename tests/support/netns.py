@@ -2,7 +2,7 @@
 
     with Network(3) as network:
         cluster = Cluster(base, hosts=network.hosts, prefixes=network.prefixes)
-        network.cut(1, 2)       # node 2 hears nothing from node 1; the other direction still works
+        network.cut_all([(1, 2)])  # node 2 hears nothing from node 1; the other direction still works
         network.heal()
 
 The bridge is in a namespace of its own, so that packet filters of this machine do not see the packets. One more cable
@@ -136,10 +136,6 @@ class Network:
         ]
         if commands:
             ip("-n", self.names[sender], commands=commands)
-
-    def cut(self, sender: int, receiver: int) -> None:
-        """From now on nothing that ``sender`` sends reaches ``receiver``."""
-        self._point(sender, {receiver: NOWHERE})
 
     def cut_all(self, links: Iterable[tuple[int, int]]) -> None:
         """Cuts many links (sender, receiver) in as little time as possible."""

@@ -238,13 +238,10 @@ class Cluster:
         for node in self.running():
             node.kill()
 
-    def power_loss(self, seed: int | None = None) -> list[shim.Loss]:
+    def power_loss(self) -> list[shim.Loss]:
         """Removes from every directory what was not durable (see ``shim.power_loss``). Call it after ``kill_all``."""
         assert not self.running(), "end all processes before power_loss"
-        return [
-            shim.power_loss(node.data, node.state, None if seed is None else seed * 31 + node.id)
-            for node in self.nodes.values()
-        ]
+        return [shim.power_loss(node.data, node.state) for node in self]
 
     def close(self) -> None:
         self.kill_all()
@@ -316,11 +313,10 @@ class Load:
     AHEAD = 200
     count = 0
 
-    def __init__(self, cluster: Cluster, writers: int = 4, value_size: int = 20) -> None:
+    def __init__(self, cluster: Cluster, writers: int = 4) -> None:
         self.cluster = cluster
         Load.count += 1
         self.name = f"load{Load.count}"
-        self.value_size = value_size
         self.keys: dict[str, str] = {}
         self.tokens: dict[int, list[str]] = {writer: [] for writer in range(writers)}
         self.errors: Counter[str] = Counter()
@@ -331,11 +327,6 @@ class Load:
         self._wanted = 0
         self._threads: list[threading.Thread] = []
         self.broken: list[BaseException] = []
-
-    @property
-    def acknowledged(self) -> int:
-        with self._changed:
-            return self._acknowledged
 
     def start(self) -> None:
         self._ended.clear()
@@ -374,7 +365,7 @@ class Load:
                     if client is None:
                         client = clients[node.id] = node.client()
                     if number % 2:
-                        value = token.ljust(self.value_size, ".")
+                        value = token.ljust(20, ".")
                         client.set(token, value)
                         self.keys[token] = value
                     else:
