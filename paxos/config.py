@@ -7,7 +7,7 @@ import ipaddress
 import os
 import re
 import socket
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any, Final, Literal, Self, TypedDict, TypeVar, Unpack
 
@@ -415,7 +415,7 @@ class Options:
                 raise ConfigError(f"option {name}: {error}") from None
         if not isinstance(self.auto_init, bool | None):
             raise ConfigError(f"option auto_init={self.auto_init!r} must be True or False")
-        if len(self.follow) > 8 or not all(map(_is_id, self.follow)):
+        if not isinstance(self.follow, Collection) or len(self.follow) > 8 or not all(map(_is_id, self.follow)):
             raise ConfigError(f"option follow={self.follow!r}: give up to 8 node ids, as in (2, 3)")
         if self.on_alarm is not None and (not callable(self.on_alarm) or inspect.iscoroutinefunction(self.on_alarm)):
             raise ConfigError(

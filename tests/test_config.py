@@ -1,15 +1,17 @@
-"""``Options`` declares each option. These tests compare it with the two places that must name options again."""
+"""``Options`` declares each option. These tests try its checks, and compare it with the places that name options again."""
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import re
+from collections.abc import Callable
 from dataclasses import fields
 from typing import Any, get_type_hints
 
 import pytest
 
-from paxos import ConfigError
+from paxos import Access, ConfigError, config
 from paxos.config import BOUNDS, DEFAULTS, NodeOptions, Options, Tuning, engine_options
 from paxos.network._engine import Engine
 from sources import TOP
@@ -23,20 +25,71 @@ def configure() -> Any:
 
 def options_of(values: dict[str, Any]) -> Options:
     tuning = Tuning(**{option.name: values.pop(option.name) for option in fields(Tuning) if option.name in values})
-    return Options(tuning=tuning, **values)
+    return Options.make(**{"tuning": tuning} | values)
 
 
-@pytest.mark.parametrize(
-    ("given", "message"),
-    [
-        ({"segment_bytes": 65537}, "multiple of 4096"),
-        ({"heartbeat": 50}, "tuning.heartbeat=50 .* a number of seconds from 0.001 to 20"),
-        ({"windows": 1}, "unknown option tuning.windows; .* window"),
-    ],
-)
-def test_impossible_tuning_is_refused(given: dict[str, Any], message: str) -> None:
-    with pytest.raises(ConfigError, match=message):
-        Tuning(**given)
+def option(name: str, **others: object) -> Callable[[object], object]:
+    return lambda value: options_of({name: value, **others})
+
+
+def nodes(count: int) -> dict[int, str]:
+    return {node: f"h:{node}" for node in range(1, count + 1)}
+
+
+MIB, HOST, NO_PATHS = 1 << 20, "a." * 123 + "a", ["", 5, b"a", "a\0"]
+#: The words of a refusal, a function, values that it just takes, and values that each break only one part of its check.
+CHECKS: list[tuple[str, Callable[[Any], object], list[Any], list[Any]]] = [
+    ("multiple of 4096", option("segment_bytes"), [17 * 4096], [65537, 33 * 2048]),
+    ("tuning.heartbeat=.* a number of seconds from 0.001 to 20", option("heartbeat"), [0.001], [50, 0, True, "1", float("nan")]),
+    ("a number of seconds from 0.01 to 60", option("election_timeout"), [60], [300]),
+    ("a number of bytes per second from 65536", option("checkpoint_rate"), [0, 65536], [1, 100, False]),
+    ("give a number from 1 to 64", option("window"), [1], [None]),
+    ("unknown option tuning.windows; .* window", lambda name: Tuning(**{name: 1}), ["window"], ["windows"]),
+    ("no option: call set_key_limit", option("key_limit"), [], [1]),
+    ("must be a paxos.Tuning", option("tuning"), [Tuning()], [{"window": 4}]),
+    ("three times tuning.heartbeat", option("election_timeout", heartbeat=1), [3], [2.99]),
+    ("no room for the largest value", option("max_pending_bytes", max_value=9), [13], [12]),
+    (f"from {80 * MIB} on", option("log_budget", segment_bytes=20 * MIB), [80 * MIB], [80 * MIB - 1]),
+    *[("four of the largest", option("log_budget", **{name: 16 * MIB}), [65 * MIB], [64 * MIB + 4 * 65536])
+      for name in ("max_value", "batch_bytes")],
+    *[(f"{name}=.* True or False", option(name), [True, False], ["no", 1]) for name in ("mirror", "direct_io", "auto_init")],
+    *[(f"option {name}: address", option(name), ["h:1"], ["h", 1]) for name in ("metrics", "join")],
+    ("tls=.* must be the path", option("tls"), ["a", TOP], NO_PATHS),
+    ("secret= must be 32", option("secret"), [bytes(32), "a" * 63, TOP], [bytes(31), bytes(33), "a" * 64, *NO_PATHS]),
+    ("path of a mount point", option("require_mount"), ["/"], ["", 5]),
+    ("archive: days", option("archive"), ["a?days=36500"], ["a?days=36501", "a?days=x"]),
+    (r"up to 8 node ids, as in \(2, 3\)", option("follow"), [[*nodes(8)]], [[*nodes(9)], "23", [1, 0], [True], ["2"], 2, None]),
+    ("must be a plain function", option("on_alarm"), [print], [5, asyncio.sleep]),
+    ("must be a paxos.Access", option("access"), [Access()], ["users"]),
+    ("needs a TCP address", option("serve", access=Access(tls="a")), ["h:1"], [None, "unix:a"]),
+    ("access.tls must be a path", lambda path: Access(tls=path), ["a"], NO_PATHS),
+    ("not both", lambda path: Access(password_file="a", acl_file=path), [None], ["b"]),
+    ("need TLS", lambda path: Access(client_ca="a", tls=path), ["b"], [None]),
+    ("must name a Unix group", option("share"), [{}], ["a"]),
+    ("only letters", lambda name: Options(share={name: 0}), ["_a.b-c"], ["", ".a", "a/b", "a*", 1]),
+    ("neither the name", lambda group: Options(share={"a": group}), [0, 2**32 - 2, "www"], [-1, 2**32 - 1, True, "a\n"]),
+    (r"not HOST:PORT, as in .* or \[::1\]", config.parse_address, ["h:1", "h:65535"],
+     ["h", ":1", "h:0", "h:65536", "h:x", "a b:7", "a\nb:7", "::1:7", "[::1:7", "::1]:7", "http://10.0.0.1:7"]),
+    ("not a valid host", lambda host: config.parse_address(f"{host}:7"), ["x" * 63, "10.0.0.255", "1.a"],
+     ["x" * 64, "10.0.0.256", "a..ü", "ü" * 64, "[a]", "a..b", "x" * 247]),
+    ("more than 247", lambda host: config.parse_address(f"{host}:7"), [HOST], [HOST + "a", "x" * 248]),
+    *[("not an integer from 1 to 4294967294", check, [2, 2**32 - 2], [0, 2**32 - 1, "2", 2.0]) for check in (
+        lambda node: config.parse_cluster(1, {1: "h:1", node: "h:2"}),
+        lambda node: config.parse_cluster(node, {2: "h:1", 2**32 - 2: "h:2"}),
+        lambda node: config.voter_ids([1, node]))],
+    ("give a list of node ids", config.voter_ids, [None, {1}], ["1", b"1", 1]),
+    ("1 to 31 nodes", lambda count: config.parse_cluster(1, nodes(count)), [1, 31], [0, 32]),
+    ("the same address", lambda at: config.parse_cluster(1, {1: "[::1]:7", 2: at}), ["[::1]:8"], ["[0::1]:7"]),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(("words", "check", "good", "bad"), CHECKS, ids=[row[0] for row in CHECKS])
+def test_each_check_has_two_sides(words: str, check: Any, good: list[object], bad: list[object]) -> None:
+    for value in good:
+        check(value)
+    for value in bad:
+        with pytest.raises(ConfigError, match=words):
+            check(value)
 
 
 def test_type_checkers_know_each_option_with_its_type() -> None:

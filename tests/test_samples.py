@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import itertools
 import random
 import tracemalloc
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -21,6 +22,7 @@ import paxos
 from large_states import SHAPES, Box, Color, Holder, Key, Model, Name, Numbered, Ticket, chain, graph, holding, numbers
 from marks import proofs
 from other_pythons import OTHERS, output_of
+from paxos.machine import samples
 from paxos.machine.deploy.schema import schema_of
 from paxos.machine.deploy.steps import Steps
 from paxos.machine.replicated import convert_state, serve_with, serving, state_in
@@ -165,6 +167,24 @@ def test_each_part_of_a_large_state_gets_its_turn(shape: str) -> None:
     one, other = holding(WRONG[shape](0)), holding(WRONG[shape](1))
     assert choose(one, 0)
     assert not agree(one, other, 400)
+
+
+@pytest.mark.parametrize("kind", [list, tuple, deque, bytes, bytearray, str, int, dict, OrderedDict])
+def test_a_sample_covers_exactly_the_items_that_it_names(kind: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    def make(wrong: int) -> Holder:
+        items = bytes([1 + at + 64 * (at == wrong) for at in range(7)])
+        special = {str: items.decode(), int: int.from_bytes(items, "little")}
+        return holding(special.get(kind) or kind(enumerate(items) if issubclass(kind, dict) else items))
+
+    monkeypatch.setitem(samples._REACH, deque, 1)
+    *others, right = map(make, range(8))
+    for start, count in itertools.product(range(9), repeat=2):
+        chosen = msgspec.msgpack.encode([{"data": [{}, {}, start, count]}])
+        noticed = {at for at, other in enumerate(others) if take(other, chosen) != take(right, chosen)}
+        assert noticed == {(min(start, 7) + step) % 7 for step in range(count)}
+        if kind is dict and count:
+            found = samples._Chooser(right, start)._neighbours(right.data, count)
+            assert found == ([*right.data.items()] * 2)[found[0][0] :][: min(count, 7)]
 
 
 def test_the_length_counts_in_each_sample() -> None:

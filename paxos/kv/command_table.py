@@ -445,7 +445,7 @@ def _keys(session: Session, words: Words) -> bytes | Local:
 
 
 def _flush(session: Session, words: Words) -> bytes | Local:
-    if len(words) == 2 and words[1].upper() not in (b"ASYNC", b"SYNC"):
+    if [word.upper() for word in words[1:]] not in ([], [b"ASYNC"], [b"SYNC"]):
         return SYNTAX_ERROR
     return v.encode_bare(v.OP_FLUSHDB)
 
@@ -658,8 +658,8 @@ COMMANDS: Final[dict[bytes, Command]] = {
     b"DBSIZE": Command(1, 1, "keyspace read fast", _bare(v.OP_DBSIZE)),
     b"DEL": Command(2, _ANY, "keyspace write slow", _many(v.OP_DEL), last_key=-1),
     b"EXISTS": Command(2, _ANY, "keyspace read fast", _many(v.OP_EXISTS), last_key=-1),
-    b"FLUSHALL": Command(1, 2, "keyspace write slow dangerous", _flush),
-    b"FLUSHDB": Command(1, 2, "keyspace write slow dangerous", _flush),
+    b"FLUSHALL": Command(1, _ANY, "keyspace write slow dangerous", _flush),
+    b"FLUSHDB": Command(1, _ANY, "keyspace write slow dangerous", _flush),
     b"KEYS": Command(2, 2, "keyspace read slow dangerous", _keys),
     b"SCAN": Command(2, _ANY, "keyspace read slow", _scan),
     b"TYPE": Command(2, 2, "keyspace read fast", _one_key(v.OP_TYPE), last_key=1),
@@ -719,7 +719,7 @@ COMMANDS: Final[dict[bytes, Command]] = {
         b"SLOTS": Command(2, 2, "slow", _cluster(cluster.slots)),
     }),
     b"COMMAND": Command(1, _ANY, "slow connection", lambda *_: Local([*map(describe, COMMANDS)]), subcommands={
-        b"COUNT": Command(2, _ANY, "slow connection", lambda *_: Local(len(COMMANDS))),
+        b"COUNT": Command(2, 2, "slow connection", lambda *_: Local(len(COMMANDS))),
         b"DOCS": Command(2, _ANY, "slow connection", lambda *_: Local(Map([]))),
         b"INFO": Command(2, _ANY, "slow connection", _command_info),
         b"LIST": Command(2, _ANY, "slow connection", lambda *_: Local([name.lower() for name in COMMANDS])),

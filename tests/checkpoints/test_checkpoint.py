@@ -423,13 +423,24 @@ def test_unsafe_paths_are_refused(path: str) -> None:
         ([entry_of(b"x", codec=2)], "unknown codec 2"),
         ([replace(entry_of(b"x"), pieces=())], "has 0 pieces"),
         ([replace(entry_of(b"x"), stored=MIB + 1, raw_size=MIB + 1)], "has 1 pieces"),
-        ([replace(entry_of(b"x"), stored=1 << 63, raw_size=1 << 63)], "does not fit"),
-        ([replace(entry_of(b""), machine=1 << 32)], "does not fit"),
+        *[([replace(entry_of(b""), stored=size)], "does not fit") for size in (-1, 1 << 63)],
     ],
 )
 def test_inconsistent_manifests_are_refused(entries: list[Entry], why: str) -> None:
     with pytest.raises(StorageError, match=why):
         manifest_of(*entries).encode()
+
+
+@pytest.mark.parametrize(("name", "bits"), [("instance", 64), ("chain", 32), ("machine", 32), ("raw_size", 63)])
+def test_a_manifest_takes_exactly_the_numbers_that_fit(name: str, bits: int) -> None:
+    def having(number: int) -> Manifest:
+        entry, change = entry_of(b"", codec=ZSTD), {name: number}
+        return manifest_of(replace(entry, **change)) if hasattr(entry, name) else replace(manifest_of(), **change)
+
+    for good, bad in (0, -1), (2**bits - 1, 2**bits):
+        assert Manifest.decode(having(good).encode()) == having(good)
+        with pytest.raises(StorageError, match="does not fit"):
+            having(bad).encode()
 
 
 def test_a_manifest_above_its_limits_is_refused(store: CheckpointStore) -> None:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import paxos
 from fleets import Fleet, run
 from nodes import DEADLINE, leader_of, until
-from paxos.config import Options
 
 
 def test_an_observer_gets_no_vote_until_it_is_promoted(tmp_path: Path) -> None:
@@ -63,9 +61,3 @@ def test_an_observer_changes_its_source_when_that_node_is_gone(tmp_path: Path) -
             assert await node.read(None, consistency="stale") == 41
 
     run(main)
-
-
-@pytest.mark.parametrize("follow", ["23", [0], [True], list(range(1, 10)), ["2"]])
-def test_invalid_values_of_the_option_follow_are_refused(follow: Any) -> None:
-    with pytest.raises(paxos.ConfigError, match=r"option follow=.*up to 8 node ids, as in \(2, 3\)"):
-        Options.make(follow=follow)

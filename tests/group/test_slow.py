@@ -200,11 +200,14 @@ def test_only_the_rest_of_a_long_write_counts() -> None:
 def test_a_failed_call_says_what_is_unknown() -> None:
     async def story(s: Scene) -> None:
         s.sim.partition([s.at], [node for node in (1, 2, 3) if node != s.at])
+        with suppress(paxos.OutcomeUnknown):
+            await s.group.execute(Bank.deposit(1), timeout=0.01)
+        assert s.recent() == Slowness(), "a call that fails fast is not slow"
         for kind, call in [("write", Bank.deposit(1)), ("read", Bank.balance())]:
             with suppress(paxos.OutcomeUnknown, paxos.NotAvailable):
                 await (s.group.execute if kind == "write" else s.group.read)(call, timeout=1 if kind == "write" else 5)
             slow = s.recent().calls[0]
-            assert (slow.kind, slow.failed) == (kind, True)
+            assert (slow.kind, slow.failed, round(slow.seconds)) == (kind, True, 1 if kind == "write" else 5)
             assert str(slow).endswith("other nodes unknown, event loop unknown, apply unknown")
 
     play(story)

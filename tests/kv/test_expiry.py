@@ -190,18 +190,20 @@ def test_a_watched_key_changes_when_it_expires(run: Shell, key: str, before: int
 
 
 @pytest.mark.parametrize(
-    ("line", "error"),
+    ("form", "good", "bad", "error"),
     [
-        ("SET k v EX 0", "invalid expire time in 'set'"), ("PSETEX k -1 v", "invalid expire time in 'psetex'"),
-        (f"PEXPIRE k {v.INT64_MAX}", "invalid expire time"), ("SET k v EX 1 KEEPTTL", "syntax"), ("GETEX k NX", "syntax"),
-        ("EXPIRE k x", "not an integer"), ("EXPIRE k 1 NX GT", "not compatible"), ("MSET a 1 b", "wrong number"),
-        ("SCAN -1", "invalid cursor"), (f"SCAN {1 << 32}", "invalid cursor"), ("SCAN 0 COUNT 0", "syntax"),
-        ("SCAN 0 MATCH " + "a" * 1025, "1025 bytes"), ("hset k a 1", "'hset': Redis has it, but this service does not"),
-        ("CONFIG REWRITE", "CONFIG has only GET, SET"),
+        ("SCAN {}", 0, -1, "invalid cursor"), ("SCAN {}", 2**32 - 1, 2**32, "invalid cursor"), ("SCAN 0 COUNT {}", 1, 0, "syntax"),
+        ("SCAN 0 MATCH {}", "a" * 1024, "a" * 1025, "1025 bytes"), ("GETEX k {}", "PERSIST", "NX", "syntax"),
+        ("{} k a", "set", "hset", "'hset': Redis has it, but this service does not"), ("PSETEX k {} v", 1, 0, "invalid expire"),
+        ("CONFIG {} a", "GET", "REWRITE", "CONFIG has only GET, SET"), ("CONFIG SET maxmemory {}", 1, "1 1", "wrong number"),
+        ("CLIENT SETNAME {}", "a" * 1000, "a" * 1001, "1000 bytes"), ("HELLO 2 SETNAME {}", "~", "\x7f", "special characters"),
+        ("CLIENT SETINFO {} a", "lib-ver", "x", "Unrecognized"), ("CLIENT NO-TOUCH {}", "on", "on on", "wrong number"),
     ],
+    ids=lambda value: str(value)[:20],
 )  # fmt: skip
-def test_wrong_commands_are_refused_before_the_log(line: str, error: str) -> None:
-    assert error in encoded(line).reply.text
+def test_wrong_commands_are_refused_before_the_log(form: str, good: object, bad: object, error: str) -> None:
+    assert not isinstance(getattr(encoded(form.format(good)), "reply", None), ErrorReply)
+    assert error in encoded(form.format(bad)).reply.text
 
 
 def test_malformed_values_are_errors_and_mset_respects_the_memory_limit(run: Shell) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
+import lzma
 import random
 import sys
 import time
@@ -13,28 +15,36 @@ from typing import Any
 
 import pytest
 
-from kv_wire import Wire
+from kv_wire import Wire, with_server
 from nodes import DEADLINE, cluster, until
 from paxos import Access, ConfigError
 from paxos.kv import KvServer, KvStateMachine
 from paxos.kv.access import RedisGate
-from paxos.kv.command_table import COMMANDS, describe
+from paxos.kv.command_table import COMMANDS, RIGHTS
 from paxos.kv.lacking import LACKING
 from sources import TOP
-
-pytestmark = pytest.mark.programs
 
 KEYS = ["a", "b", "ab", "[", "long" * 20]
 #: The deadlines of a script are this many seconds apart, so that the speed of the machine decides nothing.
 STEP = 1000
-WRONG = [
-    "SET a 1 EX 0", "SET a 1 PX -1", "SET a 1 EX x", "SET a 1 EX", "SET a 1 EX 5 PX 5", "SET a 1 KEEPTTL EX 5",
-    "SET a 1 EX 9223372036854775807", "SET a 1 PX 9223372036854775807", "SET a 1 EXAT 0", "SETEX a 0 1", "PSETEX a x 1",
-    "GETEX a EX 5 PERSIST", "GETEX a KEEPTTL", "EXPIRE a 5 NX XX", "EXPIRE a 5 GT LT", "EXPIRE a 5 NOW", "EXPIRE a 1.5",
-    "EXPIRE a 9223372036854775807", "EXPIRE a -9223372036854775808", "PEXPIRE a 9223372036854775807", "MSET a 1 b", "TTL",
-    "SCAN 0 COUNT 0", "SCAN 0 COUNT x", "SCAN 0 MATCH", "SCAN 0 NOW 1", "SET a 1 KEEPTTL EX 5", "SET a 1 PERSIST", "SCAN x",
-    "LPOP a -1", "RPOP a x", "LPOP a 1 2", "RPOP", "LTRIM a 0 x", "LTRIM a 0", "LREM a x 1", "LREM a 1", "LRANGE a x 1",
+#: Each form stands for all choices among its words. AT is a date in seconds, and MAX and MIN are the ends of 64 bits.
+FORMS = [
+    "get|GETDEL|STRLEN|INCR|DECR|LLEN|TYPE|PERSIST|TTL|PTTL|EXPIRETIME|PEXPIRETIME k", "DBSIZE", "KEYS k*|x*|\\k*",
+    "DEL|UNLINK|EXISTS|MGET k |k|other|none", "APPEND|SETNX|RPUSH|MSET k 0 |other |2", "FLUSHDB|FLUSHALL |async|SYNC|NOW",
+    "INCRBY|DECRBY k 0|41|-50|MAX|MIN|9223372036854775808|x|1.0|+1|01|-|-0", "LPOP|RPOP k |-1|0|1|2|9|x",
+    "GETRANGE k -9|-2|0|1|9 -1|0|1|9", "LRANGE|LTRIM k -9|-2|0|1|9|x -8|-1|0|1|9|x", "LREM k -1|0|1|2|x a|z",
+    "SET k v |nx|XX |XX|GET |KEEPTTL|PERSIST|EX", "SET k v |NX|KEEPTTL EX 3000 |GET|KEEPTTL", "SET k v EX 3000 EX|PX 7000000",
+    "SET k v EX|px|EXAT|PXAT -1|0|x|7000000", "SET k v EX|PX|EXAT MAX", "SET k v EXAT AT|1", "SET k v PXAT AT000|1",
+    "SETEX|PSETEX k -1|0|x|7000000|MAX v", "GETEX k |PERSIST|KEEPTTL|EX", "GETEX k EX|PX|EXAT|PXAT 7000000 |PERSIST",
+    "EXPIRE k 0|3000|7000 |nx|XX|GT|LT |XX|LT|NOW", "EXPIRE|PEXPIRE k -5|1.5|7000000|MAX|MIN", "EXPIREAT k AT|1 |GT|LT",
+    "PEXPIREAT k AT000|1 |GT|LT", "SCAN 0 COUNT|match|TYPE|NOW |0|99|k|string|LIST", "SCAN x",
+    "FLUSHDB SYNC SYNC", "PING|ECHO a",
+    "PING|RESET|EXEC|DISCARD|UNWATCH", "SELECT 0|-1|99|x", "HELLO 1|4|x", "HELLO 2 SETNAME|AUTH|NOW",
+    "HELLO 2 AUTH a |b", "AUTH a |b |c", "CLIENT SETNAME !~", "CLIENT GETNAME", "CLIENT NO-EVICT on|OFF|x", "ACL WHOAMI|USERS",
+    "ACL CAT x", "COMMAND INFO x", "CONFIG SET maxmemory 0", "CONFIG GET maxmemory|TIMEOU?|x",
 ]  # fmt: skip
+STATES = ["DEL k", "SET k text", "SET k -12 EX 5000", "SET k 1", "RPUSH k a b a c"]
+RECORDED = Path(__file__).with_name("answers_of_redis.txt.xz")
 
 
 @contextlib.asynccontextmanager
@@ -107,7 +117,6 @@ def script(dice: random.Random, start: int, count: int, lists: bool) -> Iterator
             ["MULTI", *[one() for _ in range(dice.randint(0, 3))], "EXEC"],
             [f"WATCH {key}"],
             [dice.choice([f"PEXPIRE {key} 1", f"SET {key} 1 PX 1"])],
-            [dice.choice(WRONG)],
             [f"SCAN 0 COUNT 999 MATCH {pattern}{dice.choice(['', ' TYPE string', ' TYPE list', ' TYPE set'])}"],
             [f"EXISTS {' '.join(KEYS)}", "DBSIZE"],  # Redis counts an expired key until a command touches it
         ])  # fmt: skip
@@ -130,6 +139,7 @@ async def answers(wire: Wire, lines: list[str], start: int) -> list[object]:
 
 
 @pytest.mark.parametrize(("seed", "lists"), [(1, False), (2, True)])
+@pytest.mark.programs
 def test_random_commands_get_the_answers_of_redis(
     tmp_path: Path, seed: int, lists: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -157,23 +167,56 @@ def test_random_commands_get_the_answers_of_redis(
     asyncio.run(main())
 
 
-def test_the_table_of_commands_is_that_of_redis(tmp_path: Path) -> None:
+async def transcript(wire: Wire) -> list[str]:
+    """Returns the answer and the effect of each form in each state. Also the arity, keys and categories of each command."""
+    found, start = [], int(time.time())
+    numbers = {"AT": start + 3000, "AT000": (start + 3000) * 1000, "MAX": 2**63 - 1, "MIN": -(2**63)}
+    for form in FORMS:
+        for state, *words in itertools.product(STATES, *[word.split("|") for word in form.split()]):
+            line = " ".join(str(numbers.get(word, word)) for word in words if word)
+            lines = ["SET other 1", state, line, "MGET k other", "LRANGE k 0 -1", "TTL k", "DEL k other 2"]
+            found.append(f"{state}; {' '.join(words)}: {(await answers(wire, lines, start))[2:]}")
+    for name in sorted(
+        map(bytes.decode, RIGHTS.keys() - {b"QUIT", b"CLIENT|NO-TOUCH", b"CLIENT|SETINFO"})
+    ):  # 7.0 lacks two
+        for count in range(3 if name == "CONFIG|SET" else 5):  # Redis can set several values
+            reply, _ = await answers(wire, [name.lower().replace("|", " ") + " x" * count, "RESET"], start)
+            found.append(f"{name} takes {count}: {'wrong number' not in str(reply)}")
+        if "|" not in name:
+            wire.send(f"COMMAND INFO {name}")
+            rows: Any = await wire.reply()
+            found += [f"{row[:2]} {row[3:6]} {sorted(row[6])} {row[3] and b'write' in row[2]}" for row in rows]
+    return found
+
+
+def test_each_form_of_each_command_gets_the_recorded_answer_of_redis() -> None:
+    async def body(node: object, kv: KvServer, connect: Any) -> None:
+        pairs = zip(
+            await transcript(await connect()), lzma.decompress(RECORDED.read_bytes()).decode().split("\n"), strict=True
+        )
+        assert [(ours, theirs) for ours, theirs in pairs if ours != theirs] == []
+
+    with_server(body)
+
+
+@pytest.mark.programs
+def test_the_recorded_answers_and_the_names_of_commands_are_those_of_redis(tmp_path: Path) -> None:
     async def main() -> None:
         async with real_redis(tmp_path) as redis:
+            text = "\n".join(await transcript(redis)).encode()
             redis.send("COMMAND")
             rows: Any = await redis.reply()
+        (new := tmp_path / RECORDED.name).write_bytes(lzma.compress(text))
+        assert text == lzma.decompress(RECORDED.read_bytes()), (
+            f"after a change of the commands, copy {new} to {RECORDED}"
+        )
         assert not LACKING & COMMANDS.keys()
-        for row in rows:
-            ours: Any = describe(row[0].upper())
-            assert ours or row[0].upper() in LACKING
-            if ours and row[3]:
-                assert [ours[1], *ours[3:6], {kind.text for kind in ours[6]}] == [row[1], *row[3:6], set(row[6])], row[
-                    0
-                ]
+        assert {row[0].upper() for row in rows} <= LACKING | COMMANDS.keys()
 
     asyncio.run(main())
 
 
+@pytest.mark.programs
 def test_an_acl_file_may_name_what_redis_takes_and_no_typing_error(tmp_path: Path) -> None:
     def takes(rule: str) -> bool:
         (tmp_path / "acl").write_text(f"user u on >p {rule}")
@@ -197,6 +240,7 @@ def test_an_acl_file_may_name_what_redis_takes_and_no_typing_error(tmp_path: Pat
     asyncio.run(main())
 
 
+@pytest.mark.programs
 def test_the_cache_and_the_sessions_of_django_run_unchanged(tmp_path: Path) -> None:
     async def main() -> None:
         async with service(tmp_path) as (host, port):

@@ -56,37 +56,6 @@ def test_get_returns_the_value_that_was_set(run: Shell) -> None:
     assert run(b"GET", b"k") == b""
 
 
-def test_set_supports_the_options_nx_xx_and_get(run: Shell) -> None:
-    assert run(b"SET", b"k", b"1", b"XX") is None
-    assert run(b"GET", b"k") is None
-    assert run(b"SET", b"k", b"1", b"NX") == OK
-    assert run(b"SET", b"k", b"2", b"nx") is None
-    assert run(b"GET", b"k") == b"1"
-    assert run(b"SET", b"k", b"3", b"XX", b"GET") == b"1"
-    assert run(b"SET", b"k", b"4", b"NX", b"GET") == b"3"
-    assert run(b"SET", b"new", b"4", b"NX", b"GET") is None
-    assert run(b"MGET", b"k", b"new", b"none") == [b"3", b"4", None]
-    assert run(b"SET", b"k", b"4", b"NX", b"XX") == ErrorReply("ERR syntax error")
-    assert run(b"SET", b"k", b"4", b"EX") == ErrorReply("ERR syntax error")
-    run(b"RPUSH", b"l", b"x")
-    assert run(b"SET", b"l", b"v", b"GET") == WRONGTYPE
-    assert run(b"LLEN", b"l") == 1
-    assert run(b"SET", b"l", b"v") == OK
-
-
-def test_del_exists_dbsize_and_flushdb_count_keys(run: Shell) -> None:
-    run(b"SET", b"a", b"1")
-    run(b"RPUSH", b"b", b"1")
-    assert run(b"EXISTS", b"a", b"a", b"b", b"c") == 3
-    assert run(b"DBSIZE") == 2
-    assert run(b"DEL", b"a", b"a", b"b", b"c") == 2
-    assert run(b"DBSIZE") == 0
-    run(b"SET", b"a", b"1")
-    assert run(b"FLUSHDB", b"ASYNC") == OK
-    assert run(b"DBSIZE") == 0
-    assert run(b"FLUSHDB", b"NOW") == ErrorReply("ERR syntax error")
-
-
 def test_append_does_not_change_earlier_replies(run: Shell) -> None:
     assert run(b"APPEND", b"k", b"ab") == 2
     assert run(b"APPEND", b"k", b"cd") == 4
@@ -161,19 +130,6 @@ def test_a_long_list_shrinks_without_a_copy_in_a_full_cluster(run: Shell) -> Non
         tracemalloc.stop()
     assert [plain(before), run(b"LRANGE", b"l", 300, -2)] == [items, items[302:777] + items[778:-3]]
     assert [run(b"LTRIM", b"l", 1, 0), run.machine.digest()] == [OK, (0, 0, 1)], "no key and no memory are left"
-
-
-@pytest.mark.parametrize(
-    "words",
-    [(b"GET", b"l"), (b"APPEND", b"l", b"x"), (b"STRLEN", b"l"), (b"INCR", b"l"), (b"SET", b"l", b"x", b"GET"),
-     (b"RPUSH", b"s", b"x"), (b"LRANGE", b"s", b"0", b"1"), (b"LLEN", b"s")],
-)  # fmt: skip
-def test_commands_for_another_type_are_refused(run: Shell, words: tuple[bytes, ...]) -> None:
-    run(b"RPUSH", b"l", b"1")
-    run(b"SET", b"s", b"1")
-    assert run(*words) == WRONGTYPE
-    assert run(b"LRANGE", b"l", 0, -1) == [b"1"]
-    assert run(b"GET", b"s") == b"1"
 
 
 def test_last_applied_counts_empty_instances_too() -> None:

@@ -121,60 +121,6 @@ def test_the_server_can_use_stale_reads() -> None:
 @pytest.mark.parametrize(
     ("error", "text"),
     [
-        (paxos.NotAvailable("no leader has confirmed it"), "UNAVAILABLE no leader has confirmed it"),
-        (paxos.Overloaded("too many"), "UNAVAILABLE too many"),
-        (paxos.NodeClosed("closed"), "UNAVAILABLE closed"),
-        (RuntimeError("a bug"), "ERR internal error: RuntimeError"),
-    ],
-)
-@pytest.mark.parametrize("count", [1, 3])
-def test_a_failed_read_is_never_reported_as_unknown(error: Exception, text: str, count: int) -> None:
-    """A read that failed has changed nothing, so its error is never UNKNOWN."""
-
-    async def body(node: FakeNode, kv: KvServer, connect: Callable[[], Awaitable[Wire]]) -> None:
-        wire = await connect()
-        node.error = error
-        wire.send(*["GET k"] * count, "PING")
-        assert await wire.replies(count + 1) == [("error", text)] * count + [b"PONG"]
-        node.error = None
-        wire.send("DBSIZE")
-        assert await wire.reply() == 0
-
-    with_server(body)
-
-
-def test_close_waits_for_pending_reads() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Callable[[], Awaitable[Wire]]) -> None:
-        wire = await connect()
-        node.hold = True
-        wire.send("GET k")
-        await until(lambda: bool(node.held))
-        closing = asyncio.create_task(kv.close(grace=DEADLINE))
-        await asyncio.sleep(0)
-        node.release()
-        assert await wire.reply() is None
-        await closing
-
-    with_server(body)
-
-
-def test_connections_share_one_call_for_their_writes() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Callable[[], Awaitable[Wire]]) -> None:
-        wires = [await connect() for _ in range(20)]
-        await until(lambda: len(kv.clients.connections) == 20)
-        for number, wire in enumerate(wires):
-            for connection in kv.clients.connections:
-                if connection.session.address == "{}:{}".format(*wire.writer.get_extra_info("sockname")):
-                    connection.data_received(hiredis.pack_command(("SET", f"k{number}", "v")))
-        assert [await wire.reply() for wire in wires] == [b"OK"] * 20
-        assert [len(call) for call in node.calls] == [20]
-
-    with_server(body)
-
-
-@pytest.mark.parametrize(
-    ("error", "text"),
-    [
         (paxos.NotAvailable("no majority"), "UNAVAILABLE no majority"),
         (paxos.Overloaded("queue full"), "UNAVAILABLE queue full"),
         (paxos.NodeClosed("closed"), "UNAVAILABLE closed"),
@@ -191,9 +137,13 @@ def test_errors_of_the_node_become_error_replies(error: Exception, text: str, co
         node.error = error
         wire.send(*["INCR k"] * count, "PING")
         assert await wire.replies(count + 1) == [("error", text)] * count + [b"PONG"]
+        if text.startswith("UNAVAILABLE") or type(error) is RuntimeError:
+            wire.send(*["GET k"] * count)  # a read has changed nothing, so its error is never UNKNOWN
+            assert await wire.replies(count) == [("error", text.replace("UNKNOWN", "ERR"))] * count
         node.error = None
-        wire.send("INCR k")
-        assert await wire.reply() == 1
+        for command in "INCR k", "DBSIZE":
+            wire.send(command)
+            assert await wire.reply() == 1
 
     with_server(body)
 
@@ -318,16 +268,17 @@ def test_too_many_connections_are_refused() -> None:
     with_server(body, max_clients=1)
 
 
-def test_close_waits_for_pending_writes() -> None:
+@pytest.mark.parametrize(("command", "reply"), [("SET k v", b"OK"), ("GET k", None)])
+def test_close_waits_for_pending_commands(command: str, reply: object) -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Callable[[], Awaitable[Wire]]) -> None:
         wire = await connect()
         node.hold = True
-        wire.send("SET k v")
+        wire.send(command)
         await until(lambda: bool(node.held))
         closing = asyncio.create_task(kv.close(grace=DEADLINE))
         await asyncio.sleep(0)
         node.release()
-        assert await wire.reply() == b"OK"
+        assert await wire.reply() == reply
         await closing
         assert not kv.clients.connections
 

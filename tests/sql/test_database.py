@@ -24,6 +24,7 @@ import paxos
 from bare_database import Bare, page
 from paxos.sql import Database, page_store
 from paxos.sql.protocol import (
+    LEASES,
     MOST_PAGES,
     MOST_WAITERS,
     PAGE,
@@ -244,10 +245,17 @@ def test_an_instance_does_a_bounded_amount_of_work(bare: Bare) -> None:
 
 
 def test_the_queue_is_bounded_and_takes_only_sound_numbers(bare: Bare) -> None:
-    for owner, seconds in ((0, 2.0), (-1, 2.0), (1 << 80, 2.0), (1, math.nan), (1, math.inf), (1, 0.0), (1, 10**400)):
-        assert bare.run("take", owner, seconds).holder == 0
-    for name, site in (("\ud800", ""), ("", "\ud800")):  # an exception would stop the group at all nodes
-        assert bare.run("take", 1, 2.0, 2.0, name, site).holder == 0
+    times = LEASES, (LEASES[0] * 0.99, LEASES[1] * 1.01, 0.0, math.nan, math.inf, 10**400)
+    texts = [(["ü" * most], ["ü" * most + "a", "\n", "\ud800"]) for most in (45, 25)]
+    sides: list[Any] = [((1, 2**63 - 1), (0, -1, 2**63, 2**80)), times, times, *texts]
+    for at, (good, bad) in enumerate(sides):
+        for value in (*good, *bad):  # an exception would stop the group at all nodes
+            arguments = [1, 2.0, 2.0, "", ""]
+            arguments[at] = value
+            lock = bare.run("take", *arguments)
+            assert lock.holder == (arguments[0] if value in good else 0), arguments
+            assert not bare.machine._state.line or value in good
+            bare.run("leave", lock.holder)
     for owner in range(1, 2 * MOST_WAITERS):
         for name, site in (("n" * 140, ""), ("n" * 90, ""), ("", "s" * 50), ("", "s" * 140)):
             bare.machine.take((1 << 62) + owner, 2.0, 2.0, name, site)

@@ -154,6 +154,7 @@ class Batch(NamedTuple):
     version: int = 0
     lifetime_start: int = 1
     user: int = 0
+    known: bool = True  # whether the group has the state machine
 
 
 def taken(table: KeyTable, time: int, batch: Batch, step: Step) -> object:
@@ -163,7 +164,7 @@ def taken(table: KeyTable, time: int, batch: Batch, step: Step) -> object:
     skipped = any(value is LEFT_OUT for value in values)
     count, rest = (0, rest + values[0]) if alone else (len(values), rest)
     record = KeyedCalls(skipped, 0, count, batch.version, batch.lifetime_start, batch.expiry, batch.user, rest)
-    return table.take(record, time, 1, step, lambda _: True, None if alone else values)
+    return table.take(record, time, 1, step, lambda _: batch.known, None if alone else values)
 
 
 def result_of(value: bytes) -> object:
@@ -215,8 +216,10 @@ class Model:
         if len(self.keys) >= 12:
             return Verdict.FULL
         outcome = Verdict.FENCED if value is LEFT_OUT else result_of(value) if request else Verdict.ABANDONED
+        if type(outcome) is not Verdict:
+            self.values.append(value)
+            outcome = outcome if batch.known else Verdict.NOT_KEPT
         self.keys[key] = max(end, batch.expiry) if request else end, request, outcome
-        self.values += [] if type(outcome) is Verdict else [value]
         return outcome
 
 
@@ -238,7 +241,7 @@ def test_the_table_follows_its_model(monkeypatch: pytest.MonkeyPatch, budget: in
             calls = [(dice.choice(names), dice.choice([b"a", b"a", b"b"]), dice.choice(values)) for _ in range(6)]
             batch = Batch(
                 calls[: dice.randrange(7)], max(time + dice.randrange(-5, 40), 0), dice.choice([0, 0, 1, 1, 2])
-            )
+            )._replace(known=dice.random() < 0.9)
             if batch.calls:
                 records.append(batch)
                 wanted += [model.call(time, batch, *call) for call in batch.calls]
