@@ -65,11 +65,11 @@ class Bounds:
     unit: str = ""
     or_zero: bool = False
 
-    def check(self, name: str, value: Any) -> None:
+    def check(self, name: str, value: Any, whole: bool = False) -> None:
         """Raises ConfigError if the option ``name`` cannot have this value."""
-        is_number = isinstance(value, int | float) and not isinstance(value, bool)
+        is_number = isinstance(value, int if whole else int | float) and not isinstance(value, bool)
         if not (is_number and (self.least <= value <= self.most or (self.or_zero and value == 0))):
-            number = f"a number of {self.unit}" if self.unit else "a number"
+            number = ("a whole number" if whole else "a number") + (f" of {self.unit}" if self.unit else "")
             raise ConfigError(
                 f"option {name}={value!r} is out of range: give {number} from {self.least} to {self.most}"
             )
@@ -114,7 +114,7 @@ def _check_fields(options: Options | Tuning, prefix: str = "") -> None:
     for option in fields(options):
         name, value = prefix + option.name, getattr(options, option.name)
         if "bounds" in option.metadata:
-            option.metadata["bounds"].check(name, value)
+            option.metadata["bounds"].check(name, value, whole=type(option.default) is int)
         elif isinstance(option.default, bool) and not isinstance(value, bool):
             raise ConfigError(f"option {name}={value!r} must be True or False")
 

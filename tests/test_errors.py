@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import hiredis
 import pytest
 
 import paxos
@@ -21,7 +22,7 @@ from nodes import DEADLINE, book
 from paxos.codec.class_codec import ClassCodec
 from paxos.errors import ValueTooLarge
 from paxos.machine import outcomes
-from paxos.rpc.replies import Raised, decode_error, encode
+from paxos.rpc.replies import Outcomes, Raised, decode_error, encode
 
 PUBLIC = {
     kind
@@ -41,6 +42,20 @@ def test_each_error_can_be_pickled_and_copied(kind: type[BaseException]) -> None
     pickled = [pickle.loads(pickle.dumps(error, protocol)) for protocol in range(pickle.HIGHEST_PROTOCOL + 1)]
     for twin in (copy.copy(error), copy.deepcopy(error), *pickled):
         assert (type(twin), twin.args, str(twin), vars(twin)) == (kind, error.args, str(error), vars(error))
+
+
+def test_a_client_gets_each_result_of_a_batch_or_learns_that_it_was_applied() -> None:
+    def received(results: list[object], room: int) -> list[object]:
+        reader = hiredis.Reader(replyError=decode_error)
+        reader.feed(Outcomes.of_results(results).encode(room, lambda error: error))
+        return [... if type(each) is paxos.errors.Applied else each for each in reader.gets()]
+
+    good = [b"", None, True, False, 0, -(2**63), 2**63 - 1, [], [b"a"], [[1], b"a"]]
+    bad = [2**63, -(2**63) - 1, 1.0, "a", (1,), [1.0], paxos.NotAvailable("the state machine has returned this")]
+    assert repr(received([*bad, *good], 0)) == repr([...] * len(bad) + good), "short results need no room"
+    for large in bytes(1000), [b"ab"] * 100, [[bytes(500)], *[10**4] * 62]:
+        for count in range(1, 4):
+            assert received([large] * 3, 1000 * count + 99) == [large] * count + [...] * (3 - count)
 
 
 def test_a_client_gets_a_private_error_as_it_is() -> None:

@@ -63,6 +63,13 @@ def test_a_restored_state_has_the_samples_of_the_live_one(shape: str) -> None:
     copy, before = restored(machine), machine.digest()
     assert agree(machine, copy)
     assert machine.digest() == copy.digest() == before
+    # The chooser must know what its sample costs. Otherwise samples stall the nodes, or cover next to nothing.
+    chooser, taker = samples._Chooser(machine, 2), samples._Taker(machine)
+    part, cost = chooser.part(machine, samples._SAMPLE, 0)
+    taker.checksum(machine, part, 0)
+    assert cost / 4 < samples._LIMIT - taker._walk.left < 1.3 * cost
+    assert (samples._SAMPLE / 5 if part else 0) < cost < 1.1 * samples._SAMPLE
+    assert len(msgspec.msgpack.encode(part)) == pytest.approx(samples._ROOM - chooser._room, rel=0.3, abs=20)
 
 
 @pytest.mark.proof
@@ -162,7 +169,7 @@ WRONG: dict[str, Callable[[int], object]] = {
 }
 
 
-@pytest.mark.parametrize("shape", [*list(WRONG)[:3], *proofs(*list(WRONG)[3:])])
+@pytest.mark.parametrize("shape", [*sorted(WRONG.keys() - {"order", "graph"}), *proofs("order", "graph")])
 def test_each_part_of_a_large_state_gets_its_turn(shape: str) -> None:
     one, other = holding(WRONG[shape](0)), holding(WRONG[shape](1))
     assert choose(one, 0)

@@ -369,7 +369,7 @@ def test_time_without_listening_counts_once_during_a_long_write() -> None:
 
 def test_a_value_may_have_at_most_64_mib() -> None:
     assert paxos.Options.make(max_value=64 * MIB).max_value == 64 * MIB
-    with pytest.raises(paxos.ConfigError, match="give a number of bytes from 1 to 67108864"):
+    with pytest.raises(paxos.ConfigError, match="a whole number of bytes from 1 to 67108864"):
         paxos.Options.make(max_value=64 * MIB + 1)
 
 

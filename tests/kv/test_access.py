@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import socket
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,15 +12,13 @@ import pytest
 import redis.asyncio
 
 from kv_fakes import FakeNode
-from kv_wire import Wire, until, with_server
+from kv_wire import Connect, Wire, until, with_server
 from paxos import Access, ConfigError
 from paxos.kv import ErrorReply, KvServer, command_table
 from paxos.kv.access import RedisGate
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import COMMANDS, RIGHTS
 from paxos.server import strangers
-
-Connect = Callable[[], Awaitable[Wire]]
 
 USERS = """
 # a comment

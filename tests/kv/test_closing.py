@@ -8,20 +8,17 @@ from contextlib import suppress
 
 import pytest
 
-from kv_fakes import FakeNode
-from kv_wire import until, with_server
+from kv_wire import served, until
 from paxos.kv import KvServer
 
 
 @pytest.mark.parametrize("iterations", range(6))
-def test_a_connection_that_is_starting_ends(iterations: int) -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: object) -> None:
-        with socket.create_connection(kv.address, timeout=10) as client:
-            for _ in range(iterations):
-                await asyncio.sleep(0)
-            await kv.close()
-            with suppress(ConnectionResetError):  # the server has not accepted the client
-                assert await asyncio.to_thread(client.recv, 1) == b""
-            await until(lambda: not kv.clients.connections)
-
-    with_server(body)
+@served
+async def test_a_connection_that_is_starting_ends(kv: KvServer, iterations: int) -> None:
+    with socket.create_connection(kv.address, timeout=10) as client:
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        await kv.close()
+        with suppress(ConnectionResetError):  # the server has not accepted the client
+            assert await asyncio.to_thread(client.recv, 1) == b""
+        await until(lambda: not kv.clients.connections)

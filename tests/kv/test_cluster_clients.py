@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import cast
 from unittest.mock import MagicMock, patch
@@ -14,15 +13,13 @@ import redis
 
 import guide_redis
 from kv_fakes import FakeNode
-from kv_wire import Wire, with_server
+from kv_wire import Connect, Wire, served, with_server
 from paxos.kv import KvServer, KvStateMachine, Map, command_table
 from paxos.kv import values as v
 from paxos.kv.client_state import Session
 from paxos.kv.cluster import slot_of
 from paxos.kv.machine import MALFORMED
 from process_cluster import MakeCluster, wait_until
-
-Connect = Callable[[], Awaitable[Wire]]
 
 
 @pytest.mark.parametrize(
@@ -36,27 +33,23 @@ def test_the_slot_of_a_key_is_that_of_redis_cluster(key: bytes, slot: int) -> No
     assert slot_of(key) == slot
 
 
-def test_a_cluster_client_finds_all_nodes_that_are_up() -> None:
+@served
+async def test_a_cluster_client_finds_all_nodes_that_are_up(node: FakeNode, kv: KvServer, wire: Wire) -> None:
     """Each node says that it has all slots. Node 3 of the fake is down."""
-
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        wire.send("CLUSTER SLOTS", "CLUSTER MYID")
-        own = b"%040d" % 1
-        assert await wire.replies(2) == [[[0, 16383, [b"", kv.address[1], own]]], own]
-        for number in (1, 2, 3):
-            await node.propose(v.encode_address(number, b"[::1]:700%d" % number))
-        wire.send("CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER SHARDS", "CLUSTER INFO", "READONLY", "CLUSTER SLOTS x")
-        slots, nodes, shards, info, *rest = await wire.replies(6)
-        assert slots == [[0, 16383, [b"::1", 7001, own], [b"::1", 7002, b"%040d" % 2]]]
-        assert [line.split()[1:3] for line in cast("bytes", nodes).splitlines()] == [
-            [b"::1:7001@7001", b"myself,master"], [b"::1:7002@7002", b"slave"]
-        ]  # fmt: skip
-        assert [member[3] for member in cast("list[list[list[object]]]", shards)[0][3]] == [7001, 7002]
-        assert b"cluster_state:ok\r\n" in cast("bytes", info)
-        assert rest == [b"OK", ("error", "ERR wrong number of arguments for 'cluster|slots' command")]
-
-    with_server(body)
+    wire.send("CLUSTER SLOTS", "CLUSTER MYID")
+    own = b"%040d" % 1
+    assert await wire.replies(2) == [[[0, 16383, [b"", kv.address[1], own]]], own]
+    for number in (1, 2, 3):
+        await node.propose(v.encode_address(number, b"[::1]:700%d" % number))
+    wire.send("CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER SHARDS", "CLUSTER INFO", "READONLY", "CLUSTER SLOTS x")
+    slots, nodes, shards, info, *rest = await wire.replies(6)
+    assert slots == [[0, 16383, [b"::1", 7001, own], [b"::1", 7002, b"%040d" % 2]]]
+    assert [line.split()[1:3] for line in cast("bytes", nodes).splitlines()] == [
+        [b"::1:7001@7001", b"myself,master"], [b"::1:7002@7002", b"slave"]
+    ]  # fmt: skip
+    assert [member[3] for member in cast("list[list[list[object]]]", shards)[0][3]] == [7001, 7002]
+    assert b"cluster_state:ok\r\n" in cast("bytes", info)
+    assert rest == [b"OK", ("error", "ERR wrong number of arguments for 'cluster|slots' command")]
 
 
 @pytest.mark.parametrize(("way", "stored"), [("default", 2), ("guide", 1), ("transaction", 1), ("pipeline", 2)])
@@ -81,15 +74,12 @@ def test_a_lost_reply_repeats_a_write_only_where_the_guide_says(way: str, stored
     with_server(body)
 
 
-def test_other_clients_may_still_mix_slots() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        wire.send("MGET a b", "INFO cluster", "INFO server")
-        values, cluster, server = await wire.replies(3)
-        assert (values, cluster) == ([None, None], b"# Cluster\r\ncluster_enabled:1\r\n")
-        assert b"redis_mode:standalone" in cast("bytes", server)
-
-    with_server(body)
+@served
+async def test_other_clients_may_still_mix_slots(wire: Wire) -> None:
+    wire.send("MGET a b", "INFO cluster", "INFO server")
+    values, cluster, server = await wire.replies(3)
+    assert (values, cluster) == ([None, None], b"# Cluster\r\ncluster_enabled:1\r\n")
+    assert b"redis_mode:standalone" in cast("bytes", server)
 
 
 def test_cluster_clients_learn_the_keys_of_each_command() -> None:
@@ -104,17 +94,14 @@ def test_cluster_clients_learn_the_keys_of_each_command() -> None:
         assert described[3:6] == [has_keys, described[4], 2 if name == b"MSET" else has_keys], name
 
 
-def test_keys_lists_the_keys_with_a_prefix() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        wire.send("SET a1 x", "SET a2 x", "RPUSH b1 x", "SET a*2 x", "KEYS *", "KEYS a*", r"KEYS a\**", "KEYS c*")
-        found = [sorted(reply) if isinstance(reply, list) else reply for reply in await wire.replies(8)]
-        assert found[4:] == [[b"a*2", b"a1", b"a2", b"b1"], [b"a*2", b"a1", b"a2"], [b"a*2"], []]
-        for pattern in ("a", "*a*", "a?*", "[a]*", "a\\"):
-            wire.send(f"KEYS {pattern}")
-            assert "knows only patterns" in str(await wire.reply())
-
-    with_server(body)
+@served
+async def test_keys_lists_the_keys_with_a_prefix(wire: Wire) -> None:
+    wire.send("SET a1 x", "SET a2 x", "RPUSH b1 x", "SET a*2 x", "KEYS *", "KEYS a*", r"KEYS a\**", "KEYS c*")
+    found = [sorted(reply) if isinstance(reply, list) else reply for reply in await wire.replies(8)]
+    assert found[4:] == [[b"a*2", b"a1", b"a2", b"b1"], [b"a*2", b"a1", b"a2"], [b"a*2"], []]
+    for pattern in ("a", "*a*", "a?*", "[a]*", "a\\"):
+        wire.send(f"KEYS {pattern}")
+        assert "knows only patterns" in str(await wire.reply())
 
 
 def snapshot(machine: KvStateMachine) -> bytes:

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
 
 import hiredis
 import pytest
 
 from kv_fakes import FakeNode
-from kv_wire import Wire, until, with_server
+from kv_wire import Connect, Wire, served, until, with_server
 from paxos.kv import KvServer, resp_replies
-
-Connect = Callable[[], Awaitable[Wire]]
 
 
 @pytest.mark.parametrize("request_line", [b"POST /x HTTP/1.1", b"GET /x HTTP/1.1\r\nHost: node", b"post"])
@@ -96,76 +93,62 @@ def test_answers_that_nobody_takes_count_as_well() -> None:
     with_server(body, client_memory=10_000_000)
 
 
-def test_the_next_batch_waits_until_the_client_takes_its_answers() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        wire.send("SET k " + "v" * 100_000)
-        assert await wire.reply() == b"OK"
-        wire.writer.transport.pause_reading()
-        wire.send(*["GET k"] * 600)
-        await until(lambda: kv.clients.count_commands() == 601 and bool(node.reads))
-        for _ in range(100):
-            await asyncio.sleep(0)
-        assert [len(queries) for _, queries in node.reads] == [512]
-        wire.writer.transport.resume_reading()
-        assert len(await wire.replies(600)) == 600
-
-    with_server(body)
-
-
-def test_reading_pauses_while_a_batch_is_under_way() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        node.hold = True
-        wire.send("INCR k")
-        await until(lambda: bool(node.held))
-        wire.writer.write(hiredis.pack_command(("INCR", "k")) * 100_000)
-        await until(lambda: not next(iter(kv.clients.connections))._reading)
-        assert kv.clients.count_commands() < 3000, "further commands wait as bytes"
-        node.release()
-        assert (await wire.replies(100_001))[-1] == 100_001
-
-    with_server(body)
+@served
+async def test_the_next_batch_waits_until_the_client_takes_its_answers(
+    node: FakeNode, kv: KvServer, wire: Wire
+) -> None:
+    wire.send("SET k " + "v" * 100_000)
+    assert await wire.reply() == b"OK"
+    wire.writer.transport.pause_reading()
+    wire.send(*["GET k"] * 600)
+    await until(lambda: kv.clients.count_commands() == 601 and bool(node.reads))
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert [len(queries) for _, queries in node.reads] == [512]
+    wire.writer.transport.resume_reading()
+    assert len(await wire.replies(600)) == 600
 
 
-def test_commands_before_the_end_of_a_connection_are_all_executed() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        wire.writer.write(hiredis.pack_command(("INCR", "k")) * 5000)
-        wire.writer.write_eof()
-        assert (await wire.replies(5000))[-1] == 5000
-        with pytest.raises(EOFError):
-            await wire.reply()
-
-    with_server(body)
-
-
-def test_config_set_changes_the_memory_limit() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        for text, limit in (("5000", 5000), ("2kb", 2048), ("3M", 3_000_000), ("1gb", 1 << 30), ("0", 0)):
-            wire.send(f"CONFIG SET maxmemory {text}", "CONFIG GET maxmemor?")
-            assert await wire.replies(2) == [b"OK", [b"maxmemory", b"%d" % limit]]
-        wire.send("CONFIG SET maxmemory 120", "SET k v", "SET l v", "INFO memory", "DEL k", "CONFIG SET maxmemory -1")
-        *_, stored, refused, info, deleted, wrong = await wire.replies(6)
-        assert (stored, deleted) == (b"OK", 1)
-        assert (refused[0], refused[1][:4], wrong[0]) == ("error", "OOM ", "error")  # type: ignore[index]
-        assert info == b"# Memory\r\nused_memory:154\r\nmaxmemory:120\r\nmaxmemory_policy:noeviction\r\n"
-
-    with_server(body)
+@served
+async def test_reading_pauses_while_a_batch_is_under_way(node: FakeNode, kv: KvServer, wire: Wire) -> None:
+    node.hold = True
+    wire.send("INCR k")
+    await until(lambda: bool(node.held))
+    wire.writer.write(hiredis.pack_command(("INCR", "k")) * 100_000)
+    await until(lambda: not next(iter(kv.clients.connections))._reading)
+    assert kv.clients.count_commands() < 3000, "further commands wait as bytes"
+    node.release()
+    assert (await wire.replies(100_001))[-1] == 100_001
 
 
-def test_many_scans_of_one_client_let_other_clients_in_between() -> None:
+@served
+async def test_commands_before_the_end_of_a_connection_are_all_executed(wire: Wire) -> None:
+    wire.writer.write(hiredis.pack_command(("INCR", "k")) * 5000)
+    wire.writer.write_eof()
+    assert (await wire.replies(5000))[-1] == 5000
+    with pytest.raises(EOFError):
+        await wire.reply()
+
+
+@served
+async def test_config_set_changes_the_memory_limit(wire: Wire) -> None:
+    for text, limit in (("5000", 5000), ("2kb", 2048), ("3M", 3_000_000), ("1gb", 1 << 30), ("0", 0)):
+        wire.send(f"CONFIG SET maxmemory {text}", "CONFIG GET maxmemor?")
+        assert await wire.replies(2) == [b"OK", [b"maxmemory", b"%d" % limit]]
+    wire.send("CONFIG SET maxmemory 120", "SET k v", "SET l v", "INFO memory", "DEL k", "CONFIG SET maxmemory -1")
+    *_, stored, refused, info, deleted, wrong = await wire.replies(6)
+    assert (stored, deleted) == (b"OK", 1)
+    assert (refused[0], refused[1][:4], wrong[0]) == ("error", "OOM ", "error")  # type: ignore[index]
+    assert info == b"# Memory\r\nused_memory:154\r\nmaxmemory:120\r\nmaxmemory_policy:noeviction\r\n"
+
+
+@served
+async def test_many_scans_of_one_client_let_other_clients_in_between(node: FakeNode, wire: Wire) -> None:
     """A few bytes of ``SCAN`` take milliseconds, and a user who may only read can send them."""
-
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        wire.send(*["GET k", "SCAN 0"] * 20)
-        assert await wire.replies(40) == [None, [b"0", []]] * 20
-        assert max(len(queries) for _, queries in node.reads) <= 2
-        wire.send("MULTI", *["SCAN 0"] * 16, "EXEC", "MULTI", *["SCAN 0"] * 17, "EXEC")
-        assert (await wire.replies(18))[-1] == [[b"0", []]] * 16
-        *_, refused, aborted = await wire.replies(19)
-        assert ("at most 16 SCAN" in str(refused), "EXECABORT" in str(aborted)) == (True, True)
-
-    with_server(body)
+    wire.send(*["GET k", "SCAN 0"] * 20)
+    assert await wire.replies(40) == [None, [b"0", []]] * 20
+    assert max(len(queries) for _, queries in node.reads) <= 2
+    wire.send("MULTI", *["SCAN 0"] * 16, "EXEC", "MULTI", *["SCAN 0"] * 17, "EXEC")
+    assert (await wire.replies(18))[-1] == [[b"0", []]] * 16
+    *_, refused, aborted = await wire.replies(19)
+    assert ("at most 16 SCAN" in str(refused), "EXECABORT" in str(aborted)) == (True, True)

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from kv_wire import Wire, with_server
+from kv_wire import Connect, Wire, served
 from nodes import DEADLINE, cluster, until
 from paxos import Access, ConfigError
 from paxos.kv import KvServer, KvStateMachine
@@ -189,14 +189,12 @@ async def transcript(wire: Wire) -> list[str]:
     return found
 
 
-def test_each_form_of_each_command_gets_the_recorded_answer_of_redis() -> None:
-    async def body(node: object, kv: KvServer, connect: Any) -> None:
-        pairs = zip(
-            await transcript(await connect()), lzma.decompress(RECORDED.read_bytes()).decode().split("\n"), strict=True
-        )
-        assert [(ours, theirs) for ours, theirs in pairs if ours != theirs] == []
-
-    with_server(body)
+@served
+async def test_each_form_of_each_command_gets_the_recorded_answer_of_redis(connect: Connect) -> None:
+    pairs = zip(
+        await transcript(await connect()), lzma.decompress(RECORDED.read_bytes()).decode().split("\n"), strict=True
+    )
+    assert [(ours, theirs) for ours, theirs in pairs if ours != theirs] == []
 
 
 @pytest.mark.programs

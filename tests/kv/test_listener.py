@@ -7,32 +7,27 @@ import logging
 import os
 import resource
 import socket
-from collections.abc import Awaitable, Callable
 
 import pytest
 
 import paxos
 from descriptors import no_free_descriptors
 from kv_fakes import FakeNode
-from kv_wire import Wire, with_server
+from kv_wire import Connect, Wire, served, with_server
 from paxos.cli.redis_port import client_limit
 from paxos.kv import KvServer
 
-Connect = Callable[[], Awaitable[Wire]]
 
-
-def test_many_clients_can_connect_while_the_service_is_busy() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        # The event loop accepts nobody in this loop. The system refuses no client, and lets none of them wait.
-        clients = [socket.create_connection(kv.address, 0.5) for _ in range(400)]
-        wire = await connect()
-        wire.send("PING")
-        assert await wire.reply() == b"PONG"
-        assert len(kv.clients.connections) == 401
-        for client in clients:
-            client.close()
-
-    with_server(body)
+@served
+async def test_many_clients_can_connect_while_the_service_is_busy(kv: KvServer, connect: Connect) -> None:
+    # The event loop accepts nobody in this loop. The system refuses no client, and lets none of them wait.
+    clients = [socket.create_connection(kv.address, 0.5) for _ in range(400)]
+    wire = await connect()
+    wire.send("PING")
+    assert await wire.reply() == b"PONG"
+    assert len(kv.clients.connections) == 401
+    for client in clients:
+        client.close()
 
 
 def test_a_lack_of_descriptors_makes_clients_wait(caplog: pytest.LogCaptureFixture) -> None:
@@ -53,18 +48,15 @@ def test_a_lack_of_descriptors_makes_clients_wait(caplog: pytest.LogCaptureFixtu
     with_server(body)
 
 
-def test_silent_clients_are_asked_for_a_sign_of_life() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        wire.send("PING")
-        assert await wire.reply() == b"PONG"
-        (connection,) = kv.clients.connections
-        assert connection._transport is not None
-        sock = connection._transport.get_extra_info("socket")
-        assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
-        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
-
-    with_server(body)
+@served
+async def test_silent_clients_are_asked_for_a_sign_of_life(kv: KvServer, wire: Wire) -> None:
+    wire.send("PING")
+    assert await wire.reply() == b"PONG"
+    (connection,) = kv.clients.connections
+    assert connection._transport is not None
+    sock = connection._transport.get_extra_info("socket")
+    assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+    assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
 @pytest.mark.parametrize(

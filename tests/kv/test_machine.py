@@ -101,7 +101,8 @@ def test_a_list_behaves_like_one_of_python(run: Shell, monkeypatch: pytest.Monke
         assert [run(b"LRANGE", b"l", n, m), run(b"LLEN", b"l")] == [model[n : m + 1 or None], len(model)]
         match word := dice.choice([b"RPUSH", b"RPUSH", b"LPOP", b"RPOP", b"LTRIM", b"LREM"]):
             case b"RPUSH":
-                assert run(word, b"l", *items) == len(model := model + items)
+                model += items
+                assert run(word, b"l", *items) == len(model)
             case b"LTRIM":
                 assert run(word, b"l", n, m) == OK
                 model = model[n : m + 1 or None]

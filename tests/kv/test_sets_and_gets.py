@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import random
 import sys
-from collections.abc import Awaitable, Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -14,13 +13,11 @@ from hiredis import pack_command
 
 from kv_fakes import FakeNode
 from kv_paths import compare_commands, compare_machines, compare_replies
-from kv_wire import Wire, until, with_server
+from kv_wire import Connect, Wire, served, until, with_server
 from paxos import Access
 from paxos.cli.run_process import new_loop
 from paxos.kv import OK, ErrorReply, KvServer, connection
 from paxos.kv import values as v
-
-Connect = Callable[[], Awaitable[Wire]]
 
 
 @pytest.mark.parametrize("words", [("SET", "key", "0123456789"), ("sEt", "", ""), ("get", "\r\n")])
@@ -59,20 +56,19 @@ async def ask(wire: Wire, command: str) -> object:
     return await wire.reply()
 
 
-def test_plain_commands_take_the_fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        await ask(wire, "HELLO 3")
-        with monkeypatch.context() as patch:
-            patch.delattr(connection, "dispatch")
-            patch.delattr(connection, "encode")
-            patch.delattr(v, "decode_set")
-            assert await ask(wire, "SET k 1") == b"OK"
-            wire.send("GET k", "GET none")
-            assert await wire.reader.readexactly(10) == b"$1\r\n1\r\n_\r\n"
-        assert (kv.clients.count_commands(), len(node.calls), len(node.reads)) == (4, 1, 1)
-
-    with_server(body)
+@served
+async def test_plain_commands_take_the_fast_path(
+    node: FakeNode, kv: KvServer, wire: Wire, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await ask(wire, "HELLO 3")
+    with monkeypatch.context() as patch:
+        patch.delattr(connection, "dispatch")
+        patch.delattr(connection, "encode")
+        patch.delattr(v, "decode_set")
+        assert await ask(wire, "SET k 1") == b"OK"
+        wire.send("GET k", "GET none")
+        assert await wire.reader.readexactly(10) == b"$1\r\n1\r\n_\r\n"
+    assert (kv.clients.count_commands(), len(node.calls), len(node.reads)) == (4, 1, 1)
 
 
 def test_the_fast_path_keeps_rights_and_limits(tmp_path: Path) -> None:
@@ -99,42 +95,36 @@ def test_the_fast_path_keeps_rights_and_limits(tmp_path: Path) -> None:
     with_server(body, access=Access(acl_file=tmp_path / "acl"), max_value=9000)
 
 
-def test_the_fast_path_overtakes_nothing() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        assert [await ask(wire, command) for command in ("MULTI", "SET k 1", "DISCARD")] == [b"OK", b"QUEUED", b"OK"]
-        node.hold = True
-        wire.send("SET k 2")
-        await until(lambda: bool(node.held))
-        wire.send("GET k")
-        await until(lambda: kv.clients.count_commands() == 5)
-        node.release()
-        assert await wire.replies(2) == [b"OK", b"2"]
-        # A part of a value may look like a command.
-        inner = pack_command(("SET", "k", "3"))
-        (one,) = kv.clients.connections
-        for part in pack_command(("ECHO", inner)).partition(inner):
-            one.data_received(part)
-        assert await wire.reply() == inner
-
-    with_server(body)
+@served
+async def test_the_fast_path_overtakes_nothing(node: FakeNode, kv: KvServer, wire: Wire) -> None:
+    assert [await ask(wire, command) for command in ("MULTI", "SET k 1", "DISCARD")] == [b"OK", b"QUEUED", b"OK"]
+    node.hold = True
+    wire.send("SET k 2")
+    await until(lambda: bool(node.held))
+    wire.send("GET k")
+    await until(lambda: kv.clients.count_commands() == 5)
+    node.release()
+    assert await wire.replies(2) == [b"OK", b"2"]
+    # A part of a value may look like a command.
+    inner = pack_command(("SET", "k", "3"))
+    (one,) = kv.clients.connections
+    for part in pack_command(("ECHO", inner)).partition(inner):
+        one.data_received(part)
+    assert await wire.reply() == inner
 
 
-def test_the_fast_path_stops_if_the_client_takes_no_replies() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        await ask(wire, "SET k " + "v" * 200_000)
-        wire.writer.transport.pause_reading()
-        (one,) = kv.clients.connections
-        while one._writable:
-            one.data_received(pack_command(("GET", "k")))
-            await until(lambda: not one._batch)
-        assert kv.clients.budgets.bytes.used
-        assert not one._reading
-        wire.writer.transport.abort()
-        await until(lambda: not kv.clients.connections)
-
-    with_server(body)
+@served
+async def test_the_fast_path_stops_if_the_client_takes_no_replies(kv: KvServer, wire: Wire) -> None:
+    await ask(wire, "SET k " + "v" * 200_000)
+    wire.writer.transport.pause_reading()
+    (one,) = kv.clients.connections
+    while one._writable:
+        one.data_received(pack_command(("GET", "k")))
+        await until(lambda: not one._batch)
+    assert kv.clients.budgets.bytes.used
+    assert not one._reading
+    wire.writer.transport.abort()
+    await until(lambda: not kv.clients.connections)
 
 
 def test_run_takes_uvloop_only_if_it_is_installed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,7 +8,7 @@ import shutil
 import socket
 import ssl
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,14 +17,12 @@ import redis
 
 from kv_certificates import certificate
 from kv_fakes import FakeNode
-from kv_wire import DEADLINE, Wire, until, with_server
+from kv_wire import DEADLINE, Connect, until, with_server
 from paxos import Access, ConfigError
 from paxos.kv import KvServer
 from paxos.kv.access import RedisGate
 from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.server import strangers
-
-Connect = Callable[[], Awaitable[Wire]]
 
 
 def client(kv: KvServer, authority: str) -> redis.Redis:

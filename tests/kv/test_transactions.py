@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
@@ -16,29 +15,25 @@ from hypothesis import strategies as st
 
 import paxos
 from kv_fakes import FakeNode
-from kv_wire import Wire, until, with_server
+from kv_wire import Connect, Wire, served, until, with_server
 from nodes import cluster
 from paxos.kv import OK, KvServer, KvStateMachine
 from paxos.kv import machine as machines
 from paxos.kv import values as v
 from paxos.kv.transactions import ASKED, Transaction
 
-Connect = Callable[[], Awaitable[Wire]]
 QUEUED = b"QUEUED"
 
 
-def test_exec_runs_all_commands_as_one_value() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        wire.send("MULTI", "SET a 1", "PING", "INCR a", "GET a", "LRANGE a 0 1", "EXEC", "GET a")
-        wrong = ("error", "WRONGTYPE Operation against a key holding the wrong kind of value")
-        assert await wire.replies(8) == [b"OK", *[QUEUED] * 5, [b"OK", b"PONG", 2, b"2", wrong], b"2"]
-        assert [len(call) for call in node.calls] == [1]
-        wire.send("MULTI", "EXEC", "MULTI", "GET a", "EXEC")
-        assert await wire.replies(5) == [b"OK", [], b"OK", QUEUED, [b"2"]]
-        assert len(node.calls) == 1, "a transaction that only reads needs no log write"
-
-    with_server(body)
+@served
+async def test_exec_runs_all_commands_as_one_value(node: FakeNode, wire: Wire) -> None:
+    wire.send("MULTI", "SET a 1", "PING", "INCR a", "GET a", "LRANGE a 0 1", "EXEC", "GET a")
+    wrong = ("error", "WRONGTYPE Operation against a key holding the wrong kind of value")
+    assert await wire.replies(8) == [b"OK", *[QUEUED] * 5, [b"OK", b"PONG", 2, b"2", wrong], b"2"]
+    assert [len(call) for call in node.calls] == [1]
+    wire.send("MULTI", "EXEC", "MULTI", "GET a", "EXEC")
+    assert await wire.replies(5) == [b"OK", [], b"OK", QUEUED, [b"2"]]
+    assert len(node.calls) == 1, "a transaction that only reads needs no log write"
 
 
 @pytest.mark.parametrize(
@@ -60,21 +55,18 @@ def test_a_refused_command_prevents_the_whole_transaction(bad: str) -> None:
     with_server(body, max_value=1000)
 
 
-def test_discard_and_the_end_of_a_connection_drop_the_commands() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        wire.send("EXEC", "DISCARD", "MULTI", "SET a 1", "DISCARD", "MULTI", "SET a 1", "RESET", "EXEC", "GET a")
-        without = ("error", "ERR EXEC without MULTI")
-        assert await wire.replies(10) == [
-            without, ("error", "ERR DISCARD without MULTI"), b"OK", QUEUED, b"OK", b"OK", QUEUED, b"RESET", without, None,
-        ]  # fmt: skip
-        wire.send("MULTI", "SET a 1")
-        assert await wire.replies(2) == [b"OK", QUEUED]
-        wire.writer.close()
-        await until(lambda: not kv.clients.connections)
-        assert node.calls == []
-
-    with_server(body)
+@served
+async def test_discard_and_the_end_of_a_connection_drop_the_commands(node: FakeNode, kv: KvServer, wire: Wire) -> None:
+    wire.send("EXEC", "DISCARD", "MULTI", "SET a 1", "DISCARD", "MULTI", "SET a 1", "RESET", "EXEC", "GET a")
+    without = ("error", "ERR EXEC without MULTI")
+    assert await wire.replies(10) == [
+        without, ("error", "ERR DISCARD without MULTI"), b"OK", QUEUED, b"OK", b"OK", QUEUED, b"RESET", without, None,
+    ]  # fmt: skip
+    wire.send("MULTI", "SET a 1")
+    assert await wire.replies(2) == [b"OK", QUEUED]
+    wire.writer.close()
+    await until(lambda: not kv.clients.connections)
+    assert node.calls == []
 
 
 @pytest.mark.parametrize(
@@ -93,80 +85,69 @@ def test_discard_and_the_end_of_a_connection_drop_the_commands() -> None:
         (["GET k", "SET other 2"], True),
     ],
 )
-def test_a_transaction_runs_only_if_watched_keys_are_unchanged(change: list[str], done: bool) -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        one, two = await connect(), await connect()
-        one.send("SET k 1", "WATCH k none", "GET k")
-        assert await one.replies(3) == [b"OK", b"OK", b"1"]
-        two.send(*change)
-        await two.replies(len(change))
-        one.send("MULTI", "SET result 1", "EXEC", "GET result")
-        assert await one.replies(4) == [b"OK", QUEUED, [b"OK"] if done else None, b"1" if done else None]
-        one.send("MULTI", "SET result 2", "EXEC")
-        assert await one.replies(3) == [b"OK", QUEUED, [b"OK"]], "EXEC has ended the watch"
-
-    with_server(body)
-
-
-def test_unwatch_and_discard_end_the_watch() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        for end in (["UNWATCH"], ["MULTI", "DISCARD"]):
-            wire.send("WATCH k", "SET k 1", *end, "MULTI", "EXEC")
-            assert (await wire.replies(4 + len(end)))[-1] == []
-        wire.send("WATCH k", "SET k 1", "MULTI", "UNWATCH", "EXEC")
-        assert (await wire.replies(5))[-1] is None, "after MULTI it is too late"
-
-    with_server(body)
+@served
+async def test_a_transaction_runs_only_if_watched_keys_are_unchanged(
+    connect: Connect, change: list[str], done: bool
+) -> None:
+    one, two = await connect(), await connect()
+    one.send("SET k 1", "WATCH k none", "GET k")
+    assert await one.replies(3) == [b"OK", b"OK", b"1"]
+    two.send(*change)
+    await two.replies(len(change))
+    one.send("MULTI", "SET result 1", "EXEC", "GET result")
+    assert await one.replies(4) == [b"OK", QUEUED, [b"OK"] if done else None, b"1" if done else None]
+    one.send("MULTI", "SET result 2", "EXEC")
+    assert await one.replies(3) == [b"OK", QUEUED, [b"OK"]], "EXEC has ended the watch"
 
 
-def test_a_watch_that_failed_prevents_the_transaction() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        node.hold = True
-        node.error = paxos.OutcomeUnknown("lost")
-        wire.send("WATCH k", "MULTI", "SET k 1", "EXEC")
-        await until(lambda: bool(node.held))
-        node.release()
-        assert await wire.reply() == ("error", "UNKNOWN lost")
-        node.error = None
-        assert await wire.replies(2) == [b"OK", QUEUED]
-        assert (await wire.reply(), len(node.machine)) in ((None, 0), (("error", "UNKNOWN lost"), 0))
-
-    with_server(body)
+@served
+async def test_unwatch_and_discard_end_the_watch(wire: Wire) -> None:
+    for end in (["UNWATCH"], ["MULTI", "DISCARD"]):
+        wire.send("WATCH k", "SET k 1", *end, "MULTI", "EXEC")
+        assert (await wire.replies(4 + len(end)))[-1] == []
+    wire.send("WATCH k", "SET k 1", "MULTI", "UNWATCH", "EXEC")
+    assert (await wire.replies(5))[-1] is None, "after MULTI it is too late"
 
 
-def test_an_error_of_the_node_is_the_reply_to_exec() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        wire = await connect()
-        node.error = paxos.NotAvailable("no majority")
-        wire.send("MULTI", "SET a 1", "GET a", "EXEC", "SET a 1", "GET a", "PING")
-        failed = ("error", "UNAVAILABLE no majority")
-        assert await wire.replies(7) == [b"OK", QUEUED, QUEUED, failed, failed, failed, b"PONG"]
-        assert not ASKED, "nobody waits any more"
+@served
+async def test_a_watch_that_failed_prevents_the_transaction(node: FakeNode, wire: Wire) -> None:
+    node.hold = True
+    node.error = paxos.OutcomeUnknown("lost")
+    wire.send("WATCH k", "MULTI", "SET k 1", "EXEC")
+    await until(lambda: bool(node.held))
+    node.release()
+    assert await wire.reply() == ("error", "UNKNOWN lost")
+    node.error = None
+    assert await wire.replies(2) == [b"OK", QUEUED]
+    assert (await wire.reply(), len(node.machine)) in ((None, 0), (("error", "UNKNOWN lost"), 0))
 
-    with_server(body)
+
+@served
+async def test_an_error_of_the_node_is_the_reply_to_exec(node: FakeNode, wire: Wire) -> None:
+    node.error = paxos.NotAvailable("no majority")
+    wire.send("MULTI", "SET a 1", "GET a", "EXEC", "SET a 1", "GET a", "PING")
+    failed = ("error", "UNAVAILABLE no majority")
+    assert await wire.replies(7) == [b"OK", QUEUED, QUEUED, failed, failed, failed, b"PONG"]
+    assert not ASKED, "nobody waits any more"
 
 
-def test_pipelines_of_redis_py_are_transactions() -> None:
-    async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        host, port = kv.address
-        async with redis.asyncio.Redis(host=host, port=port) as client:
-            pipe = client.pipeline()
-            assert await pipe.set("a", 1).incr("a").get("a").execute() == [True, 2, b"2"]
-            with pytest.raises(redis.ResponseError, match="unknown command 'HSET'"):
-                await pipe.incr("a").hset("h", "f", "v").execute()
-            assert await client.get("a") == b"2"
-            async with client.pipeline() as pipe:
-                await pipe.watch("a")
-                assert await pipe.get("a") == b"2"
-                await client.set("a", 5)
-                pipe.multi()
-                with pytest.raises(redis.WatchError):
-                    await pipe.set("a", 3).execute()
-            assert await client.get("a") == b"5"
-
-    with_server(body)
+@served
+async def test_pipelines_of_redis_py_are_transactions(kv: KvServer) -> None:
+    host, port = kv.address
+    async with redis.asyncio.Redis(host=host, port=port) as client:
+        pipe = client.pipeline()
+        assert await pipe.set("a", 1).incr("a").get("a").execute() == [True, 2, b"2"]
+        with pytest.raises(redis.ResponseError, match="unknown command 'HSET'"):
+            await pipe.incr("a").hset("h", "f", "v").execute()
+        assert await client.get("a") == b"2"
+        async with client.pipeline() as pipe:
+            await pipe.watch("a")
+            assert await pipe.get("a") == b"2"
+            await client.set("a", 5)
+            pipe.multi()
+            with pytest.raises(redis.WatchError):
+                await pipe.set("a", 3).execute()
+        assert await client.get("a") == b"5"
 
 
 @pytest.mark.proof

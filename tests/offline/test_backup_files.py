@@ -10,12 +10,13 @@ import stat
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 import paxos
 from backups import bodies, framed
 from nodes import Journal, book
-from paxos.checkpoints.backup_format import MAGIC
+from paxos.checkpoints.backup_format import MAGIC, BackupReader, GroupHead
 from paxos.errors import DamagedBackup, RecoveryRefused
 from paxos.offline import restore, save_backup, verify_backup
 from paxos.offline.log_records import membership_bytes
@@ -43,6 +44,19 @@ def changed(index: int, old: bytes, new: bytes, **given: Any) -> bytes:
     return framed(records)
 
 
+@pytest.mark.parametrize(("number", "why"), [(0, ""), (1, "\x1b"), (2**31, "")])
+def test_the_head_of_a_later_group_is_checked(number: int, why: str) -> None:
+    def missing(number: int, why: str) -> object:
+        first, *middle, end = bodies()
+        head = msgspec.json.encode(GroupHead(number, "a", "missing", why))
+        data = framed([first.replace(b'"groups":0', b'"groups":1'), *middle, head, end])
+        return BackupReader(io.BytesIO(data).read, "").verify().missing
+
+    assert missing(1, "late") == missing(2**31 - 1, "late") == {"a": "late"}
+    with pytest.raises(DamagedBackup, match="is not valid"):
+        missing(number, why)
+
+
 TABLE = b'\3{"next_id":1,"left":-1,"kinds":{},"leaving":{},"versions":{},"joining":{},"rows":[],"dropping":[],"dropped_epoch":0}'
 IN_TABLE: dict[str, Any] = {"machine": SYSTEM, "path": "groups"}
 HOSTILE = {
@@ -52,6 +66,11 @@ HOSTILE = {
     "format version 4.*Use the newer release": changed(0, b'"version":3', b'"version":4'),
     "<= 65536": changed(0, b'"groups":0', b'"groups":99999999'),
     "group 0 is not valid": changed(1, b"saved", b"dropped"),
+    ">= 0 - at `..groups": changed(0, b'"groups":0', b'"groups":-1'),
+    "group 1 is not valid": changed(1, b'"id":0', b'"id":1'),
+    "not the last record": changed(4, b"end", b"and"),
+    "announces 10 bytes, but it can have at most 9": changed(3, b"state", b"states"),
+    "checksum of the snapshot": changed(2, checksum(b"the state").to_bytes(4, "little") + b"\1", b"????\1"),
     "another cluster": changed(0, b"0000", b"1111"),
     "has no valid name": changed(2, b"aa_aa_", b"../../", path="aa_aa_x"),
     "no valid name": changed(2, b"aetc_", b"/etc/", path="aetc_x"),
@@ -71,10 +90,6 @@ def test_a_hostile_backup_is_refused_and_leaves_nothing(tmp_path: Path, why: str
     with pytest.raises(paxos.StorageError, match=why):
         restore(io.BytesIO(HOSTILE[why]), to=tmp_path / "new", nodes=[1], copy=False)
     assert not list(tmp_path.iterdir())
-
-
-@pytest.mark.parametrize("why", HOSTILE)
-def test_verify_refuses_what_a_restore_refuses(why: str) -> None:
     with pytest.raises(paxos.StorageError, match=why):
         verify_backup(io.BytesIO(HOSTILE[why]))
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import gc
+import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -40,9 +42,10 @@ class Wire:
         return [await self.reply() for _ in range(count)]
 
 
-def with_server(
-    body: Callable[[FakeNode, KvServer, Callable[[], Awaitable[Wire]]], Awaitable[None]], **options: Any
-) -> None:
+Connect = Callable[[], Awaitable[Wire]]
+
+
+def with_server(body: Callable[[FakeNode, KvServer, Connect], Awaitable[None]], **options: Any) -> None:
     async def main() -> None:
         node = FakeNode()
         kv = KvServer(node, **options)
@@ -64,6 +67,22 @@ def with_server(
 
     run(main())
     gc.collect(1)  # reports the sockets that this test has left open; its objects are still young
+
+
+def served(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Runs a test by ``with_server``. Beside fixtures, it may ask for ``node``, ``kv``, ``connect`` and a connected ``wire``."""
+    wanted, own = inspect.signature(test).parameters, ("node", "kv", "connect", "wire")
+
+    @functools.wraps(test)
+    def outer(**fixtures: object) -> None:
+        async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
+            given = zip(own, (node, kv, connect, "wire" in wanted and await connect()), strict=True)
+            await test(**fixtures, **{name: each for name, each in given if name in wanted})
+
+        with_server(body)
+
+    vars(outer)["__signature__"] = inspect.Signature([each for name, each in wanted.items() if name not in own])
+    return outer
 
 
 async def until(condition: Callable[[], bool]) -> None:
