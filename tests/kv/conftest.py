@@ -11,12 +11,8 @@ import kv_wire
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    only_commands = metafunc.definition.path.stem in (
-        "test_expiry",
-        "test_like_redis",
-        "test_memory",
-        "test_transactions",
-    )
+    name = metafunc.definition.path.stem
+    only_commands = name in ("test_expiry", "test_like_redis", "test_memory", "test_transactions")
     if "with_server" in metafunc.function.__code__.co_names and not only_commands:
         metafunc.parametrize("loop_module", [asyncio, uvloop], indirect=True)
 

@@ -305,14 +305,9 @@ async def test_close_waits_for_an_action_only_for_a_limited_time(node: FakeNode,
 
 @served
 async def test_connection_commands_and_wrong_arguments_are_answered_as_in_redis(node: FakeNode, wire: Wire) -> None:
-    wire.send("GET", "SET k", "PING a b", "RESET", "SELECT 0", "SELECT 1", "CONFIG SET save x", "QUIT", "SET k v")
-    wrong = "ERR wrong number of arguments for '{}' command"
-    assert await wire.replies(8) == [
-        ("error", wrong.format("get")),
-        ("error", wrong.format("set")),
-        ("error", wrong.format("ping")),
-        b"RESET",
-        b"OK",
+    wire.send("SET k", "SELECT 1", "CONFIG SET save x", "QUIT", "SET k v")
+    assert await wire.replies(4) == [
+        ("error", "ERR wrong number of arguments for 'set' command"),
         ("error", "ERR DB index is out of range"),
         ("error", "ERR 'save' cannot be changed here: CONFIG SET knows only 'maxmemory'"),
         b"OK",

@@ -8,6 +8,7 @@ import enum
 import errno
 import io
 import itertools
+import itertools
 import json
 import types
 from collections import defaultdict
@@ -207,6 +208,24 @@ def test_shared_parts_count_at_their_deepest_place() -> None:
 def test_a_small_argument_cannot_stand_for_a_huge_one() -> None:
     with pytest.raises(paxos.InvalidValue, match="repeats its parts too often"):
         Box.keep(nested(60, wrap=lambda value: [value, value]))
+
+
+def test_arguments_are_bound_as_python_binds_them() -> None:
+    class Echo(paxos.Replicated):
+        @paxos.command
+        def echo(self, a: str, /, b: str, c: str = "", *, d: str = "") -> list[str]:
+            return [a, b, c, d]
+
+    for count, size in itertools.product(range(5), range(4)):
+        for names in itertools.permutations("abcd", size):
+            values, named = "1234"[:count], {name: name for name in names}
+            try:
+                wanted = (lambda a, /, b, c="", *, d="": [a, b, c, d])(*values, **named)
+            except TypeError:
+                with pytest.raises(TypeError, match=r"Echo\.echo"):
+                    Echo.echo(*values, **named)
+            else:
+                assert applied(Echo(), Echo.echo(*values, **named)) == wanted
 
 
 def test_an_argument_is_never_converted() -> None:
