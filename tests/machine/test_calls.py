@@ -8,7 +8,6 @@ import enum
 import errno
 import io
 import itertools
-import itertools
 import json
 import types
 from collections import defaultdict
