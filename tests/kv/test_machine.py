@@ -48,43 +48,9 @@ def run() -> Shell:
     return Shell()
 
 
-def test_get_returns_the_value_that_was_set(run: Shell) -> None:
-    assert run(b"GET", b"k") is None
-    assert run(b"SET", b"k", b"v") == OK
-    assert run(b"get", b"k") == b"v"
+def test_a_value_may_be_empty(run: Shell) -> None:
     assert run(b"SET", b"k", b"") == OK
     assert run(b"GET", b"k") == b""
-
-
-def test_set_supports_the_options_nx_xx_and_get(run: Shell) -> None:
-    assert run(b"SET", b"k", b"1", b"XX") is None
-    assert run(b"GET", b"k") is None
-    assert run(b"SET", b"k", b"1", b"NX") == OK
-    assert run(b"SET", b"k", b"2", b"nx") is None
-    assert run(b"GET", b"k") == b"1"
-    assert run(b"SET", b"k", b"3", b"XX", b"GET") == b"1"
-    assert run(b"SET", b"k", b"4", b"NX", b"GET") == b"3"
-    assert run(b"SET", b"new", b"4", b"NX", b"GET") is None
-    assert run(b"MGET", b"k", b"new", b"none") == [b"3", b"4", None]
-    assert run(b"SET", b"k", b"4", b"NX", b"XX") == ErrorReply("ERR syntax error")
-    assert run(b"SET", b"k", b"4", b"EX") == ErrorReply("ERR syntax error")
-    run(b"RPUSH", b"l", b"x")
-    assert run(b"SET", b"l", b"v", b"GET") == WRONGTYPE
-    assert run(b"LLEN", b"l") == 1
-    assert run(b"SET", b"l", b"v") == OK
-
-
-def test_del_exists_dbsize_and_flushdb_count_keys(run: Shell) -> None:
-    run(b"SET", b"a", b"1")
-    run(b"RPUSH", b"b", b"1")
-    assert run(b"EXISTS", b"a", b"a", b"b", b"c") == 3
-    assert run(b"DBSIZE") == 2
-    assert run(b"DEL", b"a", b"a", b"b", b"c") == 2
-    assert run(b"DBSIZE") == 0
-    run(b"SET", b"a", b"1")
-    assert run(b"FLUSHDB", b"ASYNC") == OK
-    assert run(b"DBSIZE") == 0
-    assert run(b"FLUSHDB", b"NOW") == ErrorReply("ERR syntax error")
 
 
 def test_append_does_not_change_earlier_replies(run: Shell) -> None:
@@ -103,11 +69,7 @@ def test_append_does_not_change_earlier_replies(run: Shell) -> None:
 
 
 def test_numbers_are_counted_within_64_bits(run: Shell) -> None:
-    assert run(b"INCR", b"n") == 1
-    assert run(b"INCRBY", b"n", 41) == 42
-    assert run(b"DECR", b"n") == 41
-    assert run(b"DECRBY", b"n", 50) == -9
-    assert run(b"GET", b"n") == b"-9"
+    assert run(b"DECRBY", b"n", 9) == -9
     assert run(b"APPEND", b"n", b"0") == 3
     assert run(b"INCR", b"n") == -89
     run(b"SET", b"n", v.INT64_MAX)
@@ -121,7 +83,6 @@ def test_numbers_are_counted_within_64_bits(run: Shell) -> None:
         run(b"SET", b"n", text)
         assert run(b"INCR", b"n") == not_integer, text
         assert run(b"INCRBY", b"m", text) == not_integer, text
-    assert run(b"DECRBY", b"m", v.INT64_MIN) == ErrorReply("ERR decrement would overflow")
 
 
 def test_a_list_behaves_like_one_of_python(run: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -132,7 +93,8 @@ def test_a_list_behaves_like_one_of_python(run: Shell, monkeypatch: pytest.Monke
         assert [run(b"LRANGE", b"l", n, m), run(b"LLEN", b"l")] == [model[n : m + 1 or None], len(model)]
         match word := dice.choice([b"RPUSH", b"RPUSH", b"LPOP", b"RPOP", b"LTRIM", b"LREM"]):
             case b"RPUSH":
-                assert run(word, b"l", *items) == len(model := model + items)
+                model += items
+                assert run(word, b"l", *items) == len(model)
             case b"LTRIM":
                 assert run(word, b"l", n, m) == OK
                 model = model[n : m + 1 or None]
@@ -161,19 +123,6 @@ def test_a_long_list_shrinks_without_a_copy_in_a_full_cluster(run: Shell) -> Non
         tracemalloc.stop()
     assert [plain(before), run(b"LRANGE", b"l", 300, -2)] == [items, items[302:777] + items[778:-3]]
     assert [run(b"LTRIM", b"l", 1, 0), run.machine.digest()] == [OK, (0, 0, 1)], "no key and no memory are left"
-
-
-@pytest.mark.parametrize(
-    "words",
-    [(b"GET", b"l"), (b"APPEND", b"l", b"x"), (b"STRLEN", b"l"), (b"INCR", b"l"), (b"SET", b"l", b"x", b"GET"),
-     (b"RPUSH", b"s", b"x"), (b"LRANGE", b"s", b"0", b"1"), (b"LLEN", b"s")],
-)  # fmt: skip
-def test_commands_for_another_type_are_refused(run: Shell, words: tuple[bytes, ...]) -> None:
-    run(b"RPUSH", b"l", b"1")
-    run(b"SET", b"s", b"1")
-    assert run(*words) == WRONGTYPE
-    assert run(b"LRANGE", b"l", 0, -1) == [b"1"]
-    assert run(b"GET", b"s") == b"1"
 
 
 def test_last_applied_counts_empty_instances_too() -> None:

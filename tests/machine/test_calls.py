@@ -209,6 +209,24 @@ def test_a_small_argument_cannot_stand_for_a_huge_one() -> None:
         Box.keep(nested(60, wrap=lambda value: [value, value]))
 
 
+def test_arguments_are_bound_as_python_binds_them() -> None:
+    class Echo(paxos.Replicated):
+        @paxos.command
+        def echo(self, a: str, /, b: str, c: str = "", *, d: str = "") -> list[str]:
+            return [a, b, c, d]
+
+    for count, size in itertools.product(range(5), range(4)):
+        for names in itertools.permutations("abcd", size):
+            values, named = "1234"[:count], {name: name for name in names}
+            try:
+                wanted = (lambda a, /, b, c="", *, d="": [a, b, c, d])(*values, **named)
+            except TypeError:
+                with pytest.raises(TypeError, match=r"Echo\.echo"):
+                    Echo.echo(*values, **named)
+            else:
+                assert applied(Echo(), Echo.echo(*values, **named)) == wanted
+
+
 def test_an_argument_is_never_converted() -> None:
     assert repr(applied(Box(), Box.typed(type=True, price=2))) == "(True, 2, 1)"
 
