@@ -27,17 +27,18 @@ from paxos.offline import list_archive, restore
 from process_cluster import DEADLINE
 from worker import Worker
 
-pytestmark = pytest.mark.programs
+MOTO = pytest.param("moto", marks=pytest.mark.programs)
+only_moto = pytest.mark.parametrize("port", [MOTO], indirect=True)
 
 
-@pytest.fixture(scope="module")
-def port() -> Iterator[int]:
-    with s3_server() as port:
+@pytest.fixture(scope="module", params=["memory", MOTO])
+def port(request: pytest.FixtureRequest) -> Iterator[int | None]:
+    with s3_server() if request.param == "moto" else contextlib.nullcontext() as port:
         yield port
 
 
 @pytest.fixture
-def proxy(port: int, monkeypatch: pytest.MonkeyPatch) -> Iterator[Proxy]:
+def proxy(port: int | None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Proxy]:
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         monkeypatch.delenv(name)
     with Proxy(port) as proxy:
@@ -71,12 +72,6 @@ def test_a_bucket_puts_gets_lists_and_deletes(url: str) -> None:
     assert store.names("a") == ["empty"]
 
 
-def test_a_conflict_does_not_count_as_an_upload(url: str, proxy: Proxy) -> None:
-    proxy.fault = {"PUT": 409}.get
-    with pytest.raises(StorageError):
-        Bucket(url).put("a", b"1")
-
-
 def test_a_bucket_may_demand_or_refuse_checksums_and_needs_no_conditions(url: str, proxy: Proxy) -> None:
     store = Bucket(url)
     for rule in (
@@ -93,23 +88,21 @@ def test_a_bucket_may_demand_or_refuse_checksums_and_needs_no_conditions(url: st
         assert not store.names("")
 
 
-def test_a_lock_may_refuse_the_repetition_of_an_upload(url: str, proxy: Proxy) -> None:
-    (store := Bucket(url)).put("a", b"1")
-    proxy.fault = {"PUT": 403}.get
-    store.put("a", b"1")
-
-
-def test_an_error_has_the_code_and_the_message_once(url: str, proxy: Proxy) -> None:
-    proxy.fault = {"PUT": 400}.get
+@pytest.mark.parametrize("status", ["400 Bad Request", "403 Forbidden", "409 Conflict"])
+def test_a_refused_upload_fails_unless_it_is_a_repetition(url: str, proxy: Proxy, status: str) -> None:
+    (store := Bucket(url)).put("locked", b"1")
+    proxy.fault = {"PUT": int(status[:3])}.get
+    store.put("locked", b"1")
     proxy.refusal = "<Code>Bad</Code><Message>ASIAIOSFODNN7EXAMPLE needs x-amz-server-side-encryption</Message>"
     with pytest.raises(StorageError) as raised:
-        Bucket(url).put("a", b"1")
-    assert str(raised.value).count("400 Bad Request: Bad: ... needs x-amz-server-side-encryption") == 1
+        store.put("a", b"1")
+    assert str(raised.value).count(f"{status}: Bad: ... needs x-amz-server-side-encryption") == 1
 
 
-def test_an_answer_that_repeats_the_request_is_not_quoted() -> None:
-    error = 'Generic S3 error: Got invalid list response: invalid type: string "authorization: Signature=554eb4", expected struct'
-    assert stores._explained(error).endswith("invalid type")
+def test_an_answer_that_repeats_the_request_is_not_quoted(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in ("AWS_KEY", "four"), ("AWS_TOKEN", "bad"), ("AWS_REGION", "type"):
+        monkeypatch.setenv(name, value)
+    assert stores._explained('bad type four: string "authorization: Signature=554eb4", expected') == "bad type $AWS_KEY"
 
 
 def test_missing_credentials_are_called_so_at_once(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -120,7 +113,7 @@ def test_missing_credentials_are_called_so_at_once(url: str, monkeypatch: pytest
             list_archive(url)
 
 
-@pytest.mark.parametrize("fault", [429, 503, "lost", "cut"])
+@pytest.mark.parametrize("fault", [503, *(pytest.param(each, marks=MOTO.marks) for each in (429, "lost", "cut"))])
 def test_a_reader_waits_for_a_bucket_that_is_away(
     url: str, proxy: Proxy, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, fault: int | str
 ) -> None:
@@ -137,6 +130,7 @@ def test_a_reader_waits_for_a_bucket_that_is_away(
 
 
 @pytest.mark.parametrize("fault", [503, "hang"])
+@only_moto
 def test_ctrl_c_ends_the_wait_of_a_command(url: str, proxy: Proxy, fault: int | str) -> None:
     proxy.fault = lambda method: fault
     with subprocess.Popen([sys.executable, "-m", "paxos", "backup", "list", url], stderr=subprocess.PIPE) as process:
@@ -148,6 +142,7 @@ def test_ctrl_c_ends_the_wait_of_a_command(url: str, proxy: Proxy, fault: int | 
             process.kill()
 
 
+@only_moto
 def test_errors_lost_answers_and_delays_lose_nothing(tmp_path: Path, url: str, proxy: Proxy) -> None:
     puts = itertools.cycle([500, "lost", 503, None, "delay"])
     others = itertools.cycle([503, None, "delay", None, "lost", None, None, 500, *[None] * 8])
@@ -159,6 +154,7 @@ def test_errors_lost_answers_and_delays_lose_nothing(tmp_path: Path, url: str, p
 
 
 @pytest.mark.parametrize("fault", [500, 503, "lost", "cut"])
+@only_moto
 def test_a_reader_repeats_a_failed_request(url: str, proxy: Proxy, fault: int | str) -> None:
     (store := Bucket(url)).put("a", data := os.urandom(1000))
     faults = iter([fault])
@@ -189,7 +185,8 @@ def test_a_wrong_setup_is_named_and_stops_no_write(
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     alarms: list[paxos.Alarm] = []
-    run(tmp_path, story, machine=Notes, count=1, archive="s3://missing", on_alarm=alarms.append)
+    if proxy.port:  # the node takes too long for `make test`
+        run(tmp_path, story, machine=Notes, count=1, archive="s3://missing", on_alarm=alarms.append)
     if message == "ConnectionRefused":  # a reader waits for none of the others
         monkeypatch.setattr(stores, "OUTAGE", 0)
     with pytest.raises(StorageError, match=message):
@@ -197,6 +194,7 @@ def test_a_wrong_setup_is_named_and_stops_no_write(
 
 
 @pytest.mark.parametrize("refusal", ["<Code>Denied</Code><Message>{}</Message>", "denied: {}"], ids=["XML", "text"])
+@only_moto
 def test_credentials_reach_no_log_alarm_or_status(
     tmp_path: Path, url: str, proxy: Proxy, caplog: pytest.LogCaptureFixture, refusal: str
 ) -> None:
@@ -219,6 +217,7 @@ def test_credentials_reach_no_log_alarm_or_status(
     assert notes_in(url) == [1]
 
 
+@only_moto
 def test_another_node_takes_over_while_an_upload_hangs(tmp_path: Path, url: str, proxy: Proxy) -> None:
     async def story(cluster: Cluster) -> None:
         await add(cluster, 1, 2)
@@ -231,6 +230,7 @@ def test_another_node_takes_over_while_an_upload_hangs(tmp_path: Path, url: str,
     assert notes_in(url) == [1, 2, 3, 4]
 
 
+@only_moto
 def test_a_process_writes_and_exits_while_all_requests_hang(tmp_path: Path, url: str, proxy: Proxy) -> None:
     proxy.fault = lambda method: "hang"
     with contextlib.closing(Worker(tmp_path, 1, book(1), archive=url)) as worker:
@@ -240,6 +240,7 @@ def test_a_process_writes_and_exits_while_all_requests_hang(tmp_path: Path, url:
         assert worker.process.wait(DEADLINE) == 0
 
 
+@only_moto
 def test_a_restored_cluster_prunes_only_its_own_objects(tmp_path: Path, url: str, proxy: Proxy) -> None:
     async def until_pruned(cluster: Cluster) -> None:
         await add(cluster, 2)

@@ -1,4 +1,4 @@
-"""The parts of demo and bench that need no cluster: the load, the figures and the table of nodes."""
+"""The parts of demo and bench that need no processes."""
 
 from __future__ import annotations
 
@@ -6,18 +6,22 @@ import asyncio
 import socket
 import time
 from collections.abc import Sequence
+from contextlib import nullcontext
+from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from rich.console import Console
 
 import paxos
 from kv_fakes import FakeStatus
+from paxos.cli import demo, main
 from paxos.cli.bench import BenchFailed, summarise
 from paxos.cli.bench_load import TIMED, LoadOptions, percentile, run_load
-from paxos.cli.demo import Demo, DemoOptions, nodes_table
 from paxos.cli.processes import free_ports
 
 
@@ -126,8 +130,8 @@ def test_all_clients_count_but_few_read_the_clock(monkeypatch: pytest.MonkeyPatc
 
     async def main() -> None:
         options = LoadOptions(clients=3 * TIMED, value_size=1, batch=1, seconds=0.01, warmup=0)
-        with monkeypatch.context() as patch:
-            patch.setattr(time, "perf_counter", clock)
+        with monkeypatch.context() as patched:
+            patched.setattr(time, "perf_counter", clock)
             result = await run_load(node, options, opened=AsyncMock(side_effect=note), closed=note)
         assert result.values == calls[1] - calls[0]
         assert len(readers - {asyncio.current_task()}) == TIMED
@@ -168,19 +172,95 @@ def test_refused_calls_are_counted_and_repeated() -> None:
     assert 0 < result.values <= 10, "the first call may have ended before the window opened"
 
 
-def test_the_demo_notices_a_missing_and_a_repeated_order(tmp_path: Path) -> None:
-    demo = Demo(DemoOptions(as_json=True, keep=False, seconds=1, writers=1, data=None), tmp_path)
-    demo.load.acknowledged = ["a", "b", "c", "d"]
-    demo._watching[0] = AsyncMock(**{"read.return_value": [0, 1, 2, 0]})
-    asyncio.run(demo._read_back())
-    assert (demo.report.missing, demo.report.repeated) == (2, 1)
+STORY = """class Shop*# node.toml*  0.0 s  starting three nodes: *
+  0.2 s  node 2 is leader; 4 clients call *
+  0.? s  killed the leader, node 2, after 2? writes
+  1.? s  writes continue after 0.400 s
+  1.[6-9] s  node 3 is leader; restarting node 2
+  ?.? s  node 2 has caught up with 1,0?? instances after 0.2?? s
+  2.[3-9] s  reading {all} acknowledged writes back at node 2
+*acknowledged writes: {all}: all were applied exactly once
+chain checksums over 1,0{all} instances on three nodes: equal (9, 9, 9)
+no writes for 0.400 s after the leader was killed
+passed in 2.? s"""
+
+
+class Staged:
+    """A process of the demo, and a client of it. A start takes 0.2 s, a write 0.1 s, and an election 0.4 s."""
+
+    def __init__(self, stage: SimpleNamespace, file: Path, node: int) -> None:
+        self.stage, self.address, self.process = stage, node, SimpleNamespace(pid=70 + node)
+        self.close, self.tail, stage.nodes[node] = AsyncMock(), lambda: "its last words", self
+
+    def start(self, detached: bool) -> None:
+        self.running, self.ready = self.stage.fault != "ends", self.stage.now() + 0.2
+
+    def kill(self) -> None:
+        self.running, self.stage.leader, self.stage.elected = False, 3, self.stage.now() + 0.4
+
+    async def status(self, timeout: float) -> object:
+        assert self.running or self.stage.fault == "ends"
+        if self.stage.now() < self.ready:
+            raise paxos.NotAvailable("starts")
+        leader = self.address if self.stage.fault == "split" else self.stage.leader
+        checksum = self.address if self.stage.fault == "differ" else 9
+        counts = dict.fromkeys(("chosen", "applied", "commits", "log_writes"), 1000 + len(self.stage.orders))
+        return SimpleNamespace(role="", leader_id=leader, checksum=checksum, **counts)
+
+    async def execute(self, name: str, timeout: float) -> None:
+        await asyncio.sleep(max(0.1, self.stage.elected - self.stage.now()))
+        self.stage.orders.append(name)
+
+    async def read(self, names: list[str], timeout: float) -> list[int]:
+        return [{"loses": 0, "repeats": 2}.get(self.stage.fault, self.stage.orders.count(name)) for name in names]
+
+
+@pytest.mark.parametrize(
+    ("fault", "words", "told"),
+    [
+        ("", "", STORY),
+        ("", "--json", '{"ok": true, *"killed_node": 2, "new_leader": 3, *"writes_per_s": [34]?, *"seconds": 2.?}'),
+        ("", "--keep", "*passed*Try: paxos status --at 1\nto stop them: kill 71 72 73; then remove /*"),
+        ("", "--keep --json", '{*"seconds": 2.?, "nodes": {"1": {"address": 1, "pid": 71}, *}}, "directory": "/*"}'),
+        ("loses", "--keep", "*writes: {all}: {all} MISSING, 0 REPEATED*FAILED*a write is missing*-demo-????????"),
+        ("repeats", "", "*: 0 MISSING, {all} REPEATED*equal*FAILED*"),
+        ("differ", "", "*exactly once*DIFFERENT (1, 2, 3)*FAILED*the nodes differ*"),
+        ("split", "", "*ID\npaxos demo: not within 1 s: a leader is elected *{1: 1, 2: 2, 3: 3}*"),
+        ("ends", "--keep --json", '{"ok": false, *0.0, "error": "node 1 has ended: its last words", "directory": *'),
+    ],
+)
+def test_the_demo_tells_what_has_happened(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any, sim_cluster: Any, fault: str, words: str, told: str
+) -> None:
+    def connect(at: Any, timeout: float) -> object:
+        return nullcontext(stage.nodes[at[0]]) if isinstance(at, list) else asyncio.sleep(0, stage.nodes[at])
+
+    clock = sim_cluster(demo.Shop, nodes=1)
+    stage = SimpleNamespace(now=clock.loop.time, fault=fault, nodes={}, orders=[], leader=2, elected=0)
+    parts = {
+        "NodeProcess": partial(Staged, stage),
+        "time": SimpleNamespace(monotonic=stage.now),
+        "_READ": 7,
+        "_STEP": 1,
+    }
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    monkeypatch.setattr(demo, "Shop", SimpleNamespace(order=str, counts=list, __wrapped__=demo.Shop))
+    monkeypatch.setattr(paxos, "connect", connect)
+    monkeypatch.setattr(asyncio, "run", clock.run)
+    with patch.multiple(demo, cancel_on_sigterm=lambda: None, nodes_table=lambda status: "", **parts):
+        assert main(["demo", "--seconds", "0.5", "--writers", "4", *words.split()]) == bool(fault)
+    out = "".join(capsys.readouterr())
+    assert fnmatchcase(out, told.replace("{all}", str(len(stage.orders))) + "\n"), out
+    assert {node.running for node in stage.nodes.values()} == {"keep" in words and not fault}
+    assert {node.close.await_count for node in stage.nodes.values()} == {1}
+    assert any(tmp_path.glob("paxos-demo-*")) == bool(fault or "keep" in words)
 
 
 def test_the_table_of_the_demo_shows_which_nodes_are_up() -> None:
     fields = SimpleNamespace(role="leader", leader_id=2, chosen=1234, applied=1233, commits=9876, log_writes=987)
     console = Console(width=100)
     with console.capture() as capture:
-        console.print(nodes_table({2: fields}))
+        console.print(demo.nodes_table({2: fields}))
     rows = [line.replace("│", " ").split() for line in capture.get().splitlines()]
     assert rows[3:6] == [["1", "down"], ["2", "leader", "2", "1,234", "1,233", "9,876", "987"], ["3", "down"]]
 

@@ -206,8 +206,7 @@ def test_what_a_copy_would_miss(project: Project, freeze: Freeze, old: str, new:
     assert COPIES.exists() == (not status)
 
 
-@pytest.mark.proof
-@pytest.mark.parametrize("checkout", ["HEAD", "../../old"])
+@pytest.mark.parametrize("checkout", ["HEAD", *proofs("../../old")])
 def test_a_copy_from_an_earlier_checkout(project: Project, freeze: Freeze, checkout: str) -> None:
     shutil.copytree("..", "../../old")
     for words in ("init", "add .", "-c user.name=a -c user.email=a@b -c commit.gpgsign=false commit -m first"):

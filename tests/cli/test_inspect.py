@@ -356,7 +356,6 @@ def test_the_key_value_service_and_its_rights(tmp_path: Path, tool: Tool, monkey
     asyncio.run(story())
 
 
-@pytest.mark.proof
 def test_a_log_whose_beginning_is_gone(tmp_path: Path, tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
     at = book(1)[1]
 

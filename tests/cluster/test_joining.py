@@ -75,7 +75,6 @@ def votes(node: paxos.SyncNode) -> None:
     wait_until(lambda: node.status().votes and not node.members().pending, "the node votes")
 
 
-@pytest.mark.proof
 def test_a_node_joins_and_restarts_without_the_address(site: Site) -> None:
     first = site.first()
     second = site.open(2, join=1)
@@ -222,7 +221,6 @@ def test_data_of_one_cluster_never_joins_another_one(site: Site) -> None:
     assert other.members().ids == (3,)
 
 
-@pytest.mark.proof
 def test_the_directory_of_another_node_stays_as_it_is(site: Site) -> None:
     first = site.first()
     with site.open(2, join=1) as second:

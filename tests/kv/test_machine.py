@@ -215,26 +215,34 @@ def test_malformed_values_get_an_error_reply(value: bytes) -> None:
     assert KvStateMachine().apply(0, value) == MALFORMED
 
 
-@given(st.lists(st.binary(max_size=20), max_size=20), st.binary(max_size=20), st.binary(max_size=20))
-def test_encoded_commands_decode_to_the_same(items: list[bytes], key: bytes, value: bytes) -> None:
-    assert v.decode_many(v.encode_many(v.OP_DEL, items)) == items
-    assert v.decode_set(v.encode_set(key, value, 5)) == (5, key, value, 0)
-    assert v.decode_set(v.encode_set(key, value, v.AT, -7)) == (v.AT, key, value, -7)
-    assert v.decode_timed(v.encode_timed(v.OP_EXPIRE, key, 3, -7)) == (key, 3, -7)
+@given(*[st.integers(v.INT64_MIN, v.INT64_MAX)] * 2, st.lists(st.binary(max_size=20), min_size=2, max_size=20))
+def test_each_command_is_described_as_it_was_encoded(one: int, two: int, items: list[bytes]) -> None:
+    key, data, *rest = items
+    flush, keyed, both = v.encode_bare(v.OP_FLUSHDB), {"key": key}, {"key": key, "value": data}
+    inner = [flush, b"1", v.encode_bare(v.OP_EXEC)]
+    for name, value, arguments in (
+        ("SET", v.encode_set(key, data, v.SET_NX | v.SET_GET), both | {"nx": True, "get": True}),
+        ("SET", v.encode_set(key, data, v.AT, one), both | {"pxat": one}),
+        ("EXPIRE", v.encode_timed(v.OP_EXPIRE, key, v.EXPIRE_LT | v.AFTER, one), keyed | {"lt": True, "px": one}),
+        ("APPEND", v.encode_append(key, data), both),
+        ("INCRBY", v.encode_incrby(key, one), keyed | {"delta": one}),
+        ("GETDEL", v.encode_key(v.OP_GETDEL, key), keyed),
+        ("DEL", v.encode_many(v.OP_DEL, rest), {"keys": rest}),
+        ("MSET", v.encode_many(v.OP_MSET, [key, data, b"k", b"v", b"odd"]), {"pairs": [(key, data), (b"k", b"v")]}),
+        ("RPUSH", v.encode_many(v.OP_RPUSH, items), keyed | {"elements": [data, *rest]}),
+        ("LTRIM", v.encode_range(v.OP_LTRIM, key, one, two), keyed | {"start": one, "stop": two}),
+        ("LREM", v.encode_removal(v.OP_LREM, key, one, data), keyed | {"count": one, "element": data}),
+        ("RPOP", v.encode_removal(v.OP_RPOP, key, -1), keyed | {"count": 1}),
+        ("LPOP", v.encode_removal(v.OP_LPOP, key, 0), keyed | {"count": 0}),
+        ("MAXMEMORY", v.encode_maxmemory(abs(one), True), {"limit": abs(one), "fixed": True}),
+        ("ADDRESS", v.encode_address(7, b":"), {"node": 7, "address": b":"}),
+        ("EXEC", v.encode_exec(bytes(16), True, {key: 3}, inner), {"commands": [{"FLUSHDB": {}}]}),
+    ):
+        assert v.described(value) == (name, arguments)
+        for wrong in value[:1], b"\xff" + value[1:], value[:1] + b"\xff", value[: 0 if name == "GETDEL" else 5]:
+            with pytest.raises(v.MalformedValue):
+                v.described(wrong)
     assert v.decode_scan(v.encode_scan(1, 2, 3, key)) == (1, 2, 3, key)
-    assert v.decode_append(v.encode_append(key, value)) == (key, value)
-
-
-@given(st.integers(v.INT64_MIN, v.INT64_MAX), st.integers(v.INT64_MIN, v.INT64_MAX), st.binary(max_size=20))
-def test_encoded_numbers_decode_to_the_same(one: int, two: int, key: bytes) -> None:
-    assert v.decode_incrby(v.encode_incrby(key, one)) == (key, one)
-    assert v.decode_range(v.encode_range(v.OP_LRANGE, key, one, two)) == (key, one, two)
-    assert v.described(v.encode_range(v.OP_LTRIM, key, one, two)) == ("LTRIM", {"key": key, "start": one, "stop": two})
-    assert v.described(v.encode_removal(v.OP_LREM, key, one, b"x")) == (
-        "LREM",
-        {"key": key, "count": one, "element": b"x"},
-    )
-    assert v.described(v.encode_removal(v.OP_RPOP, key, -1)) == ("RPOP", {"key": key, "count": 1})
     assert parse_int64(b"%d" % one) == one
 
 

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from urllib.parse import parse_qsl, unquote
 
 from ports import free_port
 from process_cluster import DEADLINE, wait_until
@@ -45,9 +46,10 @@ class Proxy(ThreadingHTTPServer):
     daemon_threads = False
     request_queue_size = 64
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int | None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self.port = port
+        self.port = port  # None: the proxy answers from ``objects``
+        self.objects: dict[str, bytes] = {}
         self.fault: Callable[[str], int | str | None] = lambda method: None
         #: Is like ``fault``, and also gets the names of the headers in lower case.
         self.rule: Callable[[str, str], int | None] = lambda method, headers: None
@@ -69,10 +71,33 @@ class Proxy(ThreadingHTTPServer):
     def forward(
         self, method: str, path: str, body: bytes, headers: dict[str, str]
     ) -> tuple[int, dict[str, str], bytes]:
+        if self.port is None:
+            status, headers, body = self._answer(method, path, body, headers.get("range", ""))
+            return status, headers | {"ETag": "1", "Content-Length": str(len(body))}, body
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=DEADLINE)) as connection:
             connection.request(method, path, body, headers)
             answer = connection.getresponse()
             return answer.status, dict(answer.headers), answer.read()
+
+    def _answer(self, method: str, path: str, body: bytes, span: str) -> tuple[int, dict[str, str], bytes]:
+        name, _, query = path.partition("?")
+        name = unquote(name)
+        if query:
+            if name not in self.objects:
+                return 404, {}, b"<Code>NoSuchBucket</Code>"
+            prefix = f"{name}/{dict(parse_qsl(query)).get('prefix', '')}"
+            found = {each[len(prefix) :].split("/")[0] for each in [*self.objects] if each.startswith(prefix)}
+            rows = "".join(f"<CommonPrefixes><Prefix>{prefix}{each}/</Prefix></CommonPrefixes>" for each in found)
+            return 200, {}, f"<ListBucketResult>{rows}</ListBucketResult>".encode()
+        if method == "PUT":
+            self.objects[name] = body
+            return 200, {}, b""
+        if method == "DELETE":
+            return 404 if self.objects.pop(name, None) is None else 204, {}, b""
+        if not (data := self.objects.get(name)):
+            return 404 if data is None else 416, {}, b""
+        part = data[: int(span.removeprefix("bytes=0-")) + 1]
+        return 206, {"Content-Range": f"bytes 0-{len(part) - 1}/{len(data)}"}, part
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -15,6 +15,7 @@ from calls import Call, leader_of
 from campaign.runner import Outcome, Plan, run, schedule_of, shrink
 from campaign.workload import Probe, Registers, Workload
 from marks import nightly, proofs
+from paxos import Leader
 from paxos.checkpoints.manifest import Manifest
 from paxos.errors import ConfigError, StorageError
 from paxos.testing._sim import World
@@ -165,14 +166,18 @@ def make_registers(request: pytest.FixtureRequest) -> object:
     return make
 
 
+def write(replica: Replica, value: bytes, seconds: float) -> None:
+    call = Call(replica, value, seconds)
+    assert replica.cluster.run_until(call.done, seconds)
+    assert call.error is None
+
+
 def test_a_round_trip_longer_than_the_resend_time_still_elects_a_leader(make_registers) -> None:  # type: ignore[no-untyped-def]
     """A Prepare is sent again every 100 ms. Answers that take 140 to 280 ms must still count."""
     cluster = make_registers(5)
     cluster.world.network(delay=(70 * MS, 140 * MS))
     assert cluster.run_until(lambda: cluster.leader() is not None, 60)
-    call = Call(cluster.replicas[0], b"set:k:v:", 20)
-    assert cluster.run_until(call.done, 20)
-    assert call.error is None
+    write(cluster.replicas[0], b"set:k:v:", 20)
 
 
 def test_a_node_without_a_link_to_the_leader_gets_its_value_chosen(make_registers) -> None:  # type: ignore[no-untyped-def]
@@ -187,14 +192,10 @@ def test_a_node_without_a_link_to_the_leader_gets_its_value_chosen(make_register
     cluster.run(5)
     assert cluster.world.ballots == ballots
     assert cluster.leader() is leader
-    call = Call(cut, b"set:k:mine:", 8)
-    assert cluster.run_until(call.done, 8)
-    assert call.error is None
+    write(cut, b"set:k:mine:", 8)
     # Now the first leader is the node without a link to the leader, as soon as it has learned of the new one.
     assert cluster.run_until(lambda: leader.status().role != "leader", 2)
-    call = Call(leader, b"set:k:mine,too:", 8)
-    assert cluster.run_until(call.done, 8)
-    assert call.error is None
+    write(leader, b"set:k:mine,too:", 8)
 
 
 def test_a_cluster_works_without_a_minority_of_its_nodes(make_registers) -> None:  # type: ignore[no-untyped-def]
@@ -203,9 +204,7 @@ def test_a_cluster_works_without_a_minority_of_its_nodes(make_registers) -> None
     cluster.crash(leader)
     cluster.crash(cluster.replicas[leader.id % 5], power=True)
     assert cluster.run_until(lambda: cluster.leader() is not None, 3)
-    call = Call(next(replica for replica in cluster.replicas if replica.up), b"set:k:on we go:")
-    assert cluster.run_until(call.done, 5)
-    assert call.error is None
+    write(next(replica for replica in cluster.replicas if replica.up), b"set:k:on we go:", 5)
 
 
 def test_no_answered_value_is_lost_when_all_nodes_lose_power(make_registers) -> None:  # type: ignore[no-untyped-def]
@@ -233,9 +232,7 @@ def test_a_leader_with_a_hanging_disk_is_replaced(make_registers) -> None:  # ty
     others = [replica for replica in cluster.replicas if replica is not leader]
     Call(leader, b"set:k:stuck:")
     assert cluster.run_until(lambda: any(replica.status().role == "leader" for replica in others), 5)
-    call = Call(others[0], b"set:k:goes on:")
-    assert cluster.run_until(call.done, 5)
-    assert call.error is None
+    write(others[0], b"set:k:goes on:", 5)
 
 
 def test_a_leader_with_stuck_python_steps_down_only_above_stuck_limit(make_registers) -> None:  # type: ignore[no-untyped-def]
@@ -250,9 +247,7 @@ def test_a_leader_with_stuck_python_steps_down_only_above_stuck_limit(make_regis
     assert leader.status().role == "leader"
     cluster.run(5)
     assert leader.status().role != "leader"
-    call = Call(cluster.replicas[leader.id % 3], b"set:k:v:")
-    assert cluster.run_until(call.done, 5)
-    assert call.error is None
+    write(cluster.replicas[leader.id % 3], b"set:k:v:", 5)
 
 
 def test_a_follower_ahead_of_the_cluster_stops_when_its_proposal_is_chosen() -> None:
@@ -360,30 +355,33 @@ def test_a_spare_segment_whose_sync_failed_is_not_used() -> None:
 # ---- the checks find what they look for ----
 
 
-def test_different_results_of_replicas_are_reported_with_the_instance(make_registers) -> None:  # type: ignore[no-untyped-def]
-    class Private(Registers):
-        """Its answer depends on the node."""
-
-        def __init__(self, node: int) -> None:
-            super().__init__()
-            self.node = node
-
-        def apply_batch(self, instance, values):  # type: ignore[no-untyped-def]
-            results = super().apply_batch(instance, values)
-            return [self.node] if instance == 7 and values else results
-
-    cluster = Cluster(lambda node, before: Private(node), seed=1)
-    leader_of(cluster)
-
-    def propose() -> None:
-        for number in range(20):
-            cluster.run_until(Call(cluster.replicas[0], b"set:k:%d:" % number).done, 30)
-
-    try:
-        with pytest.raises(Diverged, match="Private: replicas differ at instance 7"):
-            propose()
-    finally:
-        cluster.close()
+def test_the_judges_of_state_machines_and_leaders_object(make_registers) -> None:  # type: ignore[no-untyped-def]
+    cluster = make_registers(1, own={3: {"priority": 0}})
+    write(leader := leader_of(cluster), b"set:k:v:", 10)
+    (machine,) = [each for each in cluster.watchers.values() if each.replica is leader]
+    last, version = machine.applied, leader.leaders[0].version
+    machine.restored(last - 1)
+    machine._pinned(print)
+    for words, judge, *arguments in (
+        (
+            f"Registers: replicas differ at instance {last}.*results",
+            cluster.compare,
+            machine,
+            last,
+            cluster.history[last][0],
+            [],
+        ),
+        ("differ.*values", cluster.compare, machine, last, [], []),
+        ("no node has applied", cluster.compare, machine, last + 2, [], []),
+        ("after instance", machine.apply_batch, last + 1, []),
+        ("into a checkpoint that ends", machine.snapshot, None),
+        ("during its snapshot", machine.restore, None),
+        ("priority=0", cluster._reigns, leader, 0, Leader(3, version + 1)),
+        ("another node has named", cluster._reigns, leader, 0, Leader(3 - leader.id, version)),
+        ("goes back", cluster._reigns, leader, 0, Leader(1, 0)),
+    ):
+        with pytest.raises((Violation, Diverged), match=words):
+            judge(*arguments)
 
 
 def test_wrong_answers_to_clients_are_found(make_registers) -> None:  # type: ignore[no-untyped-def]

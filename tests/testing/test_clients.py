@@ -78,6 +78,7 @@ def test_connections_do_not_break_after_the_faults() -> None:
         client = await cluster.connect(breaks=1)
         assert await client.propose(Counter.add("a", 1)) == 1
         assert cluster.connections.hits.total() == 1
+        assert 0 < cluster.loop.time() - cluster.connections.quiet_at < 0.5
 
     with SimCluster(Counter, seconds=1) as cluster:
         cluster.run(story(cluster))

@@ -9,10 +9,12 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
 import paxos
+from marks import proofs
 from paxos.errors import ConfigError, StateMachineFailed
 from paxos.testing import Nondeterministic, SimCluster, UnsupportedResult, check_determinism
 from paxos.testing.determinism import canonical
@@ -110,47 +112,20 @@ def test_another_process_can_import_the_factory(factory: Callable[[], Names]) ->
     check_determinism(factory, [NAMES[:2], [], NAMES[2:]], hash_seeds=(7,))
 
 
-@pytest.mark.proof
 @pytest.mark.processes
-def test_an_answer_in_set_order_is_found() -> None:
-    with pytest.raises(
-        Nondeterministic, match=r"Unordered is not deterministic: the result of value 0 differs at"
-    ) as caught:
-        check_determinism(Unordered, NAMES)
+@pytest.mark.parametrize(
+    ("machine", "hash_seeds", "instance", "index"),
+    [(Dice, (), 3, 0), (Dice, (0,), 3, 0), (Address, (), 2, 1), (Process, (5,), 0, 0),
+     *proofs((Unordered, (0, 1, 2), 2, ANY), (Silent, (0, 1, 2), 2, None))],
+)  # fmt: skip
+def test_the_first_difference_is_named(machine: type, hash_seeds: tuple[int, ...], instance: int, index: Any) -> None:
+    what = r"the state \(digest\(\)\)" if index is None else r"the result of value \d"
+    with pytest.raises(Nondeterministic, match=f"is not deterministic: {what} differs at instance") as caught:
+        check_determinism(machine, [[b"x"], [], NAMES, b"y"], hash_seeds=hash_seeds)
     error = caught.value
-    assert error.machine == "Unordered"
-    assert 1 <= error.instance < len(NAMES)
-    assert error.index == 0
+    assert (error.machine, error.instance, error.index) == (machine.__name__, instance, index)
     assert error.results[0] != error.results[1]
-    assert error.replicas[1].startswith("one with PYTHONHASHSEED=")
-
-
-@pytest.mark.proof
-@pytest.mark.processes
-def test_the_state_is_compared_after_each_instance() -> None:
-    with pytest.raises(Nondeterministic, match=r"the state \(digest\(\)\) differs at instance") as caught:
-        check_determinism(Silent, [[b"x"], [], NAMES])
-    assert caught.value.index is None
-    assert caught.value.instance == 2
-
-
-def test_differences_inside_one_process_are_found() -> None:
-    for hash_seeds in ((), (0,)):
-        with pytest.raises(Nondeterministic) as caught:
-            check_determinism(Dice, NAMES, hash_seeds=hash_seeds)
-        assert (caught.value.machine, caught.value.instance, caught.value.index) == ("Dice", 3, 0)
-    with pytest.raises(Nondeterministic) as caught:
-        check_determinism(Address, [[b"a"], [b"a", b"b", b"c"]], hash_seeds=())
-    assert (caught.value.instance, caught.value.index) == (1, 1)
-
-
-@pytest.mark.proof
-@pytest.mark.processes
-def test_differences_between_processes_are_found() -> None:
-    check_determinism(Process, NAMES, hash_seeds=())
-    with pytest.raises(Nondeterministic, match="PYTHONHASHSEED=5") as caught:
-        check_determinism(Process, NAMES, hash_seeds=(5,))
-    assert caught.value.instance == 0
+    assert any(f"PYTHONHASHSEED={seed}" in str(error) for seed in hash_seeds) == (machine not in (Dice, Address))
 
 
 @pytest.mark.proof
@@ -204,7 +179,7 @@ def test_the_history_of_a_simulation_can_be_checked(sim_cluster: Callable[..., S
 
 
 def test_wrong_arguments_of_check_determinism_are_refused() -> None:
-    class Local(Names):
+    class Local(Process):
         pass
 
     misuse: list[tuple[Any, Any, tuple[Any, ...], str]] = [

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import runpy
 from collections import Counter
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from msgspec import msgpack
 from typing_extensions import override
 
 import paxos
+from paxos.system.folders import Folders
 from paxos.testing import Nondeterministic, SimCluster, SimulationFailed, check_determinism, simulate
 from sources import TOP
 from support.alarm_causes import causes
@@ -228,3 +232,10 @@ def test_damage_that_a_read_and_a_snapshot_find_is_repaired_once() -> None:
 
     with SimCluster(Rotten, nodes=1) as cluster:
         cluster.run(story())
+
+
+@pytest.mark.parametrize(("code", "room"), [(errno.ENOSPC, False), (errno.EDQUOT, False), (errno.EIO, True), (0, True)])
+def test_only_a_full_disk_has_no_room(tmp_path: Path, code: int, room: bool) -> None:
+    with patch.object(Path, "write_bytes", side_effect=OSError(code, "")) if code else nullcontext():
+        assert Folders(tmp_path).has_room(tmp_path / "state") == room
+    assert not any(tmp_path.iterdir())

@@ -24,7 +24,6 @@ from paxos.testing import (
     Violation,
     simulate,
 )
-from paxos.testing.settings import Settings, current
 from user_machines import Counter, clients
 
 TOP = Path(__file__).resolve().parent.parent.parent
@@ -155,21 +154,8 @@ def test_a_broken_invariant_is_reported() -> None:
 class Local(Counter):
     """Its answers depend on state outside the replica."""
 
-    made = 0
-
-    def __init__(self) -> None:
-        super().__init__()
-        Local.made += 1
-        self.number = Local.made
-
     def apply(self, instance: int, value: bytes) -> int:
-        return super().apply(instance, value) + (self.number % 3 == 0)
-
-
-def test_replicas_with_different_answers_are_found() -> None:
-    with pytest.raises(SimulationFailed, match="Diverged: Local: replicas differ at instance") as caught:
-        simulate(Local, seeds=3, faults="none")(clients)()
-    assert isinstance(caught.value.__cause__, Diverged)
+        return super().apply(instance, value) + id(self)
 
 
 class Shared(paxos.StateMachine):
@@ -182,31 +168,39 @@ class Shared(paxos.StateMachine):
         return len(self.totals)
 
 
-def test_state_that_replicas_share_is_found() -> None:
-    with pytest.raises(SimulationFailed, match="Diverged: Shared"):
-        simulate(Shared, seeds=3, faults="none")(clients)()
-
-
 class Silent(Local):
     """The same mistake, but the answers do not show it."""
 
     def apply(self, instance: int, value: bytes) -> int:
-        self.total += self.number % 3 == 0
+        self.total += id(self)
         return 0
 
 
-def test_replicas_with_different_final_states_are_found() -> None:
-    with pytest.raises(SimulationFailed, match=r"Diverged: Silent: .*digest \d+ on node"):
-        simulate(Silent, seeds=3, faults="none", seconds=2)(clients)()
+class Raises(Counter):
+    def apply(self, instance: int, value: bytes) -> int:
+        raise KeyError("no such account")
 
 
-def test_an_exception_of_a_state_machine_is_reported() -> None:
-    class Raises(Counter):
-        def apply(self, instance: int, value: bytes) -> int:
-            raise KeyError("no such account")
+@pytest.mark.parametrize(
+    ("machine", "voters", "told"),
+    [
+        (Local, None, "Diverged: Local: replicas differ at instance"),
+        (Local, [1, 2, 3], "Local of group 1: replicas differ"),
+        (Shared, None, "Diverged: Shared"),
+        (Silent, None, r"Diverged: Silent: .*digest \d+ on node"),
+        (Silent, [1, 2], "Silent of group 'shop': replicas differ"),
+        (Raises, None, "the state machine of node [123] raised: KeyError"),
+    ],
+)
+def test_a_wrong_state_machine_is_found_in_any_group(machine: type, voters: list[int] | None, told: str) -> None:
+    @simulate(None if voters else machine, kinds={"k": machine}, seeds=1, faults="none", seconds=0)
+    async def story(cluster: SimCluster) -> None:
+        group = await cluster.node(1).create_group("shop", kind="k", voters=voters) if voters else cluster
+        await group.propose(b"1")
 
-    with pytest.raises(SimulationFailed, match=r"the state machine of node [123] raised: KeyError"):
-        simulate(Raises, seeds=1)(clients)()
+    with pytest.raises(SimulationFailed, match=told) as caught:
+        story()
+    assert isinstance(caught.value.__cause__, Diverged) or machine is Raises
 
 
 def test_a_failure_that_does_not_repeat_is_reported_as_such() -> None:
@@ -238,26 +232,6 @@ def test_a_test_that_chooses_no_value_fails() -> None:
 
     with pytest.raises(NothingChosen, match="idle: no value was chosen"):
         idle()
-
-
-@pytest.mark.proof
-def test_a_failed_run_writes_a_timeline(monkeypatch: pytest.MonkeyPatch) -> None:
-    written: list[tuple[str, int, int]] = []
-    monkeypatch.setattr(
-        "paxos.testing.simulation.write_trace",
-        lambda path, cluster, faults: written.append((path, len(cluster.world.timeline()), faults.hits.total())),
-    )
-    pays_twice = planted()
-    token = current.set(Settings(trace="trace.json"))
-    try:
-        with pytest.raises(SimulationFailed) as caught:
-            pays_twice()
-    finally:
-        current.reset(token)
-    ((path, _, hits),) = written
-    assert path == "trace.json"
-    assert hits >= len(caught.value.keep), "a link that flaps is cut more than once"
-    assert written[0][1] > 100
 
 
 def test_a_test_body_that_hangs_fails() -> None:
@@ -342,37 +316,6 @@ def test_the_simulator_is_imported_only_on_demand() -> None:
     subprocess.run([sys.executable, "-c", code], check=True, env={**os.environ, "PYTHONPATH": str(TOP)})
     with pytest.raises(AttributeError, match="no attribute 'nonsense'"):
         paxos.testing.nonsense  # noqa: B018
-
-
-def test_a_simulation_finds_replicas_of_a_tenant_that_differ() -> None:
-    class Private(paxos.StateMachine):
-        def apply(self, instance: int, value: bytes) -> int:
-            return id(self)
-
-    @simulate(kinds={"private": Private}, seeds=1, faults="none")
-    async def story(cluster: SimCluster) -> None:
-        shop = await cluster.node(1).create_group("shop", kind="private")
-        await shop.propose(b"1")
-        await cluster.sleep(1)
-
-    with pytest.raises(SimulationFailed, match="Private of group 1: replicas differ"):
-        story()
-
-
-def test_a_simulation_finds_states_of_a_tenant_that_differ() -> None:
-    class Silent(paxos.StateMachine):
-        def apply(self, instance: int, value: bytes) -> None:
-            self.mark = id(self)
-
-        def digest(self) -> int:
-            return getattr(self, "mark", 0)
-
-    @simulate(kinds={"silent": Silent}, seeds=1, faults="none", seconds=0)
-    async def story(cluster: SimCluster) -> None:
-        await (await cluster.node(1).create_group("shop", kind="silent", voters=[1, 2])).propose(b"1")
-
-    with pytest.raises(SimulationFailed, match="Silent of group 'shop': replicas differ"):
-        story()
 
 
 def test_a_test_sees_the_state_and_the_values_of_a_tenant() -> None:
