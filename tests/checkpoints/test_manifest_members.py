@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import Any
 
 from msgspec.structs import replace
@@ -21,8 +22,7 @@ def machine(node: int, before: Any) -> Registers:
 def test_a_checkpoint_waits_until_its_membership_is_correct() -> None:
     """Otherwise a node that installs it has no vote until it has learned later instances, and all nodes that know them
     may be gone."""
-    cluster = Cluster(machine, nodes=3, seed=1)
-    try:
+    with closing(Cluster(machine, nodes=3, seed=1)) as cluster:
         leader = leader_of(cluster)
         other = next(replica for replica in cluster.replicas if replica is not leader)
         for number in range(3):
@@ -56,5 +56,3 @@ def test_a_checkpoint_waits_until_its_membership_is_correct() -> None:
         assert cluster.run_until(lambda: bool(made), 10)
         assert made[0] is not None
         assert true_from(made[0].membership) <= made[0].instance
-    finally:
-        cluster.close()

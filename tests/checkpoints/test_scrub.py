@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import struct
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, patch
@@ -242,8 +243,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
     was only in the checkpoint of the third node. One read of it failed. The node removed the checkpoint to make
     another, and the power failed ``calls`` disk calls later."""
     life = Life()
-    cluster = life.cluster
-    try:
+    with closing(life.cluster) as cluster:
         life.idle()
         keeps = leader_of(cluster)
         away, lost = (replica for replica in cluster.replicas if replica is not keeps)
@@ -282,14 +282,11 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
         assert lost.start()
         cluster.world.heal()
         assert cluster.run_until(lambda: all(map(cluster.world.votes, range(3))) and cluster.level(), 30)
-    finally:
-        cluster.close()
 
 
 def test_a_damaged_checkpoint_stays_until_it_is_replaced() -> None:
     life = Life()
-    cluster = life.cluster
-    try:
+    with closing(life.cluster) as cluster:
         life.idle()
         group = leader_of(cluster).group
         assert group is not None
@@ -305,8 +302,6 @@ def test_a_damaged_checkpoint_stays_until_it_is_replaced() -> None:
         manager.make(lambda manifest, error: None)
         assert cluster.run_until(lambda: kept.isdisjoint(store.files.names()), 10)
         assert manager.newest >= made
-    finally:
-        cluster.close()
 
 
 # ---- real nodes ----

@@ -35,8 +35,9 @@ def run(
     from process_cluster import Cluster
 
     base = tmp_path_factory.mktemp("traced") / "cluster"
-    cluster = Cluster(base, library=shim_library, trace=True, undo=False, direct=request.param)
-    try:
+    with contextlib.closing(
+        Cluster(base, library=shim_library, trace=True, undo=False, direct=request.param)
+    ) as cluster:
         cluster.start()
         leader = cluster.wait_ready()
         with contextlib.closing(leader.client()) as client:
@@ -47,8 +48,6 @@ def run(
         survivor = cluster.wait_ready()
         with contextlib.closing(survivor.client()) as client:
             assert client.set("after", "token-after")
-    finally:
-        cluster.close()
     return {node.id: shim.read_trace(node.trace, node.pids[0]) for node in cluster}, leader.id
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -98,13 +98,10 @@ class Trio:
 
 @contextmanager
 def trio(base: Path, **options: Any) -> Iterator[Trio]:
-    made = Trio(base, **options)
-    try:
+    with closing(Trio(base, **options)) as made:
         for worker in made.workers.values():
             worker.call("ready", 60)
         yield made
-    finally:
-        made.close()
 
 
 def check_full_disk(nodes: Trio, full: int, fill: Callable[[], None], free: Callable[[], None], restart: bool) -> None:

@@ -16,19 +16,7 @@ from paxos.node.figures import take_snapshot
 from paxos.system.parts import PartTable
 from paxos.system.records import JoinParts
 from paxos.testing import SimCluster
-
-
-class Account(paxos.Replicated):
-    total: int = 0
-
-    @paxos.command
-    def add(self, amount: int) -> int:
-        self.total += amount
-        return self.total
-
-    @paxos.query
-    def get(self) -> int:
-        return self.total
+from user_machines import Account
 
 
 class Sim(SimCluster):

@@ -222,8 +222,7 @@ def test_nobody_reads_old_data_under_a_lease_after_a_change(
     change: Callable[[Reign], None], when: Callable[[Reign, Callable[[Reign], None]], None], restarts: bool
 ) -> None:
     r = Reign()
-    cluster = r.cluster
-    try:
+    with contextlib.closing(r.cluster) as cluster:
         when(r, change)
         first = leader_of(cluster)
         others = [each for each in cluster.replicas if each is not first]
@@ -242,5 +241,3 @@ def test_nobody_reads_old_data_under_a_lease_after_a_change(
         cluster.run(LEASE)
         cluster.world.heal()
         r.until(r.held)
-    finally:
-        cluster.close()

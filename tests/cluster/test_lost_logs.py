@@ -7,6 +7,7 @@ import errno
 import shutil
 import struct
 from collections.abc import Collection
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock, Mock
@@ -366,8 +367,7 @@ def test_a_disk_lost_before_the_formation_only_delays_it() -> None:
 @pytest.mark.parametrize("seed", [0, 1])
 def test_a_joining_node_names_no_cluster_before_its_log_does(seed: int) -> None:
     """After a pause, the node gets the WELCOME and connects to another node in the same round. The judge watches it."""
-    cluster = Cluster(lambda node, before: Journal(), nodes=3, seed=seed)
-    try:
+    with closing(Cluster(lambda node, before: Journal(), nodes=3, seed=seed)) as cluster:
         assert cluster.run_until(lambda: cluster.leader() is not None, 10)
         cluster.run(0.5)
         node, other, _ = cluster.replicas
@@ -381,8 +381,6 @@ def test_a_joining_node_names_no_cluster_before_its_log_does(seed: int) -> None:
             cluster.world.pause(node.index, 1_000_000_000)
             cluster.world.heal()
             assert cluster.run_until(lambda: cluster.world.votes(node.index), 20)
-    finally:
-        cluster.close()
 
 
 @pytest.mark.parametrize(

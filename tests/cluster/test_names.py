@@ -22,19 +22,7 @@ from paxos.system.records import BeginDrop, CreateGroup, DropGroup, KnownKinds
 from paxos.tasks.completion import Completion
 from paxos.testing import SimCluster
 from ports import free_ports
-
-
-class Account(paxos.Replicated):
-    total: int = 0
-
-    @paxos.command
-    def add(self, amount: int) -> int:
-        self.total += amount
-        return self.total
-
-    @paxos.query
-    def get(self) -> int:
-        return self.total
+from user_machines import Account
 
 
 class ThreadAccount(Account):

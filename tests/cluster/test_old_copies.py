@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import shutil
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from pathlib import Path
 from random import Random
 
@@ -13,6 +14,7 @@ from proof._known_starts import KnownStarts
 
 import frames
 from calls import ask, change, finish, leader_of
+from campaign.callback import Callback
 from campaign.runner import Plan, run
 from campaign.workload import Registers
 from engines import Engines
@@ -21,30 +23,12 @@ from paxos.config import parse_address
 from paxos.log._segments import LogStore
 from paxos.members.member_table import ChangeKind, MembershipChange
 from paxos.testing.cluster import MS, Cluster, Replica
-
-
-class Done:
-    """A completion that only remembers whether the proposal was executed."""
-
-    def __init__(self) -> None:
-        self.over = False
-
-    def done(self) -> bool:
-        return self.over
-
-    def set_result(self, result: object, /) -> None:
-        self.over = True
-
-    def set_exception(self, error: BaseException, /) -> None:
-        raise error
+from virtual_time import raise_it
 
 
 def write(cluster: Cluster, word: bytes) -> None:
-    done = Done()
-    assert cluster.run_until(lambda: cluster.leader() is not None, 10)
-    leader = cluster.leader()
-    assert leader is not None
-    leader.submit(done, b"set:k:" + word + b":")
+    done = Callback(failed=raise_it)
+    leader_of(cluster).submit(done, b"set:k:" + word + b":")
     assert cluster.run_until(done.done, 10)
 
 
@@ -160,8 +144,7 @@ def test_what_others_know_survives_their_restart(cluster: Cluster, alarms: list[
 
 
 def test_a_copied_directory_is_found_among_real_nodes(tmp_path: Path) -> None:
-    c = Engines(tmp_path)
-    try:
+    with Engines(tmp_path) as c:
         c.start()
         c.propose(c.wait_leader(), b"v")
         c.wait_level()
@@ -179,8 +162,6 @@ def test_a_copied_directory_is_found_among_real_nodes(tmp_path: Path) -> None:
         c.until(lambda: bool(c.running[old].group(0).status().votes))
         c.wait_level()
         assert c.values(old) == [b"v", b"w"]
-    finally:
-        c.stop()
 
 
 def test_a_starting_copy_waits_until_far_nodes_have_connected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -207,8 +188,7 @@ def test_a_starting_copy_waits_until_far_nodes_have_connected(tmp_path: Path, mo
 
 
 def test_a_copy_that_runs_beside_its_node_changes_nothing(tmp_path: Path) -> None:
-    c = Engines(tmp_path)
-    try:
+    with Engines(tmp_path) as c:
         c.start()
         c.propose(c.wait_leader(), b"v")
         c.wait_level()
@@ -228,15 +208,12 @@ def test_a_copy_that_runs_beside_its_node_changes_nothing(tmp_path: Path) -> Non
             assert copy.values(leader) in ([], [b"v"]), "the copy learns nothing and decides nothing"
         finally:
             copy.stop()
-    finally:
-        c.stop()
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_values_that_copies_choose_do_not_reach_their_cluster(seed: int) -> None:
     """Two copies know each other's addresses and are a majority, while only one member runs. The judge watches it."""
-    cluster = Cluster(lambda node, before: Registers(), nodes=3, seed=seed)
-    try:
+    with closing(Cluster(lambda node, before: Registers(), nodes=3, seed=seed)) as cluster:
         write(cluster, b"first")
         cluster.run(0.5)
         assert cluster.clone([1, 3], together=True)
@@ -245,7 +222,7 @@ def test_values_that_copies_choose_do_not_reach_their_cluster(seed: int) -> None
         copies = list(cluster.copies.values())
         assert cluster.run_until(lambda: any(copy.status().role == "leader" for copy in copies), 20)
         leader = next(copy for copy in copies if copy.status().role == "leader")
-        done = Done()
+        done = Callback(failed=raise_it)
         leader.submit(done, b"set:k:theirs:")
         assert cluster.run_until(done.done, 10)
         cluster.run(1)
@@ -253,8 +230,6 @@ def test_values_that_copies_choose_do_not_reach_their_cluster(seed: int) -> None
             assert cluster.replicas[node - 1].start()
         write(cluster, b"second")
         assert cluster.run_until(lambda: cluster.level(cluster.replicas[:3]), 20)
-    finally:
-        cluster.close()
 
 
 def test_copies_of_a_member_that_is_new_to_the_cluster_are_ignored() -> None:
@@ -321,7 +296,7 @@ def test_a_copy_without_a_cluster_takes_no_connections_of_its_node(cluster: Clus
     assert cluster.run_until(lambda: cluster.world.votes(node.index) and cluster.level(), 20)
     cluster.run(1.0)
     for _ in range(20):
-        done = Done()
+        done = Callback(failed=raise_it)
         node.submit(done, b"set:k:v:")
         assert cluster.run_until(done.done, 0.01)
         cluster.run(0.05)
@@ -370,7 +345,7 @@ def test_members_that_copies_have_chosen_are_not_believed(cut_off: bool) -> None
     one, two, *others = cluster.replicas
 
     def change(replicas: Iterable[Replica], kind: ChangeKind, node: int) -> None:
-        done = Done()
+        done = Callback(failed=raise_it)
         assert cluster.run_until(lambda: any(r.up and r.status().role == "leader" for r in replicas), 20)
         leader = next(r for r in replicas if r.up and r.status().role == "leader")
         assert leader.group is not None
@@ -417,7 +392,7 @@ def test_a_node_that_was_cut_off_finds_members_that_it_does_not_know(priority: i
     one, others = cluster.replicas[0], cluster.replicas[1:]
 
     def change(kind: ChangeKind, node: int) -> None:
-        done = Done()
+        done = Callback(failed=raise_it)
         assert cluster.run_until(lambda: any(r.up and r.status().role == "leader" for r in others), 20)
         leader = next(r for r in others if r.up and r.status().role == "leader")
         assert leader.group is not None
@@ -486,8 +461,8 @@ def test_an_only_voter_starts_although_a_removed_node_knows_its_newest_change() 
     def version(replica: Replica) -> int:
         return int(replica.status().membership_version)
 
-    def change(kind: ChangeKind, node: int) -> Done:
-        done = Done()
+    def change(kind: ChangeKind, node: int) -> Callback:
+        done = Callback(failed=raise_it)
         change = MembershipChange.checked(kind, node, 0, f"node{node}:7101" if kind is ChangeKind.ADD else "")
         one.runtime.cluster.changes.request(done, change, 20)  # type: ignore[union-attr]
         return done

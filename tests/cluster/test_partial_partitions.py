@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from contextlib import closing
 from itertools import pairwise
 
 import pytest
@@ -136,8 +137,7 @@ CUTS = [
 @pytest.mark.parametrize("cut", CUTS, ids=lambda cut: str(cut.__name__))
 def test_progress_resumes_within_four_election_timeouts_and_elections_stop(cut: Cut, nodes: int, seed: int) -> None:
     run = Run(nodes, seed)
-    cluster = run.cluster
-    try:
+    with closing(run.cluster) as cluster:
         begun = cluster.now
         cut(cluster, run.leader, run.others)
         cluster.run(5.0)
@@ -148,16 +148,13 @@ def test_progress_resumes_within_four_election_timeouts_and_elections_stop(cut: 
         assert run.elections() == elections, "elections go on"
         late = [at for at, _ in run.answered if at > begun + 5 * SECOND]
         assert max(b - a for a, b in pairwise(late)) <= ELECTION_TIMEOUT
-    finally:
-        cluster.close()
 
 
 @pytest.mark.parametrize("lease", [0, 2 * SECOND])
 def test_all_nodes_are_served_when_one_link_to_the_leader_fails(lease: int) -> None:
     """Rule 6: one of five nodes reaches a majority, but not the leader, which may hold a lease."""
     run = Run(5, 1)
-    cluster = run.cluster
-    try:
+    with closing(run.cluster) as cluster:
         assert run.leader.handle is not None
         run.leader.handle.group(0).set_lease(lease)
         cluster.run(1.0)
@@ -169,8 +166,6 @@ def test_all_nodes_are_served_when_one_link_to_the_leader_fails(lease: int) -> N
         served = Counter(node for at, node in run.answered if at > begun)
         assert min(served[replica.id] for replica in cluster.replicas) >= 190, "of two hundred at each node"
         assert run.elections() == elections
-    finally:
-        cluster.close()
 
 
 @pytest.mark.parametrize("cut", [quorum_loss, chained], ids=lambda cut: str(cut.__name__))
@@ -178,8 +173,7 @@ def test_the_leadership_moves_to_the_node_that_reaches_all(cut: Cut) -> None:
     """Of three nodes in a row the middle one reaches both others. The leader hands over to it, so no further elections
     follow."""
     run = Run(3, 1)
-    cluster = run.cluster
-    try:
+    with closing(run.cluster) as cluster:
         before = run.elections()
         cut(cluster, run.leader, run.others)
         cluster.run(5.0)
@@ -189,5 +183,3 @@ def test_the_leadership_moves_to_the_node_that_reaches_all(cut: Cut) -> None:
         assert middle is not None
         assert middle is not run.leader
         assert min(served[replica.id] for replica in cluster.replicas) >= 90, "of a hundred at each node"
-    finally:
-        cluster.close()

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from proof._memory_disk import MemoryDisk
 
 import paxos
+from campaign.callback import Callback
 from campaign.workload import Registers
 from diverging import RIGHT, Net, wrong_from
 from nodes import Cluster as RealCluster
@@ -19,6 +21,7 @@ from paxos.group.voters import Voters
 from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
 from paxos.testing.cluster import Cluster
 from proof.wrongwriter import substitute
+from virtual_time import raise_it
 
 
 @pytest.mark.parametrize(
@@ -264,25 +267,11 @@ def test_a_log_with_a_wrong_value_is_found_and_set_aside(
 def test_a_simulated_node_with_a_wrong_log_stops_and_recovers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    cluster = Cluster(lambda node, before: Registers(), seed=3, segment_size=1 << 20)
-    try:
+    with closing(Cluster(lambda node, before: Registers(), seed=3, segment_size=1 << 20)) as cluster:
         assert cluster.run_until(lambda: cluster.leader() is not None, 10)
 
-        class Done:
-            def __init__(self) -> None:
-                self.over = False
-
-            def done(self) -> bool:
-                return self.over
-
-            def set_result(self, result: object, /) -> None:
-                self.over = True
-
-            def set_exception(self, error: BaseException, /) -> None:
-                raise error
-
         def write(word: bytes) -> None:
-            done, leader = Done(), cluster.leader()
+            done, leader = Callback(failed=raise_it), cluster.leader()
             assert leader is not None
             leader.submit(done, b"set:k:" + word + b":")
             assert cluster.run_until(done.done, 10)
@@ -326,5 +315,3 @@ def test_a_simulated_node_with_a_wrong_log_stops_and_recovers(
         assert "not those of the majority" in str(wrong.status().damage)
         assert cluster.world.incarnation(wrong.index) != incarnation
         assert cluster.run_until(lambda: cluster.world.votes(wrong.index) and cluster.level(), 30)
-    finally:
-        cluster.close()

@@ -607,8 +607,7 @@ def test_a_confirmed_read_reveals_a_state_machine_that_is_ahead(index: int, ahea
 def test_a_read_needs_one_round_trip_even_on_slow_links(at_the_leader: bool) -> None:
     """The round trip takes longer than the time after which a question is repeated. The repetition must not void the
     answers."""
-    cluster = SimulatedCluster(lambda node, before: Registers(), seed=1)
-    try:
+    with contextlib.closing(SimulatedCluster(lambda node, before: Registers(), seed=1)) as cluster:
         assert cluster.run_until(
             lambda: all(r.group is not None and r.group.leadership.settled for r in cluster.replicas), 20
         )
@@ -623,8 +622,6 @@ def test_a_read_needs_one_round_trip_even_on_slow_links(at_the_leader: bool) -> 
         assert cluster.run_until(call.done, 5)
         assert call.error is None
         assert cluster.now - begun < (1 if at_the_leader else 2) * 2 * 60 * MS + 40 * MS
-    finally:
-        cluster.close()
 
 
 # ---- many reads ----

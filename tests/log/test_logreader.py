@@ -108,8 +108,7 @@ def log(tmp_path: Path) -> Iterator[Log]:
 
 
 def test_a_reader_finds_all_values_of_running_nodes(tmp_path: Path) -> None:
-    engines = Engines(tmp_path, segment_size=2 << 20, max_value=1 << 18)
-    try:
+    with Engines(tmp_path, segment_size=2 << 20, max_value=1 << 18) as engines:
         engines.start()
         leader = engines.wait_leader()
         dice = random.Random(1)
@@ -133,14 +132,11 @@ def test_a_reader_finds_all_values_of_running_nodes(tmp_path: Path) -> None:
 
                     engines.until(at_the_end)
                 assert found == [entry for entry in engines.chosen(node) if entry[0] >= first]
-    finally:
-        engines.stop()
 
 
 def test_a_reader_finds_values_that_the_node_fetched(tmp_path: Path) -> None:
     """A node that was down logs these values as learned."""
-    engines = Engines(tmp_path)
-    try:
+    with Engines(tmp_path) as engines:
         engines.start()
         leader = engines.wait_leader()
         away = next(node for node in engines.running if node != leader)
@@ -169,8 +165,6 @@ def test_a_reader_finds_values_that_the_node_fetched(tmp_path: Path) -> None:
 
             engines.until(at_the_end)
         assert found == engines.chosen(away)
-    finally:
-        engines.stop()
 
 
 # ---- logs written by hand ----

@@ -262,8 +262,7 @@ def test_a_dialled_node_answers_with_one_hello_and_perhaps_a_refusal(tmp_path: P
     text = b"node 2 speaks versions 3 to 4"
     answer = answering(versions=(3, 4), more=b"of a later release", version=4)
     refusal = frame(REFUSE, struct.pack("<II", 6, len(text)) + text + b", and more of a later release", version=4)
-    c = Engines(tmp_path)
-    try:
+    with Engines(tmp_path) as c:
         with socket.create_server(c.addresses[2]) as listening:
             listening.settimeout(PATIENCE)
             c.start(1)
@@ -281,14 +280,11 @@ def test_a_dialled_node_answers_with_one_hello_and_perhaps_a_refusal(tmp_path: P
         c.until(lambda: "node 2 refused this node: node 2 speaks versions 3 to 4" in c.logs(1))
         assert "later release" not in c.logs(1)
         assert sum(c.running[1].group(0).status().frames_refused.values()) == 1
-    finally:
-        c.stop()
 
 
 def test_a_node_that_receives_its_own_hello_as_the_answer_ends_the_connection(tmp_path: Path) -> None:
     """While a peer on the same machine is down, the kernel may connect the dialling socket to itself."""
-    c = Engines(tmp_path)
-    try:
+    with Engines(tmp_path) as c:
         with socket.create_server(c.addresses[2]) as listening:
             listening.settimeout(PATIENCE)
             c.start(1)
@@ -299,16 +295,13 @@ def test_a_node_that_receives_its_own_hello_as_the_answer_ends_the_connection(tm
                 s.sendall(data)
         c.until(lambda: refused(c, "direction") == 1)
         c.until(lambda: not c.running[1].group(0).status().peers[2])
-    finally:
-        c.stop()
 
 
 def test_a_refusal_right_after_the_hello_is_logged_even_if_the_peer_sends_nothing_more(tmp_path: Path) -> None:
     text = b"node 1 is no member\nERROR a line that the peer has made up"
     answer = answering()
     refusal = frame(REFUSE, struct.pack("<II", 3, len(text)) + text)
-    c = Engines(tmp_path)
-    try:
+    with Engines(tmp_path) as c:
         with socket.create_server(c.addresses[2]) as listening:
             listening.settimeout(PATIENCE)
             c.start(1)
@@ -321,13 +314,10 @@ def test_a_refusal_right_after_the_hello_is_logged_even_if_the_peer_sends_nothin
             s.shutdown(socket.SHUT_WR)
             assert s.recv(1) == b"", "the node closes the connection"
         c.until(lambda: "node 2 refused this node: node 1 is no member?ERROR a line" in c.logs(1))
-    finally:
-        c.stop()
 
 
 def test_a_node_accepts_connections_without_free_descriptors(tmp_path: Path) -> None:
-    c = Engines(tmp_path)
-    try:
+    with Engines(tmp_path) as c:
         c.start()
         c.wait_leader()
         with no_free_descriptors() as taken:
@@ -336,13 +326,10 @@ def test_a_node_accepts_connections_without_free_descriptors(tmp_path: Path) -> 
                 s.sendall(hello(c))
                 assert s.recv(ANSWER, socket.MSG_WAITALL)[13] == HELLO
         still_works(c)
-    finally:
-        c.stop()
 
 
 def test_a_wiped_node_returns_once_its_old_incarnation_is_silent(tmp_path: Path) -> None:
-    c = Engines(tmp_path)
-    try:
+    with Engines(tmp_path) as c:
         c.start()
         c.wait_leader()
         c.propose(1, b"v")
@@ -358,13 +345,10 @@ def test_a_wiped_node_returns_once_its_old_incarnation_is_silent(tmp_path: Path)
         c.stop(2)
         c.wait_leader([1, 3])
         c.propose(3, b"x")
-    finally:
-        c.stop()
 
 
 def test_a_cluster_option_that_differs_from_the_membership_is_logged(tmp_path: Path) -> None:
-    c = Engines(tmp_path)
-    try:
+    with Engines(tmp_path) as c:
         c.start()
         c.wait_leader()
         c.stop()
@@ -372,21 +356,16 @@ def test_a_cluster_option_that_differs_from_the_membership_is_logged(tmp_path: P
         c.start(1, 2, 3)
         c.until(lambda: "the members are the nodes [1, 2, 3]" in c.logs(1))
         c.propose(c.wait_leader(), b"v")
-    finally:
-        c.stop()
 
 
 def test_empty_nodes_with_different_cluster_lists_form_no_cluster(tmp_path: Path) -> None:
-    c = Engines(tmp_path, 2)
-    try:
+    with Engines(tmp_path, 2) as c:
         c.start(1)
         c.addresses[3] = ("127.0.0.1", 1)
         c.start(2)
         c.until(lambda: c.running[1].group(0).status().frames_refused["other_config"] > 0)
         c.until(lambda: "refused this node: node 1 was given other members" in c.logs(2))
         assert not c.running[1].group(0).status().formed
-    finally:
-        c.stop()
 
 
 def _watched() -> set[int]:

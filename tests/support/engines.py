@@ -47,6 +47,12 @@ class Engines:
         for node in nodes or tuple(self.running):
             self.running.pop(node).stop()
 
+    def __enter__(self) -> Engines:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.stop()
+
     def pump(self, timeout: float = 0.02, silent: Iterable[int] = ()) -> None:
         """Waits until an engine has events, and takes them. ``silent`` engines are left alone."""
         nodes = {e.fileno(): n for n, e in self.running.items() if n not in set(silent)}

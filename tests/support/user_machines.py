@@ -21,6 +21,19 @@ class Counter(paxos.StateMachine):
         return self.total
 
 
+class Account(paxos.Replicated):
+    total: int = 0
+
+    @paxos.command
+    def add(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+    @paxos.query
+    def get(self) -> int:
+        return self.total
+
+
 async def clients(cluster: SimCluster, number: int = 3) -> None:
     """Proposes at random nodes while faults happen."""
 

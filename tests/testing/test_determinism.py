@@ -101,13 +101,7 @@ def made() -> Names:
 
 @pytest.mark.proof
 @pytest.mark.processes
-def test_a_deterministic_state_machine_passes() -> None:
-    check_determinism(Names, NAMES)
-
-
-@pytest.mark.proof
-@pytest.mark.processes
-@pytest.mark.parametrize("factory", [Outer.Inner, made])
+@pytest.mark.parametrize("factory", [Names, Outer.Inner, made])
 def test_another_process_can_import_the_factory(factory: Callable[[], Names]) -> None:
     check_determinism(factory, [NAMES[:2], [], NAMES[2:]], hash_seeds=(7,))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from contextlib import closing
 
 import pytest
 
@@ -62,8 +63,7 @@ def test_transfer_faults_do_not_change_the_rest_of_a_schedule() -> None:
 
 
 def test_a_read_under_a_lease_sends_nothing_until_the_lease_ends() -> None:
-    cluster = Cluster(lambda node, before: Registers(), seed=1)
-    try:
+    with closing(Cluster(lambda node, before: Registers(), seed=1)) as cluster:
         leased(cluster)
         leader = leader_of(cluster)
         write = Call(leader, b"set:k:1:")
@@ -116,17 +116,12 @@ def test_a_read_under_a_lease_sends_nothing_until_the_lease_ends() -> None:
         cluster.world.heal()
         assert cluster.run_until(read.done, 10)
         assert read.result[1] == b"2"  # type: ignore[index]
-    finally:
-        cluster.close()
 
 
 def test_the_first_lease_length_is_set_after_the_first_election() -> None:
-    cluster = Cluster(lambda node, before: Registers(), seed=2)
-    try:
+    with closing(Cluster(lambda node, before: Registers(), seed=2)) as cluster:
         lease = Leases(random.Random(0))
         lease.begin(cluster, 3.0)
         cluster.run(3.0)
         assert lease.chosen
         assert leader_of(cluster).status().lease_ns in [int(length * SECOND) for length in lease.lengths]
-    finally:
-        cluster.close()

@@ -51,18 +51,6 @@ def test_the_simulation_runs_real_nodes(sim_cluster: MakeSimCluster) -> None:
     cluster.run(story())
 
 
-def test_a_read_ends_when_its_node_crashes(sim_cluster: MakeSimCluster) -> None:
-    cluster = sim_cluster(Counter)
-
-    async def story() -> None:
-        waiting = cluster.node(1).read(None)
-        await cluster.crash(1)
-        with pytest.raises(NodeClosed):
-            await waiting
-
-    cluster.run(story(), limit=10)
-
-
 def test_a_crashed_node_can_be_started_again(sim_cluster: MakeSimCluster) -> None:
     cluster = sim_cluster(Counter)
 
@@ -70,10 +58,12 @@ def test_a_crashed_node_can_be_started_again(sim_cluster: MakeSimCluster) -> Non
         first = cluster.node(1)
         machine = cluster.machine(1)
         assert await first.propose(b"1") == 1
-        under_way = first.propose(b"1")
+        under_way, reading = first.propose(b"1"), first.read(None)
         await cluster.crash(1, power=True)
         with pytest.raises(OutcomeUnknown):
             await under_way
+        with pytest.raises(NodeClosed):
+            await reading
         with pytest.raises(NodeClosed):
             await first.propose(b"1")
         for ask in (cluster.node, cluster.machine):
