@@ -216,7 +216,7 @@ def test_malformed_values_get_an_error_reply(value: bytes) -> None:
 
 
 @given(*[st.integers(v.INT64_MIN, v.INT64_MAX)] * 2, st.lists(st.binary(max_size=20), min_size=2, max_size=20))
-def test_each_command_is_described_as_it_was_encoded(one: int, two: int, items: list[bytes]) -> None:
+def test_encoded_commands_decode_to_the_same(one: int, two: int, items: list[bytes]) -> None:
     key, data, *rest = items
     flush, keyed, both = v.encode_bare(v.OP_FLUSHDB), {"key": key}, {"key": key, "value": data}
     inner = [flush, b"1", v.encode_bare(v.OP_EXEC)]

@@ -111,10 +111,15 @@ def test_a_fault_acts_at_its_time_and_is_undone(case: str) -> None:
 def test_whom_each_of_five_nodes_cannot_reach(kind: str, unreachable: str) -> None:
     cluster = Mock(replicas=[Mock(index=node) for node in "12345"], **{"world.now": 0})
     cluster.cut = partial(Cluster.cut, cluster)
-    Faults(cluster)._begin(Fault(0, kind, 1, SECOND, 9))
+    (faults := Faults(cluster))._begin(Fault(0, kind, 1, SECOND, 9))
     cuts = sorted({call.args for call in cluster.world.cut.mock_calls})
     assert ["".join(b for a, b in cuts if a == node) or "-" for node in "12345"] == unreachable.split()
     assert [call.args[0] // SECOND for call in cluster.world.call_at.mock_calls] == [1] * (1 + (kind == "flap"))
+    for number in 2, 3, 4, 6:
+        faults._begin(Fault(0, kind, 1, MS, number))
+    for call, heals in zip(cluster.world.call_at.mock_calls[-4:], (0, 1, 1, 2), strict=True):
+        call.args[1]()
+        assert cluster.world.heal.call_count == heals, "the newest partition heals all, and so does an odd one"
 
 
 @pytest.mark.parametrize("kinds", [KINDS, *GROUPS.values()], ids=["all", *GROUPS])
