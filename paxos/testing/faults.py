@@ -427,7 +427,7 @@ class Faults:
         if kind == "isolate":
             cut([replica], others)
         elif kind == "minority":  # the node can reach only a minority
-            cut([replica, *others[: (len(everyone) - 1) // 2]], others[(len(everyone) - 1) // 2 :])
+            cut([replica, *others[: half - 1]], others[half - 1 :])
         elif kind == "split":
             cut([replica, *others[:half]], others[half:])
         elif kind == "one-way":

@@ -100,6 +100,7 @@ def test_a_fault_acts_at_its_time_and_is_undone(case: str) -> None:
     ("kind", "unreachable"),
     [
         ("isolate", "2345 1 1 1 1"),
+        ("minority", "245 13 245 13 13"),
         ("split", "25 134 25 25 134"),
         ("one-way", "34 - - - -"),
         ("quorum-loss", "- 345 245 235 234"),
