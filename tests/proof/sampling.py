@@ -100,7 +100,8 @@ def record(project: Path, sources: dict[str, str], workers: int) -> dict[str, Pa
                 bytecode.parent.mkdir(exist_ok=True)
                 bytecode.unlink(missing_ok=True)
                 bytecode.write_bytes(MAGIC_NUMBER + _UNCHECKED + marshal.dumps(code))
-            results = run(copy, [f"-n{workers}", "--dist=worksteal", *missing], {})
+            # To rewrite assertions, pytest would compile the package's own plugin again, without the probes.
+            results = run(copy, [f"-n{workers}", "--dist=worksteal", "--assert=plain", *missing], {})
         for file in missing:
             stored[file].write_text(json.dumps({name: each for name, each in results.items() if name.startswith(file)}))
     results = {name: each for path in stored.values() for name, each in json.loads(path.read_text()).items()}
