@@ -294,7 +294,7 @@ def history_(
 
 
 def _print(report: Report) -> None:
-    whose = "a new node" if report.node is None else f"node {report.node}"
+    whose = f"node {report.node}" if report.node else "a new node" if report.good else "an unknown node"
     if report.members is not None:
         whose += f" of {report.members}"
     if report.groups:

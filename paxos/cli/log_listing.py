@@ -126,7 +126,7 @@ def _lines(system: System, outcome: str, newest: int | None) -> Iterator[str]:
     yield f"node          {system.node}, incarnation {system.incarnation}, started {system.restart_count} times"
     yield f"log           {outcome}"
     if system.signature is None:
-        yield "formation     none: this node has not joined a cluster yet"
+        yield "formation     " + ("none: this node has not joined yet" if outcome in ("good", "torn") else "unknown")
         return
     formed = "formed" if system.formed else "not finished"
     yield f"formation     {formed}, signature {system.signature}, alpha {system.alpha}"
@@ -160,7 +160,7 @@ def _member(row: dict[str, Any]) -> str:
     told = f"node {row['node']}  {row['incarnation']}  {row['role']}"
     if row.get("address"):
         told += f" at {row['address']}"
-    if row.get("since"):
+    if row.get("since") and row["role"] not in ("learner", "observer"):
         told += f", votes count from instance {row['since']} on"
     if row.get("instead"):
         told += f", instead of node {row['instead']}"

@@ -46,8 +46,8 @@ _SAMPLES: Final = 500
 _TOO_FAST, _SLOW = 0.0001, 0.01
 #: Seconds to wait for a connection, and for a trial write.
 _CONNECT, _WRITE = 3.0, 60.0
-#: With fewer free bytes, the measurements could take the last room from a running node.
 _FAR: Final = 0.7  # seconds; the default time limits suffice for round trips of about 600 ms
+#: With fewer free bytes, the measurements could take the last room from a running node.
 _LEAST_ROOM: Final = 256 << 20
 _SEGMENT: Final = 4 << 20
 _RECORD_ACCEPT: Final = 6

@@ -153,7 +153,7 @@ class _LogCheck:
             self._check_empty()
             return
         system = node.system(self.progress)
-        report.node, report.chosen, report.first_instance = log.node, system.chosen, system.first_instance
+        report.node, report.chosen, report.first_instance = log.node or None, system.chosen, system.first_instance
         report.members = len(system.members or system.first_members) or None
         report.groups = len(node.groups())
         if log.outcome == "unsupported":
@@ -201,7 +201,7 @@ class _LogCheck:
 
     def _report_damaged_log(self, name: str, offset: int, what: str) -> None:
         meaning, way_out = self._without_log(
-            "At the next start the node moves the whole log to quarantine/ and fetches the data from the other nodes. "
+            "The node moves the whole log to quarantine/ and fetches the data from the other nodes. "
             "It is then a new incarnation, and has no vote until it has caught up (with self_repair=False it refuses "
             "to start)."
         )

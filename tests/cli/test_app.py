@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import socket
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 import paxos
+from commands import complaint, printed
 from paxos.cli import main
 from paxos.cli.params import parse_cluster
 from paxos.server.listener import listen
@@ -43,15 +45,8 @@ def test_malformed_clusters_are_refused(text: str) -> None:
         (["demo", "--seconds", "x"], "'x' is not a valid float"),
     ],
 )
-def test_wrong_usage_gives_one_line_and_status_2(
-    arguments: list[str], words: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert main(arguments) == 2
-    out, err = capsys.readouterr()
-    assert out == ""
-    assert words in err
-    assert "--help" in err
-    assert err.count("\n") == 1
+def test_wrong_usage_gives_one_line_and_status_2(arguments: list[str], words: str) -> None:
+    assert words in complaint(2, *arguments)
 
 
 def test_without_a_command_the_help_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
@@ -59,33 +54,25 @@ def test_without_a_command_the_help_is_shown(capsys: pytest.CaptureFixture[str])
     assert "Commands:" in capsys.readouterr().err
 
 
-def test_a_port_in_use_is_reported_before_data_is_written(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_port_in_use_is_reported_before_data_is_written(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         data = tmp_path / "data"
-        arguments = [*GOOD, "--path", str(data), f"--set=redis.bind=127.0.0.1:{port}"]
-        assert main(arguments) == 1
-    out, err = capsys.readouterr()
-    assert out == ""
+        err = complaint(1, *GOOD, "--path", data, f"--set=redis.bind=127.0.0.1:{port}")
     assert err == (
         f"paxos: redis.bind 127.0.0.1:{port}: the port is in use; stop the process that has it, or give another port\n"
     )
     assert not data.exists()
 
 
-def test_the_error_names_a_listen_address_that_is_in_use(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_error_names_a_listen_address_that_is_in_use(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken, socket.create_server(("127.0.0.1", 0)) as other:
         port, resp = taken.getsockname()[1], other.getsockname()[1]
         other.close()
-        arguments = [
-            *GOOD,
-            "--path",
-            str(tmp_path / "data"),
-            f"--set=redis.bind=127.0.0.1:{resp}",
-            f"--set=bind=127.0.0.1:{port}",
-        ]
-        assert main(arguments) == 1
-    assert f"node 1 cannot listen on 127.0.0.1:{port}" in capsys.readouterr().err
+        ports = f"--set=redis.bind=127.0.0.1:{resp}", f"--set=bind=127.0.0.1:{port}"
+        assert f"node 1 cannot listen on 127.0.0.1:{port}" in complaint(
+            1, *GOOD, "--path", str(tmp_path / "data"), *ports
+        )
 
 
 def test_an_address_of_another_machine_is_refused() -> None:
@@ -94,14 +81,17 @@ def test_an_address_of_another_machine_is_refused() -> None:
         listen(("192.0.2.1", 1), "redis.bind")
 
 
-def test_demo_refuses_a_directory_that_is_not_empty(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_demo_refuses_a_directory_that_is_not_empty(tmp_path: Path) -> None:
     (tmp_path / "something").touch()
-    assert main(["demo", "--data", str(tmp_path)]) == 1
-    err = capsys.readouterr().err
-    assert "the directory is not empty" in err
-    assert err.count("\n") == 1
+    assert "the directory is not empty" in complaint(1, "demo", "--data", tmp_path)
 
 
-def test_the_command_tells_its_release(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--version"]) == 0
-    assert capsys.readouterr().out == f"paxos {paxos.__version__}\n"
+def test_the_command_tells_its_release_and_leaves_the_collector_of_its_caller_alone() -> None:
+    with patch("gc.freeze", side_effect=AssertionError):
+        assert printed(0, "--version") == f"paxos {paxos.__version__}\n"
+
+
+@pytest.mark.parametrize(("name", "words"), [("rich.table", "needs rich.table: pip install"), ("psutil", "paxos: why")])
+def test_a_missing_package_is_named(name: str, words: str) -> None:
+    with patch("paxos.cli.app.run", side_effect=ModuleNotFoundError("why", name=name)):
+        assert words in complaint(1, "status")

@@ -50,6 +50,7 @@ def opened(more: str) -> paxos.SyncNode:
     """)
     settings = load(FILE, {"node_id": "1"})
     options = settings.options | import_machines(settings) | {"serve": settings.serve}
+    assert [Path(each).resolve() for each in sys.path[:2]] == [FILE.parent.resolve(), Path.cwd()]
     return paxos.SyncNode.open(settings.path, node_id=1, cluster=settings.cluster, **options)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from commands import one_line
+from commands import complaint, printed, shows
 from mirror_machines import Journal
 from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
@@ -33,7 +33,6 @@ async def _live(path: Path) -> None:
         assert status in (0, 3), "a busy machine may have a slow disk"
 
 
-@pytest.mark.proof
 def test_the_tools_know_all_groups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     asyncio.run(_live(tmp_path))
     directory = tmp_path / "1"
@@ -42,36 +41,36 @@ def test_the_tools_know_all_groups(tmp_path: Path, capsys: pytest.CaptureFixture
     assert "group  leader  voters  attention\none    1       1\nthree  1       1\n" in told
 
     def lines(status: int, *arguments: object) -> list[dict[str, Any]]:
-        assert main([str(argument) for argument in arguments]) == status
-        return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+        return [json.loads(line) for line in printed(status, "inspect", *arguments, "--json").splitlines()]
 
-    (report,) = lines(0, "inspect", "verify", directory, "--json")
+    (report,) = lines(0, "verify", directory)
     assert (report["groups"], report["findings"]) == (2, [])
     assert {path["path"].split("-")[0] for path in report["files"]} >= {"checkpoints/g1", "checkpoints/g3"}
 
-    assert main(["inspect", "verify", str(directory)]) == 0
-    assert ", 2 checkpoints that verify" in capsys.readouterr().out, "those of the groups 1 and 3 count"
+    head, *_, verdict = printed(0, "inspect", "verify", directory).splitlines()
+    shows(
+        f"{head} {verdict}", "~: node 1 of 1, with 2 groups besides the first one good: ..., 2 checkpoints that verify"
+    )
+    assert " 3; --group shows another one of the 2 more: 1, 3\n" in printed(
+        0, "inspect", "log", directory, "--group", 3
+    )
 
-    whole = lines(0, "inspect", "log", directory, "--json")[0]
+    whole = lines(0, "log", directory)[0]
     assert (whole["group"], whole["groups"], whole["checkpoint"]) == (0, [1, 3], None)
-    third = lines(0, "inspect", "log", directory, "--json", "--group", 3)[0]
+    third = lines(0, "log", directory, "--group", 3)[0]
     assert (third["group"], third["checkpoint"]) == (3, third["chosen"])
-    assert {record["group"] for record in lines(0, "inspect", "log", directory, "--records", "--json")} == {0, 1, 2, 3}
-    assert {
-        record["group"] for record in lines(0, "inspect", "log", directory, "--records", "--json", "--group", 1)
-    } == {1}
-    found = lines(0, "inspect", "log", directory, "--json", "--group", 1, "--instance", third["chosen"] - 1)
+    assert {record["group"] for record in lines(0, "log", directory, "--records")} == {0, 1, 2, 3}
+    assert {record["group"] for record in lines(0, "log", directory, "--records", "--group", 1)} == {1}
+    found = lines(0, "log", directory, "--group", 1, "--instance", third["chosen"] - 1)
     assert found[0]["value"][0]["hex"] == b"one".hex()
-    assert main(["inspect", "log", str(directory), "--group", "2"]) == 2
-    assert "group 2 was dropped" in one_line(capsys.readouterr().err)
-    assert main(["inspect", "log", str(directory), "--group", "9"]) == 2
-    assert "It has these groups: 1, 3" in one_line(capsys.readouterr().err)
+    assert "group 2 was dropped" in complaint(2, "inspect", "log", str(directory), "--group", "2")
+    assert "It has these groups: 1, 3" in complaint(2, "inspect", "log", str(directory), "--group", "9")
 
     # The damage is reported with the file, and files of a dropped group are only left over.
     (data,) = directory.glob("checkpoints/g3-*-0.data")
     shutil.copy(data, data.with_name(data.name.replace("g3-", "g2-")))
     data.write_bytes(b"?" + data.read_bytes()[1:])
-    (report,) = lines(1, "inspect", "verify", directory, "--json")
+    (report,) = lines(1, "verify", directory)
     assert {(finding["path"], finding["level"]) for finding in report["findings"]} == {
         (f"checkpoints/{data.name}", "damage"), (f"checkpoints/{data.name.replace('g3-', 'g2-')}", "left over"),
     }  # fmt: skip

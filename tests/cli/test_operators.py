@@ -9,7 +9,7 @@ import re
 import shlex
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +17,9 @@ import pytest
 
 import paxos
 from banks import Bank, FeeBank
+from commands import shows
 from marks import nightly
-from nodes import DEADLINE, Cluster, book, until
+from nodes import DEADLINE, Cluster, book, story, until
 from paxos.cli import main
 from paxos.errors import group_title
 
@@ -110,14 +111,6 @@ class Site:
 @pytest.fixture
 def site(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Site:
     return Site(tmp_path, capsys)
-
-
-def story(test: Callable[[Site], Awaitable[None]]) -> Callable[[Site], None]:
-    def run(site: Site) -> None:
-        asyncio.run(test(site))
-
-    run.__name__, run.__doc__ = test.__name__, test.__doc__
-    return run
 
 
 def numbers(alarm: paxos.Alarm) -> tuple[object, ...]:
@@ -233,7 +226,7 @@ async def test_commands_name_the_nodes_of_a_group_that_is_elsewhere(site: Site) 
             assert "is not on this node, but on the nodes [2]" in await site.paxos(
                 "admin", *words, "--group", "far", status=1
             )
-        assert "groups that do not run on node 1 (1): 'far'" in await site.paxos("admin", "checkpoint")
+        assert "groups that do not run on node 1 (1): 'far'\n" in await site.paxos("admin", "checkpoint")
         assert "has not failed at the value" in await site.paxos("admin", "skip", 1, 0, "00000000", status=1)
 
 
@@ -249,26 +242,22 @@ async def test_commands_refuse_an_unknown_group(site: Site) -> None:
 
 @pytest.mark.usefixtures("all_nodes_fail")
 @pytest.mark.parametrize("name", ["", "-Bob's 100% café"], ids=["first", "named"])
-def test_the_advice_of_the_alarm_skips_the_value_in_its_group_only(site: Site, name: str) -> None:
-    async def body() -> None:
-        async with site.running() as node:
-            group = await site.group(name) if name else node
-            await site.poison(await site.group("other"))
-            await group.execute(b"one")
-            advice = re.search(r"paxos (admin skip .*) --at ADDRESS", (await site.poison(group)).text)
-            assert advice is not None
-            said = await site.paxos(*shlex.split(advice[1]))
-            assert said.startswith(f"group {name!r}: the value" if name else "the main state machine: the value")
-            assert "restart each node that has raised the alarm restart-needed" in said
-            assert await until(site.skipped, "the alarm") == [name or None]
-        async with site.running() as node:
-            await until(lambda: len(node.groups().result()) == 1 + bool(name), "the node has applied its log")
-            assert await (node.group(name) if name else node).execute(b"two") == 2
-            await until(
-                lambda: node.group("other").status().result().state_machine_error, "the other group fails again"
-            )
-
-    asyncio.run(body())
+@story
+async def test_the_advice_of_the_alarm_skips_the_value_in_its_group_only(site: Site, name: str) -> None:
+    async with site.running() as node:
+        group = await site.group(name) if name else node
+        await site.poison(await site.group("other"))
+        await group.execute(b"one")
+        advice = re.search(r"paxos (admin skip .*) --at ADDRESS", (await site.poison(group)).text)
+        assert advice is not None
+        said = await site.paxos(*shlex.split(advice[1]))
+        assert said.startswith(f"group {name!r}: the value" if name else "the main state machine: the value")
+        assert "restart each node that has raised the alarm restart-needed" in said
+        assert await until(site.skipped, "the alarm") == [name or None]
+    async with site.running() as node:
+        await until(lambda: len(node.groups().result()) == 1 + bool(name), "the node has applied its log")
+        assert await (node.group(name) if name else node).execute(b"two") == 2
+        await until(lambda: node.group("other").status().result().state_machine_error, "the other group fails again")
 
 
 @pytest.mark.usefixtures("all_nodes_fail")
@@ -319,12 +308,12 @@ async def test_upgrade_raises_one_kind_or_all_kinds(site: Site) -> None:
             groups = [node, *map(node.group, kinds)]
             return [10 + await one.execute(Bank.deposit(0)) - await one.execute(Bank.deposit(10)) for one in groups]
 
+        same, follow = "\nthe cluster: format ~, as before", "\nAll groups of a kind follow its version, ..."
         said = await site.paxos("admin", "upgrade", "--group", "a")
-        assert said.splitlines()[0] == "kind 'bank' (2 groups): version 2 of the rules (before: 1)"
-        assert "shop" not in said
+        shows(said, f"kind 'bank' (2 groups): version 2 of the rules (before: 1){same}{follow}")
         assert await fees() == [0, 1, 1, 0]
         said = await site.paxos("admin", "upgrade", "--group", "")
-        assert said.splitlines()[0] == "the main state machine: version 2 of the rules (before: 1)"
+        shows(said, f"the main state machine: version 2 of the rules (before: 1){same}")
         assert await fees() == [1, 1, 1, 0]
         assert (await site.paxos("admin", "upgrade")).splitlines()[:3] == [  # without the kind "idle"
             "the main state machine: version 2 of the rules, as before",
@@ -432,22 +421,18 @@ async def test_a_node_without_a_majority_answers_and_makes_checkpoints(site: Sit
 
 
 @pytest.mark.parametrize("count", [25, *nightly(3000)])
-def test_the_output_stays_short_for_many_groups(site: Site, count: int) -> None:
-    async def body() -> None:
-        async with site.running() as node:
-            groups = []
-            for first in range(0, count, 25):
-                groups += await asyncio.gather(*(site.group(f"g{number}") for number in range(first, first + 25)))
-            lines = (await site.paxos("admin", "checkpoint")).splitlines()
-            assert all(group.status().result().checkpoint for group in groups)
-            assert lines[20:] == [
-                f"… and {count - 19} more groups: {count - 19} have a new checkpoint, and 0 needed none"
-            ]
-            assert f"kind 'words' ({count} groups): version 1" in await site.paxos("admin", "upgrade")
-            alarm = await site.poison(node.group(f"g{count - 1}"))
-            assert (await site.paxos("admin", "skip", *numbers(alarm))).startswith(f"group 'g{count - 1}': ")
-
-    asyncio.run(body())
+@story
+async def test_the_output_stays_short_for_many_groups(site: Site, count: int) -> None:
+    async with site.running() as node:
+        groups = []
+        for first in range(0, count, 25):
+            groups += await asyncio.gather(*(site.group(f"g{number}") for number in range(first, first + 25)))
+        lines = (await site.paxos("admin", "checkpoint")).splitlines()
+        assert all(group.status().result().checkpoint for group in groups)
+        assert lines[20:] == [f"… and {count - 19} more groups: {count - 19} have a new checkpoint, and 0 needed none"]
+        assert f"kind 'words' ({count} groups): version 1" in await site.paxos("admin", "upgrade")
+        alarm = await site.poison(node.group(f"g{count - 1}"))
+        assert (await site.paxos("admin", "skip", *numbers(alarm))).startswith(f"group 'g{count - 1}': ")
 
 
 def test_commands_that_hang_at_a_sync_node_delay_neither_other_commands_nor_close(

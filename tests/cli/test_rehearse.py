@@ -20,6 +20,7 @@ import pytest
 from typing_extensions import override
 
 import paxos
+from commands import complaint, printed, session, shows
 from disk_machines import OnDisk
 from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
@@ -162,12 +163,11 @@ def app_with_fault(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], str]:
 
 
 @pytest.fixture
-def rehearse(original: Path, capsys: pytest.CaptureFixture[str], app_with_fault: Any) -> Rehearse:
+def rehearse(original: Path, app_with_fault: Any) -> Rehearse:
     def run(status: int, app: str, *arguments: str, place: Sequence[str] = ("--path", str(original))) -> dict[str, Any]:
-        capsys.readouterr()
-        assert main(["inspect", "rehearse", *place, "--app", app_with_fault(app), "--json", *arguments]) == status
-        report: dict[str, Any] = json.loads(capsys.readouterr().out)
-        return report
+        return json.loads(
+            printed(status, "inspect", "rehearse", *place, "--app", app_with_fault(app), "--json", *arguments)
+        )
 
     return run
 
@@ -290,40 +290,52 @@ def test_a_rehearsal_that_compares_nothing_does_not_pass(rehearse: Rehearse) -> 
     assert (group["replayed"], group["compared"], group["other_revisions"]) == (2, 0, [0])
 
 
-@pytest.mark.parametrize(
-    ("app", "options", "words"),
-    [
-        ("Bank", "--kind bank", ["from version 1 to 2", "in all 3 groups", "checkpoints of group 'idle'", "PASSED"]),
-        ("Bank result 3", "", ["the main state machine: the results of instances", "cannot say which value", "FAILED"]),
-        ("FailsOnRealState", "", ["too \\x1b rich"]),
-        ("Bank", "--results-revision 1", ["2 in the main state machine", "--results-revision 0", "NOT COMPARED"]),
-    ],
-)
-def test_the_text(
-    original: Path, capsys: pytest.CaptureFixture[str], app_with_fault: Any, app: str, options: str, words: list[str]
-) -> None:
-    main(["inspect", "rehearse", "--path", str(original), "--app", app_with_fault(app), *options.split()])
-    told = capsys.readouterr().out
-    assert [word for word in words if word not in told] == [], told
+def test_the_text(original: Path, app_with_fault: Any) -> None:
+    command = f"inspect rehearse --path {original} --app {app_with_fault('Bank result 3')}"
+    session(f"""
+        $ {command}  # 1
+        the main state machine: the results of instances ~ to ~ differ from those that the old code has computed
+        The replay of the main state machine began with a new object.
+        The instances ~ to ~ share one checksum, so the log cannot say which value differs. Replayed instances with values ...
+        `paxos inspect history --app ~:Bank --path ~/1 --from ~ --to ~` shows the commands.
+        The cause may also be an installed library or a setting: see docs/how-to/repair.md.
+        groups: 1; instances with values replayed: 2
+        found equal: the results of 1 instances, and ~ samples of the state
+        groups not rehearsed (see --kind and --group): 3 of kind 'bank', 1 of kind 'notes'
+        code: Bank in ~/test_rehearse.py
+        FAILED
+        $ {command} --kind bank --results-revision 1  # 3
+        groups: 3; instances with values replayed: 2
+        found equal: the results of 0 instances, and 0 samples of the state
+        instances not compared, because no checksum covers them: 1 in group 'one', 1 in group 'three'
+        no values to replay after the checkpoints of group 'idle'
+        the log has checksums of another revision: --results-revision 0 compares them
+        the conversion from version 1 to 2 takes ~ s in group ~, and ~ s in all 3 groups
+        groups not rehearsed (see --kind and --group): the main state machine, 1 of kind 'notes'
+        code: Bank in ~/test_rehearse.py
+        NOT COMPARED: nothing has failed, but no result could be compared
+        $ {command} --group one --app {__name__}:OldBank
+        groups: 1; instances with values replayed: 1
+        found equal: the results of 1 instances, and ~ samples of the state
+        no conversion: this code is in force
+        groups not rehearsed (see --kind and --group): the main state machine, 2 of kind 'bank', 1 of kind 'notes'
+        code: OldBank in ~/test_rehearse.py
+        PASSED
+    """)
+    assert "too \\x1b rich" in printed(1, *command.split(), "--app", app_with_fault("FailsOnRealState"))
 
 
 @pytest.mark.parametrize("options", [[], ["--group", "three"]])
 def test_the_advised_history_has_the_command_that_differs(
-    original: Path, capsys: pytest.CaptureFixture[str], app_with_fault: Any, options: list[str]
+    original: Path, app_with_fault: Any, options: list[str]
 ) -> None:
-    assert (
-        main(["inspect", "rehearse", "--path", str(original), "--app", app_with_fault("Bank result 3"), *options]) == 1
-    )
-    (advice,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("`paxos inspect history")]
+    told = printed(1, "inspect", "rehearse", "--path", original, "--app", app_with_fault("Bank result 3"), *options)
+    (advice,) = [line for line in told.splitlines() if line.startswith("`paxos inspect history")]
     assert f"--app {__name__}:Bank" in advice, "arguments of the user's classes need it"
-    assert main(shlex.split(advice.split("`")[1])[1:]) == 0
-    (line,) = capsys.readouterr().out.splitlines()
-    assert line.endswith("deposit(amount=3)")
+    shows(printed(0, *shlex.split(advice.split("`")[1])[1:]), "...Z  deposit(amount=3)")
 
 
-def test_bad_input_is_no_verdict_on_the_code(
-    original: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_bad_input_is_no_verdict_on_the_code(original: Path, tmp_path: Path) -> None:
     damaged = shutil.copytree(original, tmp_path / "damaged")
     for path in damaged.glob("checkpoints/0*"):
         if "manifest" not in path.name:
@@ -333,11 +345,9 @@ def test_bad_input_is_no_verdict_on_the_code(
         (original, "--kind bank --group one", "either"), (original, "--app nowhere:Bank", "cannot be imported"),
         (tmp_path, "", "not a data directory"), (damaged, "", "checkpoint"),
     ]:  # fmt: skip
-        assert (
-            main(["inspect", "rehearse", "--path", str(directory), "--app", f"{__name__}:Bank", *options.split()]) == 2
+        assert words in complaint(
+            2, "inspect", "rehearse", "--path", directory, "--app", f"{__name__}:Bank", *options.split()
         )
-        (line,) = capsys.readouterr().err.splitlines()
-        assert words in line
 
 
 @pytest.mark.parametrize(

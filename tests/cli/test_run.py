@@ -23,7 +23,7 @@ import redis
 import paxos
 from commands import DEADLINE, one_line, run
 from marks import proofs
-from nodes import book, cluster, until
+from nodes import book, cluster, story, until
 from paxos.cli import demo_app, main
 from paxos.cli.demo_app import Shop
 from paxos.cli.node_settings import load
@@ -112,19 +112,17 @@ def test_one_node_runs_a_class_a_kind_a_database_and_redis(tmp_path: Path) -> No
         assert client.group("redis").read(encode_key(OP_GET, b"k"), timeout=DEADLINE) == b"v"
 
 
-def test_redis_clients_get_answers_before_the_group_of_the_keys_exists(tmp_path: Path) -> None:
-    async def body() -> None:
-        options = {"node_id": 1, "cluster": book(1), "kinds": {"redis": KvStateMachine}}
-        async with paxos.Node.open(tmp_path, **options) as node:
-            await node.wait_ready(DEADLINE)
-            server = KvServer(node, group=lambda: node.group("redis"), timeout=DEADLINE)
-            assert "paxos_leader_id:0" in server.info(["paxos"], NOBODY)
-            assert "UNAVAILABLE" in str(await server.log(encode_set(b"k", b"v", 0)))
-            await (await node.create_group("redis", kind="redis", timeout=DEADLINE)).wait_ready(DEADLINE)
-            assert await server.log(encode_set(b"k", b"v", 0)) == OK
-            assert "paxos_leader_id:1" in server.info(["paxos"], NOBODY)
-
-    asyncio.run(body())
+@story
+async def test_redis_clients_get_answers_before_the_group_of_the_keys_exists(tmp_path: Path) -> None:
+    options = {"node_id": 1, "cluster": book(1), "kinds": {"redis": KvStateMachine}}
+    async with paxos.Node.open(tmp_path, **options) as node:
+        await node.wait_ready(DEADLINE)
+        server = KvServer(node, group=lambda: node.group("redis"), timeout=DEADLINE)
+        assert "paxos_leader_id:0" in server.info(["paxos"], NOBODY)
+        assert "UNAVAILABLE" in str(await server.log(encode_set(b"k", b"v", 0)))
+        await (await node.create_group("redis", kind="redis", timeout=DEADLINE)).wait_ready(DEADLINE)
+        assert await server.log(encode_set(b"k", b"v", 0)) == OK
+        assert "paxos_leader_id:1" in server.info(["paxos"], NOBODY)
 
 
 @pytest.mark.parametrize("in_checkpoint", [False, True])
@@ -294,22 +292,20 @@ def test_a_node_with_nothing_but_keys_is_not_ready_without_them(tmp_path: Path, 
     asyncio.run(body())
 
 
-def test_the_redis_port_leaves_a_group_of_another_kind_alone(tmp_path: Path) -> None:
-    async def body() -> None:
-        async with running(tmp_path) as client:
-            await client.create_group("redis", kind="sql", timeout=DEADLINE)
-        (port,) = free_ports(1)
-        async with running(tmp_path, **{"redis.bind": f"127.0.0.1:{port}"}) as client:
-            await client.group("redis").wait_ready(DEADLINE)
-            with redis.Redis(port=port, socket_timeout=DEADLINE) as keys:
-                for command in "SET k v", "GET k", "CLUSTER SLOTS", "CONFIG SET maxmemory 1gb":
-                    with pytest.raises(redis.ResponseError, match="no group 'redis' of the kind 'redis'"):
-                        await asyncio.to_thread(keys.execute_command, *command.split())
-                assert (await asyncio.to_thread(keys.info))["paxos_leader_id"] == 0
-                await client.drop_group("redis", timeout=DEADLINE)
-                await asyncio.to_thread(set_until_ready, keys, "k", "v")
-
-    asyncio.run(body())
+@story
+async def test_the_redis_port_leaves_a_group_of_another_kind_alone(tmp_path: Path) -> None:
+    async with running(tmp_path) as client:
+        await client.create_group("redis", kind="sql", timeout=DEADLINE)
+    (port,) = free_ports(1)
+    async with running(tmp_path, **{"redis.bind": f"127.0.0.1:{port}"}) as client:
+        await client.group("redis").wait_ready(DEADLINE)
+        with redis.Redis(port=port, socket_timeout=DEADLINE) as keys:
+            for command in "SET k v", "GET k", "CLUSTER SLOTS", "CONFIG SET maxmemory 1gb":
+                with pytest.raises(redis.ResponseError, match="no group 'redis' of the kind 'redis'"):
+                    await asyncio.to_thread(keys.execute_command, *command.split())
+            assert (await asyncio.to_thread(keys.info))["paxos_leader_id"] == 0
+            await client.drop_group("redis", timeout=DEADLINE)
+            await asyncio.to_thread(set_until_ready, keys, "k", "v")
 
 
 def test_a_client_cannot_stop_the_keys_with_a_value_of_a_later_release(tmp_path: Path) -> None:
@@ -333,22 +329,20 @@ def test_a_client_cannot_stop_the_keys_with_a_value_of_a_later_release(tmp_path:
     asyncio.run(body())
 
 
-def test_a_node_whose_class_applies_nothing_does_not_say_that_it_is_ready(tmp_path: Path) -> None:
-    async def body() -> None:
-        async with running(tmp_path) as client:
-            await client.create_group("db", kind="redis", timeout=DEADLINE)
-        settings = load(None, {"node_id": "1", "cluster": f"1={book(1)[1]}", "path": f"{tmp_path}/1"})
-        said: list[str] = []
-        stop = asyncio.Event()
-        machines = {"state_machine": Shop, "kinds": {"redis": Poisoned}}
-        task = asyncio.create_task(serve(settings, machines, said.append, stop))
-        await until(lambda: bool(said), "the node has started")
-        stop.set()
-        await task
-        assert "is ready" not in said[0]
-        assert "applies no values" in said[0]
-
-    asyncio.run(body())
+@story
+async def test_a_node_whose_class_applies_nothing_does_not_say_that_it_is_ready(tmp_path: Path) -> None:
+    async with running(tmp_path) as client:
+        await client.create_group("db", kind="redis", timeout=DEADLINE)
+    settings = load(None, {"node_id": "1", "cluster": f"1={book(1)[1]}", "path": f"{tmp_path}/1"})
+    said: list[str] = []
+    stop = asyncio.Event()
+    machines = {"state_machine": Shop, "kinds": {"redis": Poisoned}}
+    task = asyncio.create_task(serve(settings, machines, said.append, stop))
+    await until(lambda: bool(said), "the node has started")
+    stop.set()
+    await task
+    assert "is ready" not in said[0]
+    assert "applies no values" in said[0]
 
 
 def test_a_node_is_not_ready_before_its_replay_has_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -479,16 +473,14 @@ def test_bench_counts_the_costs_of_a_value(extra: list[str]) -> None:
         assert result["rtts_per_value"] == 1
 
 
-def test_a_leader_without_leases_ends_a_lease_of_earlier_options(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with cluster(tmp_path, 1) as nodes:
-            await nodes[1].admin.set_lease(20)
-            assert (await nodes[1].status()).lease == 20
-            task = asyncio.create_task(_set_lease(nodes[1], 0.0))
-            await until(lambda: nodes[1].status().result().lease == 0, "the options of the leader apply")
-            task.cancel()
-
-    asyncio.run(main())
+@story
+async def test_a_leader_without_leases_ends_a_lease_of_earlier_options(tmp_path: Path) -> None:
+    async with cluster(tmp_path, 1) as nodes:
+        await nodes[1].admin.set_lease(20)
+        assert (await nodes[1].status()).lease == 20
+        task = asyncio.create_task(_set_lease(nodes[1], 0.0))
+        await until(lambda: nodes[1].status().result().lease == 0, "the options of the leader apply")
+        task.cancel()
 
 
 @pytest.mark.proof

@@ -16,6 +16,7 @@ from unittest.mock import Mock
 import pytest
 
 import paxos
+from commands import printed, session
 from nodes import DEADLINE, book
 from paxos.cli import main, status
 from paxos.node import overview
@@ -46,10 +47,9 @@ def opened(nodes: int = 1, **more: Any) -> paxos.SyncNode:
     return paxos.SyncNode.open("data", node_id=1, **options, **more)
 
 
-def test_a_cluster_that_has_not_formed_is_down(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_cluster_that_has_not_formed_is_down() -> None:
     with opened(2):
-        assert main(AT) == 4
-    assert "problem: node 1 has not formed or joined a cluster yet" in capsys.readouterr().out
+        assert "sees it\n\nproblem: node 1 has not formed or joined a cluster yet" in printed(4, *AT)
 
 
 def test_callers_share_one_thread_of_the_application(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -83,8 +83,7 @@ def test_a_failed_group_is_named_with_its_alarm_until_it_is_dropped(
         with pytest.raises(paxos.StateMachineFailed):
             node.create_group("shop", kind="k", timeout=DEADLINE).propose(b"raise", timeout=DEADLINE)
         wait_until(lambda: node.status().alarms, "the alarm")
-        assert main(AT) == 3
-        said = capsys.readouterr().out
+        said = printed(3, *AT)
         assert "has failed on node 1" in said
         assert "alarm apply-failed at node 1" in said
         assert "what to do: Remove the cause" in said
@@ -99,49 +98,94 @@ def test_a_failed_group_is_named_with_its_alarm_until_it_is_dropped(
         assert "ago, has ended" in capsys.readouterr().out
 
 
-def test_equal_alarms_are_printed_once_and_each_certificate_that_ends_soon_is_named(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with opened():
-        main([*AT, "--json"])
-    told = json.loads(capsys.readouterr().out)
-    told["members"] = [
-        {
-            "node_id": node, "role": "voter", "address": "", "incarnation": "", "replaces": None, "connected": True,
-            "answers": True, "release": "1", "lag": 0, "leads": 0, "disk_free": 0, "log_write": None,
-            "archive_lag": None,
-            "archive_id": None,
-            "comparison_lag": 0,
-            "limits": [
-                {"name": name, "group": group, "used": node % 4 * unit, "allowed": allowed}
-                for name, group, unit, allowed in [
-                    ("keys", "a", 1, 5), ("groups", "", 1, 99), ("database-bytes", "", 2**20, 2**30),
-                ]
-            ],
-            "certificate_expires": time.time() + days * 86400,
-            "links": [{"to": 2, "round_trip": 0.04 if node == 1 else None, "queued": 3072}],
-        }
-        for node, days in {1: 3, 2: 3, 3: 5.5, 4: 31}.items()
-    ]  # fmt: skip
-    alarm = {
-        "kind": "certificate",
-        "cause": "certificate",
-        "text": "it ends",
-        "age": 1,
-        "active": True,
-        "advice": "Renew it",
-    }
-    told["alarms"] = [{**alarm, "node_id": node} for node in (2, 1)]
-    monkeypatch.setattr(status, "_ask", lambda at, every: told)
-    main(AT)
-    said = capsys.readouterr().out
-    assert "note: a certificate of node 3 expires in 5 d\n" in said
-    assert "alarm certificate at nodes 1, 2, 1 s ago" in said
-    assert said.count("it ends") == 1
-    assert "queue to 1 to 2 to 3 to 4 from 1 - 40.0 ms, 3 KiB - - limit" in " ".join(said.split())
-    assert "keys 60 % 3 5 node 3, group 'a' database-bytes 0 % 3.0 MiB 1,024.0 MiB node 3 note" in " ".join(
-        said.split()
+def test_the_whole_screen(monkeypatch: pytest.MonkeyPatch) -> None:
+    def rows(names: str, *values: tuple[Any, ...], **same: Any) -> list[dict[str, Any]]:
+        return [same | dict(zip(names.split(), each, strict=False)) for each in values]
+
+    day, limit = 86400, "name group used allowed"
+    members = rows(
+        "node_id answers connected certificate_expires log_write archive_lag comparison_lag replaces",
+        (1, True, True, 1 + 2 * day, 0.5, 7, 60), (2, True, True, 1, None, None, 59), (3, True, True, 7201, 0, 0, 120, 4),
+        (4, False, True, 1 + status.SOON), (5, False, False, None),
+        role="voter", address="", incarnation="", replaces=None, release="1", lag=6, leads=8, disk_free=3 << 29,
+        limits=None, links=None,
+    )  # fmt: skip
+    members[0]["links"] = rows("to round_trip queued", (2, 0.4, 3072), (3, None, 0))
+    members[0]["limits"] = rows(
+        limit, ("keys", "", 2, 50), ("groups", "", 10, 101), ("database-bytes", "", 3 << 20, 1 << 30)
     )
+    members[1] |= {"limits": rows(limit, ("keys", "a", 100, 1000)), "address": "b:1", "incarnation": "0123456789"}
+    told = {
+        "health": "degraded", "node_id": 1, "leader": 2, "cluster_id": "c1", "cluster_age": 2 * day - 1, "members": members,
+        "problems": rows("text advice", ("it is bad", "Mend it")), "waiting": ["for node 3"], "group_count": 9, "attention": 4,
+        "slow": rows("text advice", ("s1", "Hurry"), ("s2", "Wait"), ("s3", "Hurry"), ("s4", "Wait")),
+        "groups": rows("name leader here", ("a", 2, True), ("b", 0, True), ("c", 0, False), ("d", 1, True),
+                       voters=[1, 2], problems=["lags"], changes=["moves"]),
+        "alarms": rows("node_id cause text active", (3, "x", "over", False), (2, "x", "first", True), (1, "x", "first", True),
+                       (1, "x", "second", True), (1, "y", "other", True), kind="certificate", age=119, advice="Renew it"),
+    }  # fmt: skip
+    for name, value in {
+        "_ask": lambda *_: told,
+        "time": Mock(time=lambda: 1),
+        "GROUPS": 3,
+        "SLOW": 3,
+        "ALARMS": 2,
+    }.items():
+        monkeypatch.setattr(status, name, value)
+    session("""
+        $ status --at unix:socket  # 3
+        the cluster is degraded, as node 1 sees it
+        its id is c1, and it was made 47 h ago
+
+        node  role           address ... lag  free     log write  leads  certificate  archive lag  comparison lag
+        1     voter          as in cluster=  not joined yet  1 ... 6    1.5 GiB  500.0 ms   8      2 d left     7 s          60 s
+        2     voter, leader  b:1             01234567        1              6    1.5 GiB  idle       8      EXPIRED
+        3     voter, for 4   as in cluster=  not joined yet  1 ... 6    1.5 GiB  0.0 ms     8      2 h left     0 s          2 min
+        4     voter          as in cluster=  not joined yet  NO ANSWER
+        5     voter          as in cluster=  not joined yet  NO CONNECTION
+
+        round trip, queue  to 1  to 2             to 3  to 4  to 5
+        from 1             -     400.0 ms, 3 KiB  -     -     -
+
+        limit           full  used     allowed      fullest at
+        keys            10 %  100      1,000        node 2, group 'a'
+        database-bytes  0 %   3.0 MiB  1,024.0 MiB  node 1
+        note: databases may use less than the disk has free, because most of a volume is reserved for the log and for full ...
+
+        note: a certificate of node 3 expires in 2 h
+          what to do: Unless a tool renews it, replace it before then; see docs/how-to/security.md
+
+        problem: it is bad
+          what to do: Mend it
+        waiting: for node 3
+
+        slow in the last 5 minutes:
+        s1
+        s3
+          what to do: Hurry
+        s2
+          what to do: Wait
+        … and 1 more: paxos status --all shows them
+
+        groups besides the first one: 9, of which need attention: 4
+        group  leader       voters  attention
+        a      2            1,2     lags; moves
+        b      none         1,2     lags; moves
+        c      ask a voter  1,2     lags; moves
+        … and 1 more: paxos status --all shows them
+
+        alarm certificate at nodes 1, 2, 119 s ago
+          first
+          what to do: Renew it
+
+        alarm certificate at node 1, 119 s ago
+          other
+          what to do: Renew it
+        … and 2 more alarms: paxos status --all shows them
+    """)
+    short, whole = (printed(3, *AT, *more).splitlines() for more in ([], ["--all"]))
+    assert [line.split()[0] for line in whole if line not in short] == ["groups", "s4", "d", "second", "alarm", "over"]
+    assert [line[0] for line in short if line not in whole] == ["…"] * 3
 
 
 @pytest.mark.proof

@@ -19,7 +19,7 @@ import pytest
 import paxos
 from backups import SMALL
 from fake_node import Answer, Fake, hang_up
-from nodes import DEADLINE, book, until
+from nodes import DEADLINE, book, story, until
 from paxos.client import admin_calls
 from paxos.recipes import Counter
 from paxos.rpc import verbs
@@ -76,88 +76,79 @@ def opened(path: Path) -> paxos.SyncNode:
     return paxos.SyncNode.open(path / "data", node_id=1, cluster=book(1), serve=f"unix:{path}/s", **options)
 
 
-def test_a_change_goes_to_the_next_node_only_after_a_refusal(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fake(tmp_path / "1", hang_up) as one, Fake(tmp_path / "2", says(paxos.ChangeRefused())) as two:
-            for change in [*CHANGES, lambda client: client.create_group("a", kind="k")]:
-                for one.answer, error in (
-                    (hang_up, paxos.OutcomeUnknown),
-                    (says(paxos.NotAvailable()), paxos.ChangeRefused),
-                ):
-                    async with paxos.connect([one.address, two.address]) as client:
-                        with pytest.raises(error):
-                            await change(client)
-                assert len(sent(two)) == 1
-                two.calls.clear()
-
-    asyncio.run(main())
+@story
+async def test_a_change_goes_to_the_next_node_only_after_a_refusal(tmp_path: Path) -> None:
+    async with Fake(tmp_path / "1", hang_up) as one, Fake(tmp_path / "2", says(paxos.ChangeRefused())) as two:
+        for change in [*CHANGES, lambda client: client.create_group("a", kind="k")]:
+            for one.answer, error in (
+                (hang_up, paxos.OutcomeUnknown),
+                (says(paxos.NotAvailable()), paxos.ChangeRefused),
+            ):
+                async with paxos.connect([one.address, two.address]) as client:
+                    with pytest.raises(error):
+                        await change(client)
+            assert len(sent(two)) == 1
+            two.calls.clear()
 
 
-def test_a_call_that_concerns_one_node_needs_a_client_of_one_node(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fake(tmp_path / "1", hang_up) as one:
-            for call in AT_ONE_NODE:
-                async with paxos.connect([one.address, f"unix:{tmp_path}/2"]) as client:
-                    with pytest.raises(paxos.ConfigError, match="concerns one node"):
-                        await call(client)
-                async with paxos.connect(one.address) as client:
-                    with pytest.raises(paxos.OutcomeUnknown):
-                        await call(client)
-            assert len(sent(one)) == len(AT_ONE_NODE)
-
-    asyncio.run(main())
+@story
+async def test_a_call_that_concerns_one_node_needs_a_client_of_one_node(tmp_path: Path) -> None:
+    async with Fake(tmp_path / "1", hang_up) as one:
+        for call in AT_ONE_NODE:
+            async with paxos.connect([one.address, f"unix:{tmp_path}/2"]) as client:
+                with pytest.raises(paxos.ConfigError, match="concerns one node"):
+                    await call(client)
+            async with paxos.connect(one.address) as client:
+                with pytest.raises(paxos.OutcomeUnknown):
+                    await call(client)
+        assert len(sent(one)) == len(AT_ONE_NODE)
 
 
-def test_the_call_of_an_operator_does_not_follow_a_move(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fake(tmp_path / "1", hang_up) as node:
-            for call in CHANGES + AT_ONE_NODE:
-                node.answer, node.cluster = hang_up, msgspec.json.encode(Identity("old"))
-                async with paxos.connect(node.address) as client:
-                    with pytest.raises(paxos.OutcomeUnknown):
-                        await client.propose(b"ends the connection")
-                    node.answer, node.cluster = says(paxos.Refused()), msgspec.json.encode(Identity("new", 1, ("old",)))
-                    node.calls.clear()
-                    with pytest.raises(paxos.OutcomeUnknown, match="has moved"):
-                        await call(client)
-                    assert not sent(node)
-                    with pytest.raises(paxos.Refused):
-                        await call(client)
-
-    asyncio.run(main())
+@story
+async def test_the_call_of_an_operator_does_not_follow_a_move(tmp_path: Path) -> None:
+    async with Fake(tmp_path / "1", hang_up) as node:
+        for call in CHANGES + AT_ONE_NODE:
+            node.answer, node.cluster = hang_up, msgspec.json.encode(Identity("old"))
+            async with paxos.connect(node.address) as client:
+                with pytest.raises(paxos.OutcomeUnknown):
+                    await client.propose(b"ends the connection")
+                node.answer, node.cluster = says(paxos.Refused()), msgspec.json.encode(Identity("new", 1, ("old",)))
+                node.calls.clear()
+                with pytest.raises(paxos.OutcomeUnknown, match="has moved"):
+                    await call(client)
+                assert not sent(node)
+                with pytest.raises(paxos.Refused):
+                    await call(client)
 
 
-def test_a_group_that_is_made_after_a_move_works_there(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fake(tmp_path / "1", hang_up) as node, paxos.connect(node.address) as client:
-            with pytest.raises(paxos.OutcomeUnknown):
-                await client.propose(b"ends the connection")
-            node.answer, node.cluster = says(7), msgspec.json.encode(Identity("new", 1, ("a",)))
-            group = await client.create_group("shop", kind="k")
-            node.answer = lambda words: encode(words[2])
-            assert await group.propose(b"a") == b"shop\x007"
-
-    asyncio.run(main())
+@story
+async def test_a_group_that_is_made_after_a_move_works_there(tmp_path: Path) -> None:
+    async with Fake(tmp_path / "1", hang_up) as node, paxos.connect(node.address) as client:
+        with pytest.raises(paxos.OutcomeUnknown):
+            await client.propose(b"ends the connection")
+        node.answer, node.cluster = says(7), msgspec.json.encode(Identity("new", 1, ("a",)))
+        group = await client.create_group("shop", kind="k")
+        node.answer = lambda words: encode(words[2])
+        assert await group.propose(b"a") == b"shop\x007"
 
 
-def test_a_checkpoint_may_take_any_time_but_needs_a_node_soon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@story
+async def test_a_checkpoint_may_take_any_time_but_needs_a_node_soon(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("paxos.client.remote.FIND_GROUP", 0.01)
     monkeypatch.setattr("paxos.client.link.GRACE", 0.0)
-
-    async def main() -> None:
-        async with Fake(tmp_path / "1", lambda words: None) as node:
-            client = await paxos.connect(node.address)
-            making = asyncio.ensure_future(client.admin.checkpoint())
-            with pytest.raises(paxos.NotAvailable):
-                await client.status(timeout=0.02)
-            assert not making.done()
-        async with client:
-            with pytest.raises(paxos.OutcomeUnknown):
-                await making
-            with pytest.raises(paxos.NotAvailable, match="no node could be reached"):
-                await client.admin.checkpoint()
-
-    asyncio.run(main())
+    async with Fake(tmp_path / "1", lambda words: None) as node:
+        client = await paxos.connect(node.address)
+        making = asyncio.ensure_future(client.admin.checkpoint())
+        with pytest.raises(paxos.NotAvailable):
+            await client.status(timeout=0.02)
+        assert not making.done()
+    async with client:
+        with pytest.raises(paxos.OutcomeUnknown):
+            await making
+        with pytest.raises(paxos.NotAvailable, match="no node could be reached"):
+            await client.admin.checkpoint()
 
 
 def test_watches_follow_the_client_and_never_go_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -191,35 +182,30 @@ def test_watches_follow_the_client_and_never_go_back(tmp_path: Path, monkeypatch
     asyncio.run(main())
 
 
-def test_a_watch_leaves_a_node_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@story
+async def test_a_watch_leaves_a_node_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admin_calls, "_REACH", 0.05)
     monkeypatch.setattr("paxos.client.link.GRACE", 0.0)
     monkeypatch.setitem(verbs.VERBS, "NEXTLEADER", replace(verbs.VERBS["NEXTLEADER"], hold=0.0))
-
-    async def main() -> None:
-        async with (
-            Fake(tmp_path / "1", lambda words: None) as one,
-            Fake(tmp_path / "2", says(paxos.Leader(2, 2))) as two,
-            paxos.connect([one.address, two.address]) as client,
-            asyncio.timeout(DEADLINE),
-        ):
-            leaders = client.leaders()
-            assert [await anext(leaders), await anext(leaders)] == [None, paxos.Leader(2, 2)]
-
-    asyncio.run(main())
+    async with (
+        Fake(tmp_path / "1", lambda words: None) as one,
+        Fake(tmp_path / "2", says(paxos.Leader(2, 2))) as two,
+        paxos.connect([one.address, two.address]) as client,
+        asyncio.timeout(DEADLINE),
+    ):
+        leaders = client.leaders()
+        assert [await anext(leaders), await anext(leaders)] == [None, paxos.Leader(2, 2)]
 
 
-def test_a_watch_reports_why_it_cannot_begin(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async def main() -> None:
-        async with Fake(tmp_path / "1", hang_up) as node, paxos.connect(node.address) as client:
-            for error in (paxos.NotAvailable, paxos.AccessDenied, paxos.UnknownGroup):
-                node.answer = says(error("why"))
-                with pytest.raises(error):
-                    await anext(client.group("a").leaders())
-            client.group("a").on_leader_change(print)
-            await until(lambda: "no longer calls <built-in function print> after changes: why" in caplog.text, "a line")
-
-    asyncio.run(main())
+@story
+async def test_a_watch_reports_why_it_cannot_begin(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async with Fake(tmp_path / "1", hang_up) as node, paxos.connect(node.address) as client:
+        for error in (paxos.NotAvailable, paxos.AccessDenied, paxos.UnknownGroup):
+            node.answer = says(error("why"))
+            with pytest.raises(error):
+                await anext(client.group("a").leaders())
+        client.group("a").on_leader_change(print)
+        await until(lambda: "no longer calls <built-in function print> after changes: why" in caplog.text, "a line")
 
 
 def test_a_watch_outlasts_its_node_and_its_errors_but_not_its_client(
@@ -273,37 +259,35 @@ def test_a_node_answers_a_watch_without_news_and_refuses_forged_arguments(
         assert "node id -1" in str(call("", "CHANGEMEMBERS", change))
 
 
-def test_a_backup_ends_with_its_connection_its_task_and_its_client(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with (
-            Fake(tmp_path / "1", lambda words: hang_up(words) if b"NEXT" in words else encode(b"abc")) as one,
-            Fake(tmp_path / "2", hang_up) as two,
-            paxos.connect([one.address, two.address]) as client,
-        ):
-            with client.admin.open_backup() as stream:
-                with pytest.raises(RuntimeError, match="another thread"):
-                    stream.read(1)
-                assert await asyncio.to_thread(stream.read, 3) == b"abc"
-                for _ in range(2):
-                    with pytest.raises(paxos.PaxosError, match="backup"):
-                        await asyncio.to_thread(stream.read, 1)
-            assert not two.calls
-            one.answer = lambda words: None
-            for cancel in (True, False):
-                one.calls.clear()
-                saving = asyncio.ensure_future(client.admin.backup(io.BytesIO()))
-                await until(lambda: sent(one), "the backup has begun")
-                if cancel:
-                    saving.cancel()
-                else:
-                    await client.close()
-                with pytest.raises(
-                    asyncio.CancelledError if cancel else paxos.PaxosError, match=None if cancel else "backup"
-                ):
-                    await saving
-                await until(lambda: len(one.transports) <= 1, "its connection has ended")
-
-    asyncio.run(main())
+@story
+async def test_a_backup_ends_with_its_connection_its_task_and_its_client(tmp_path: Path) -> None:
+    async with (
+        Fake(tmp_path / "1", lambda words: hang_up(words) if b"NEXT" in words else encode(b"abc")) as one,
+        Fake(tmp_path / "2", hang_up) as two,
+        paxos.connect([one.address, two.address]) as client,
+    ):
+        with client.admin.open_backup() as stream:
+            with pytest.raises(RuntimeError, match="another thread"):
+                stream.read(1)
+            assert await asyncio.to_thread(stream.read, 3) == b"abc"
+            for _ in range(2):
+                with pytest.raises(paxos.PaxosError, match="backup"):
+                    await asyncio.to_thread(stream.read, 1)
+        assert not two.calls
+        one.answer = lambda words: None
+        for cancel in (True, False):
+            one.calls.clear()
+            saving = asyncio.ensure_future(client.admin.backup(io.BytesIO()))
+            await until(lambda: sent(one), "the backup has begun")
+            if cancel:
+                saving.cancel()
+            else:
+                await client.close()
+            with pytest.raises(
+                asyncio.CancelledError if cancel else paxos.PaxosError, match=None if cancel else "backup"
+            ):
+                await saving
+            await until(lambda: len(one.transports) <= 1, "its connection has ended")
 
 
 def test_the_page_on_the_protocol_has_each_verb() -> None:

@@ -18,7 +18,7 @@ import pytest
 import paxos
 from fake_node import Fake, done, hang_up
 from marks import proofs
-from nodes import DEADLINE, Journal, book, until
+from nodes import DEADLINE, Journal, book, story, until
 from paxos.errors import ValueTooLarge
 from paxos.rpc.replies import encode
 from paxos.tasks.completion import ThreadFuture
@@ -216,18 +216,16 @@ def test_errors_of_the_node_reach_the_client_unchanged(tmp_path: Path) -> None:
     with_node(tmp_path, body, Picky, max_value=1000)
 
 
-def test_an_overloaded_node_tells_the_expected_wait(tmp_path: Path) -> None:
-    async def main() -> None:
-        reply = encode(paxos.Overloaded("a long queue", 1.5))
-        async with (
-            Fake(tmp_path / "1", lambda words: reply) as node,
-            paxos.connect(node.address) as client,
-        ):
-            with pytest.raises(paxos.Overloaded, match=r"^a long queue$") as error:
-                await client.propose(b"a")
-            assert error.value.expected_wait == 1.5
-
-    asyncio.run(main())
+@story
+async def test_an_overloaded_node_tells_the_expected_wait(tmp_path: Path) -> None:
+    reply = encode(paxos.Overloaded("a long queue", 1.5))
+    async with (
+        Fake(tmp_path / "1", lambda words: reply) as node,
+        paxos.connect(node.address) as client,
+    ):
+        with pytest.raises(paxos.Overloaded, match=r"^a long queue$") as error:
+            await client.propose(b"a")
+        assert error.value.expected_wait == 1.5
 
 
 def test_many_calls_share_writes_in_both_directions(tmp_path: Path) -> None:
@@ -255,124 +253,113 @@ def test_many_calls_share_writes_in_both_directions(tmp_path: Path) -> None:
     with_node(tmp_path, body)
 
 
-def test_a_stale_read_does_not_wait_for_a_proposal(tmp_path: Path) -> None:
-    async def main() -> None:
-        address = f"unix:{tmp_path}/node.sock"
-        async with (
-            paxos.Node.open(tmp_path, node_id=1, cluster=book(3), state_machine=Register, serve=address),
-            paxos.connect(address) as client,
-        ):
-            proposal = client.propose(b"a", timeout=DEADLINE)  # there is no majority
-            assert await client.read(b"count", consistency="stale") == 0
-            with pytest.raises(paxos.NotAvailable, match=r"no leader within 0\.1 s"):
-                await client.wait_ready(0.1)
-            assert not proposal.done()
-        with pytest.raises(paxos.OutcomeUnknown):
-            await proposal
-
-    asyncio.run(main())
+@story
+async def test_a_stale_read_does_not_wait_for_a_proposal(tmp_path: Path) -> None:
+    address = f"unix:{tmp_path}/node.sock"
+    async with (
+        paxos.Node.open(tmp_path, node_id=1, cluster=book(3), state_machine=Register, serve=address),
+        paxos.connect(address) as client,
+    ):
+        proposal = client.propose(b"a", timeout=DEADLINE)  # there is no majority
+        assert await client.read(b"count", consistency="stale") == 0
+        with pytest.raises(paxos.NotAvailable, match=r"no leader within 0\.1 s"):
+            await client.wait_ready(0.1)
+        assert not proposal.done()
+    with pytest.raises(paxos.OutcomeUnknown):
+        await proposal
 
 
-def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
+@story
+async def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
     """Each proposal is applied once, or ends with OutcomeUnknown, while the node of the client closes."""
-
-    async def main() -> None:
-        cluster = book(3)
-        addresses = [f"unix:{tmp_path}/{i}.sock" for i in cluster]
-        async with AsyncExitStack() as stack:
-            nodes = [
-                await stack.enter_async_context(
-                    paxos.Node.open(
-                        tmp_path / str(i), node_id=i, cluster=cluster, state_machine=Register, serve=addresses[i - 1]
-                    )
+    cluster = book(3)
+    addresses = [f"unix:{tmp_path}/{i}.sock" for i in cluster]
+    async with AsyncExitStack() as stack:
+        nodes = [
+            await stack.enter_async_context(
+                paxos.Node.open(
+                    tmp_path / str(i), node_id=i, cluster=cluster, state_machine=Register, serve=addresses[i - 1]
                 )
-                for i in cluster
-            ]
-            client = await stack.enter_async_context(paxos.connect(addresses))
-            await client.wait_ready(DEADLINE)
-            done: list[bytes] = []
-            doubtful: list[bytes] = []
-            closed: list[int] = []
+            )
+            for i in cluster
+        ]
+        client = await stack.enter_async_context(paxos.connect(addresses))
+        await client.wait_ready(DEADLINE)
+        done: list[bytes] = []
+        doubtful: list[bytes] = []
+        closed: list[int] = []
 
-            async def write(writer: int) -> None:
-                number = 0
-                while len(closed) < 10:  # some values after the end of the node
-                    number += 1
-                    value = b"%d/%d" % (writer, number)
-                    try:
-                        done.append(await client.propose(value, timeout=DEADLINE))
-                    except paxos.OutcomeUnknown:
-                        doubtful.append(value)
-                    else:
-                        if nodes[0]._calls.group.closed:
-                            closed.append(number)
+        async def write(writer: int) -> None:
+            number = 0
+            while len(closed) < 10:  # some values after the end of the node
+                number += 1
+                value = b"%d/%d" % (writer, number)
+                try:
+                    done.append(await client.propose(value, timeout=DEADLINE))
+                except paxos.OutcomeUnknown:
+                    doubtful.append(value)
+                else:
+                    if nodes[0]._calls.group.closed:
+                        closed.append(number)
 
-            async def read() -> None:
-                while len(closed) < 10:
-                    assert await client.read(b"count", timeout=DEADLINE) >= 0
+        async def read() -> None:
+            while len(closed) < 10:
+                assert await client.read(b"count", timeout=DEADLINE) >= 0
 
-            async def close() -> None:
-                await until(lambda: len(done) > 50, "50 values")
-                await nodes[0].close()
+        async def close() -> None:
+            await until(lambda: len(done) > 50, "50 values")
+            await nodes[0].close()
 
-            await asyncio.gather(*[write(i) for i in range(8)], read(), close())
-            assert (await client.status()).node_id in (2, 3)  # the client also leaves a node that has no leader yet
-            await nodes[1].read(b"count", timeout=DEADLINE)
-            machine = nodes[1]._calls.group.applier.by_id[0]
-            assert isinstance(machine, Register)
-            applied = machine.values
-            assert len(applied) == len(set(applied))
-            assert set(done) <= set(applied) <= set(done) | set(doubtful)
-
-    asyncio.run(main())
+        await asyncio.gather(*[write(i) for i in range(8)], read(), close())
+        assert (await client.status()).node_id in (2, 3)  # the client also leaves a node that has no leader yet
+        await nodes[1].read(b"count", timeout=DEADLINE)
+        machine = nodes[1]._calls.group.applier.by_id[0]
+        assert isinstance(machine, Register)
+        applied = machine.values
+        assert len(applied) == len(set(applied))
+        assert set(done) <= set(applied) <= set(done) | set(doubtful)
 
 
 # -- nodes that misbehave
 
 
-def test_a_broken_connection_leaves_the_outcome_of_a_proposal_unknown(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with (
-            Fake(tmp_path / "1", hang_up) as first,
-            Fake(tmp_path / "2", done) as second,
-            paxos.connect([first.address, second.address]) as client,
-        ):
-            with pytest.raises(paxos.OutcomeUnknown, match=r"the connection to the node at unix:.*/1 has ended"):
-                await client.propose(b"a")
-            assert b"PROPOSE" not in second.calls, "the proposal must not be repeated"
-            assert await client.propose(b"b") == b"done"
-
-    asyncio.run(main())
+@story
+async def test_a_broken_connection_leaves_the_outcome_of_a_proposal_unknown(tmp_path: Path) -> None:
+    async with (
+        Fake(tmp_path / "1", hang_up) as first,
+        Fake(tmp_path / "2", done) as second,
+        paxos.connect([first.address, second.address]) as client,
+    ):
+        with pytest.raises(paxos.OutcomeUnknown, match=r"the connection to the node at unix:.*/1 has ended"):
+            await client.propose(b"a")
+        assert b"PROPOSE" not in second.calls, "the proposal must not be repeated"
+        assert await client.propose(b"b") == b"done"
 
 
-def test_a_proposal_whose_outcome_the_node_does_not_know_is_not_repeated(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with (
-            Fake(tmp_path / "1", lambda words: b"-OutcomeUnknown the leader has changed\r\n") as first,
-            Fake(tmp_path / "2", done) as second,
-            paxos.connect([first.address, second.address]) as client,
-        ):
-            with pytest.raises(paxos.OutcomeUnknown, match="the leader has changed"):
-                await client.propose(b"a", timeout=DEADLINE)
-            assert b"PROPOSE" not in second.calls
-
-    asyncio.run(main())
+@story
+async def test_a_proposal_whose_outcome_the_node_does_not_know_is_not_repeated(tmp_path: Path) -> None:
+    async with (
+        Fake(tmp_path / "1", lambda words: b"-OutcomeUnknown the leader has changed\r\n") as first,
+        Fake(tmp_path / "2", done) as second,
+        paxos.connect([first.address, second.address]) as client,
+    ):
+        with pytest.raises(paxos.OutcomeUnknown, match="the leader has changed"):
+            await client.propose(b"a", timeout=DEADLINE)
+        assert b"PROPOSE" not in second.calls
 
 
-def test_a_read_is_repeated_at_the_next_node(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with (
-            Fake(tmp_path / "1", hang_up) as first,
-            Fake(tmp_path / "2", done) as second,
-            paxos.connect([first.address, second.address]) as client,
-        ):
-            assert await client.read(b"a") == b"done"
-        async with Fake(tmp_path / "3", hang_up) as third, paxos.connect(third.address) as client:
-            with pytest.raises(paxos.NotAvailable, match="has ended"):
-                await client.read(b"a", timeout=DEADLINE)
-            assert third.calls.count(b"READ") == 2
-
-    asyncio.run(main())
+@story
+async def test_a_read_is_repeated_at_the_next_node(tmp_path: Path) -> None:
+    async with (
+        Fake(tmp_path / "1", hang_up) as first,
+        Fake(tmp_path / "2", done) as second,
+        paxos.connect([first.address, second.address]) as client,
+    ):
+        assert await client.read(b"a") == b"done"
+    async with Fake(tmp_path / "3", hang_up) as third, paxos.connect(third.address) as client:
+        with pytest.raises(paxos.NotAvailable, match="has ended"):
+            await client.read(b"a", timeout=DEADLINE)
+        assert third.calls.count(b"READ") == 2
 
 
 @pytest.mark.parametrize("error", [b"NodeClosed", b"NotAvailable"])
@@ -396,64 +383,58 @@ def test_a_refused_proposal_is_tried_at_the_next_node(error: bytes, tmp_path: Pa
 
 
 @pytest.mark.parametrize("write", ["propose", *proofs("execute", "with a key", "execute_many")])
-def test_a_client_leaves_a_node_whose_disk_is_full(write: str, tmp_path: Path) -> None:
-    async def main() -> None:
-        cluster = book(2)
-        serve = {i: f"unix:{tmp_path}/{i}.sock" for i in cluster}
-        same: dict[str, Any] = {"cluster": cluster, "state_machine": Register}
-        async with (
-            paxos.Node.open(tmp_path / "1", node_id=1, serve=serve[1], **same) as full,
-            paxos.Node.open(tmp_path / "2", node_id=2, serve=serve[2], **same) as other,
-        ):
-            await full.wait_ready(DEADLINE)
-            async with paxos.connect(list(serve.values())) as client:
-                full._calls.group.proposals.refuse_values("the disk is full")
-                if write == "propose":
-                    await client.propose(b"a", timeout=DEADLINE)
-                elif write == "execute_many":
-                    await client.execute_many([b"a"])
-                else:
-                    await client.execute(b"a", key="k" if write == "with a key" else None)
+@story
+async def test_a_client_leaves_a_node_whose_disk_is_full(write: str, tmp_path: Path) -> None:
+    cluster = book(2)
+    serve = {i: f"unix:{tmp_path}/{i}.sock" for i in cluster}
+    same: dict[str, Any] = {"cluster": cluster, "state_machine": Register}
+    async with (
+        paxos.Node.open(tmp_path / "1", node_id=1, serve=serve[1], **same) as full,
+        paxos.Node.open(tmp_path / "2", node_id=2, serve=serve[2], **same) as other,
+    ):
+        await full.wait_ready(DEADLINE)
+        async with paxos.connect(list(serve.values())) as client:
+            full._calls.group.proposals.refuse_values("the disk is full")
+            if write == "propose":
+                await client.propose(b"a", timeout=DEADLINE)
+            elif write == "execute_many":
+                await client.execute_many([b"a"])
+            else:
+                await client.execute(b"a", key="k" if write == "with a key" else None)
 
-                other._calls.group.proposals.refuse_values("the disk is full")
-                with pytest.raises(paxos.DiskFull):
-                    await client.propose(b"b", timeout=DEADLINE)
-                assert await client.read(b"count", timeout=DEADLINE) == 1
-
-    asyncio.run(main())
+            other._calls.group.proposals.refuse_values("the disk is full")
+            with pytest.raises(paxos.DiskFull):
+                await client.propose(b"b", timeout=DEADLINE)
+            assert await client.read(b"count", timeout=DEADLINE) == 1
 
 
-def test_a_silent_node_is_left_after_the_time_limit(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with (
-            Fake(tmp_path / "1", lambda words: None) as first,
-            Fake(tmp_path / "2", done) as second,
-            paxos.connect([first.address, second.address]) as client,
-        ):
-            waiting = client.propose(b"a", timeout=0.05), client.read(b"a", timeout=0.05)
-            with pytest.raises(paxos.OutcomeUnknown, match=r"has not answered within 0.05 s"):
-                await waiting[0]
-            with pytest.raises(paxos.NotAvailable, match=r"has not answered within 0.05 s"):
-                await waiting[1]
-            assert await client.propose(b"b") == b"done"
-            assert len(client._link._wires) == 1
-
-    asyncio.run(main())
+@story
+async def test_a_silent_node_is_left_after_the_time_limit(tmp_path: Path) -> None:
+    async with (
+        Fake(tmp_path / "1", lambda words: None) as first,
+        Fake(tmp_path / "2", done) as second,
+        paxos.connect([first.address, second.address]) as client,
+    ):
+        waiting = client.propose(b"a", timeout=0.05), client.read(b"a", timeout=0.05)
+        with pytest.raises(paxos.OutcomeUnknown, match=r"has not answered within 0.05 s"):
+            await waiting[0]
+        with pytest.raises(paxos.NotAvailable, match=r"has not answered within 0.05 s"):
+            await waiting[1]
+        assert await client.propose(b"b") == b"done"
+        assert len(client._link._wires) == 1
 
 
-def test_a_cancelled_proposal_is_not_sent_later(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fake(tmp_path / "1", done) as node:
-            async with paxos.connect(node.address) as client:
-                assert client._link.wire is not None
-                client._link.wire.end()
-                await until(lambda: client._link.wire is None, "the end of the connection")
-                cancelled, kept = client.propose(b"a"), client.propose(b"b")
-                cancelled.cancel()
-                assert await kept == b"done"
-            assert node.calls.count(b"PROPOSE") == 1
-
-    asyncio.run(main())
+@story
+async def test_a_cancelled_proposal_is_not_sent_later(tmp_path: Path) -> None:
+    async with Fake(tmp_path / "1", done) as node:
+        async with paxos.connect(node.address) as client:
+            assert client._link.wire is not None
+            client._link.wire.end()
+            await until(lambda: client._link.wire is None, "the end of the connection")
+            cancelled, kept = client.propose(b"a"), client.propose(b"b")
+            cancelled.cancel()
+            assert await kept == b"done"
+        assert node.calls.count(b"PROPOSE") == 1
 
 
 @pytest.mark.parametrize(
@@ -506,28 +487,25 @@ def test_a_client_reaches_a_node_that_is_far_away(monkeypatch: pytest.MonkeyPatc
     asyncio.run(main())
 
 
-def test_a_refused_greeting_is_not_kept_for_another_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@story
+async def test_a_refused_greeting_is_not_kept_for_another_connection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("paxos.client.link._DIAL", 2 * DEADLINE)
-
-    async def main() -> None:
-        refusal = encode([1, paxos.NodeClosed("this node stops")])
-        async with (
-            Fake(tmp_path / "1", done, refusal) as closed,
-            Fake(tmp_path / "2", done) as running,
-            paxos.connect([closed.address, running.address], timeout=DEADLINE),
-        ):
-            assert closed.calls == running.calls == [b"HELLO"]
-
-    asyncio.run(main())
+    refusal = encode([1, paxos.NodeClosed("this node stops")])
+    async with (
+        Fake(tmp_path / "1", done, refusal) as closed,
+        Fake(tmp_path / "2", done) as running,
+        paxos.connect([closed.address, running.address], timeout=DEADLINE),
+    ):
+        assert closed.calls == running.calls == [b"HELLO"]
 
 
-def test_a_server_that_is_no_node_is_named_in_the_error(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fake(tmp_path / "redis", done, b"-ERR unknown command 'CALL'\r\n") as redis:
-            with pytest.raises(paxos.NotAvailable, match=r"this is no node .* unknown command 'CALL'"):
-                await paxos.connect(redis.address, timeout=0.2)
-
-    asyncio.run(main())
+@story
+async def test_a_server_that_is_no_node_is_named_in_the_error(tmp_path: Path) -> None:
+    async with Fake(tmp_path / "redis", done, b"-ERR unknown command 'CALL'\r\n") as redis:
+        with pytest.raises(paxos.NotAvailable, match=r"this is no node .* unknown command 'CALL'"):
+            await paxos.connect(redis.address, timeout=0.2)
 
 
 # -- other processes and threads

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from pathlib import Path
 from typing import Any
@@ -12,10 +11,13 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 import paxos
+from commands import shows
 from handles import leads
-from nodes import DEADLINE, book, cluster, leader_of, until
+from nodes import DEADLINE, book, cluster, leader_of, story, until
 from paxos.metrics import Collector, Health
 from paxos.metrics.catalog import OF_GROUP, OF_NODE
+from paxos.metrics.collector import _state
+from paxos.metrics.health import MAX_LAG, _is_awaited, _why_not_ready
 from process_cluster import wait_until
 from scraping import figure
 
@@ -38,37 +40,35 @@ def alone(path: Path, **options: Any) -> Any:
 
 @pytest.mark.parametrize("kind", [None, "slow", "apart"])
 @pytest.mark.parametrize("early", [True, False], ids=["collector first", "group first"])
-def test_proposals_are_counted_and_timed(tmp_path: Path, kind: str | None, early: bool) -> None:
-    async def main() -> None:
-        async with alone(tmp_path, check_results=False) as node:  # a record of the checks would add an instance
-            collector = Collector(node) if early else None
-            made = await node.create_group("g", kind=kind or "slow")
-            group = node if kind is None else made
-            for each in (made, node):  # otherwise the instances of an election could be timed, too
-                await each.propose(b"0", timeout=DEADLINE)
-            collector = collector or Collector(node)
+@story
+async def test_proposals_are_counted_and_timed(tmp_path: Path, kind: str | None, early: bool) -> None:
+    async with alone(tmp_path, check_results=False) as node:  # a record of the checks would add an instance
+        collector = Collector(node) if early else None
+        made = await node.create_group("g", kind=kind or "slow")
+        group = node if kind is None else made
+        for each in (made, node):  # otherwise the instances of an election could be timed, too
+            await each.propose(b"0", timeout=DEADLINE)
+        collector = collector or Collector(node)
 
-            def read() -> list[float]:
-                found = [
-                    figure(collector, "proposals_total", outcome="applied"),
-                    figure(collector, "applied_values_total"),
-                    figure(collector, "apply_duration_seconds_count"),
-                ]
-                for name in ("proposal_duration_seconds", "apply_duration_seconds"):
-                    slow = figure(collector, f"{name}_count") - figure(collector, f"{name}_bucket", le="0.01")
-                    found += [slow, figure(collector, f"{name}_sum")]
-                return found
+        def read() -> list[float]:
+            found = [
+                figure(collector, "proposals_total", outcome="applied"),
+                figure(collector, "applied_values_total"),
+                figure(collector, "apply_duration_seconds_count"),
+            ]
+            for name in ("proposal_duration_seconds", "apply_duration_seconds"):
+                slow = figure(collector, f"{name}_count") - figure(collector, f"{name}_bucket", le="0.01")
+                found += [slow, figure(collector, f"{name}_sum")]
+            return found
 
-            begun, before = time.monotonic(), read()
-            await group.propose(b"0.011", timeout=DEADLINE)
-            await group.propose_many([b"0.011", b"0", b"0"], timeout=DEADLINE)
-            proposals, values, applies, slow, whole, slow_applies, applying = (
-                a - b for a, b in zip(read(), before, strict=True)
-            )
-            assert (proposals, values, applies, slow, slow_applies) == (2, 4, 2, 2, 2)
-            assert 0.022 <= applying < whole < time.monotonic() - begun
-
-    asyncio.run(main())
+        begun, before = time.monotonic(), read()
+        await group.propose(b"0.011", timeout=DEADLINE)
+        await group.propose_many([b"0.011", b"0", b"0"], timeout=DEADLINE)
+        proposals, values, applies, slow, whole, slow_applies, applying = (
+            a - b for a, b in zip(read(), before, strict=True)
+        )
+        assert (proposals, values, applies, slow, slow_applies) == (2, 4, 2, 2, 2)
+        assert 0.022 <= applying < whole < time.monotonic() - begun
 
 
 class Sleeper(paxos.Replicated):
@@ -86,171 +86,180 @@ class SleeperApart(Sleeper):
 
 
 @pytest.mark.parametrize("sleeper", [Sleeper, SleeperApart])
-def test_each_command_is_timed_and_a_slow_one_is_logged(
+@story
+async def test_each_command_is_timed_and_a_slow_one_is_logged(
     tmp_path: Path, sleeper: type[Sleeper], caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def main() -> None:
-        options: Any = {"state_machine": sleeper, "kinds": {"sleeper": sleeper}, "slow_call": 0.01}
-        async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), **options) as node:
-            collector, name = Collector(node), sleeper.__name__
-            for group in (node, await node.create_group("g", kind="sleeper")):
-                await group.execute_many([sleeper.nap(0.02), sleeper.blink(), sleeper.blink()], timeout=DEADLINE)
-            assert [figure(collector, "commands_total", command=f"{name}.{each}") for each in ("nap", "blink")] == [
-                2,
-                4,
-            ]
-            assert figure(collector, "command_seconds_total", command=f"{name}.nap") >= 0.04
-            assert any("a slow write" in line for line in caplog.messages)
-
-    asyncio.run(main())
+    options: Any = {"state_machine": sleeper, "kinds": {"sleeper": sleeper}, "slow_call": 0.01}
+    async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), **options) as node:
+        collector, name = Collector(node), sleeper.__name__
+        for group in (node, await node.create_group("g", kind="sleeper")):
+            await group.execute_many([sleeper.nap(0.02), sleeper.blink(), sleeper.blink()], timeout=DEADLINE)
+        assert [figure(collector, "commands_total", command=f"{name}.{each}") for each in ("nap", "blink")] == [
+            2,
+            4,
+        ]
+        assert figure(collector, "command_seconds_total", command=f"{name}.nap") >= 0.04
+        assert any("a slow write" in line for line in caplog.messages)
 
 
-def test_proposals_without_results_are_counted_by_outcome(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with alone(tmp_path / "a", tuning=paxos.Tuning(max_pending=1)) as node:
-            await node.create_group("g", kind="slow")
-            collector = Collector(node)
-            fails = node.propose(b"no number", timeout=DEADLINE)
-            assert (figure(collector, "pending_proposals"), figure(collector, "pending_bytes")) == (1, 4 + 9)
-            for call, value in ((node.propose, b"0"), (node.propose, bytearray(b"0")), (node.propose_many, [b"0"])):
-                with pytest.raises(paxos.Overloaded):
-                    call(value)
+@story
+async def test_proposals_without_results_are_counted_by_outcome(tmp_path: Path) -> None:
+    async with alone(tmp_path / "a", tuning=paxos.Tuning(max_pending=1)) as node:
+        await node.create_group("g", kind="slow")
+        collector = Collector(node)
+        fails = node.propose(b"no number", timeout=DEADLINE)
+        assert (figure(collector, "pending_proposals"), figure(collector, "pending_bytes")) == (1, 4 + 9)
+        for call, value in ((node.propose, b"0"), (node.propose, bytearray(b"0")), (node.propose_many, [b"0"])):
+            with pytest.raises(paxos.Overloaded):
+                call(value)
+        with pytest.raises(paxos.StateMachineFailed):
+            await fails
+        with pytest.raises(paxos.NotAvailable):
+            node.propose(b"0")
+        for outcome, count in {"overloaded": 3, "failed": 1, "unavailable": 1, "unknown": 0, "applied": 0}.items():
+            assert figure(collector, "proposals_total", outcome=outcome) == count, outcome
+        assert figure(collector, "alarms_total", kind="apply-failed") == 1
+        assert figure(collector, "alarms_total", kind="disk-full") == 0
+        assert figure(collector, "lag_instances", group="") == figure(collector, "max_lag_instances") >= 1
+        assert "stopped applying" in Health.of(node).reason
+        assert "no number" not in Health.of(node).reason, "the pages need no password"
+    async with paxos.Node.open(tmp_path / "b", node_id=1, cluster=book(3), state_machine=Slow) as node:
+        collector = Collector(node)
+        with pytest.raises(paxos.NotAvailable):
+            await node.propose(b"0", timeout=0.01)
+        assert figure(collector, "proposals_total", outcome="unavailable") == 1
+
+
+@story
+async def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as nodes:
+        leader = await leader_of(nodes)
+        at = str((await leader.status()).node_id)
+        registry = CollectorRegistry()
+        registry.register(collector := Collector(*nodes.values()))
+        begun, names = time.monotonic(), ("round_trip_duration_seconds", "log_write_duration_seconds")
+        before = {name: figure(collector, f"{name}_sum", node_id=at) for name in names}
+        for _ in range(10):
+            await leader.propose(b"x", timeout=DEADLINE)
+        for name in names:
+            assert figure(collector, f"{name}_count", node_id=at) >= 10
+            assert 0 < figure(collector, f"{name}_sum", node_id=at) - before[name] < time.monotonic() - begun + 1
+        assert figure(collector, "role", role="leader", node_id=at) == figure(collector, "led_groups", node_id=at) == 1
+        assert figure(collector, "applied_instances", node_id=at) == (await leader.status()).applied
+        await until(lambda: b"paxos_limit_used" in generate_latest(registry), "the limits are measured")
+        page = generate_latest(registry).decode()
+        assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == [
+            "commands_total",
+            "command_seconds_total",
+            "state_figure",
+        ]
+
+        await until(lambda: all(Health.of(node).ready for node in nodes.values()), "all nodes are ready")
+        others = [id_ for id_, node in nodes.items() if node is not leader]
+        for id_ in others:
+            await nodes[id_].close()
+        await until(lambda: str(others) in Health.of(leader).reason, "a leader without a majority is not ready")
+        assert Health.of(leader) == Health(
+            True, False, f"this node knows no leader, and has no connection to the nodes {others}"
+        )
+        assert figure(collector, "peer_connected", node_id=at, peer=str(others[0])) == 0
+        assert figure(collector, "healthy", node_id=str(others[0])) == 0
+
+
+@story
+async def test_only_the_oldest_groups_and_some_in_trouble_have_series(tmp_path: Path) -> None:
+    async with alone(tmp_path) as node:
+        collector = Collector(node, max_groups=2)
+
+        def shown() -> list[str]:
+            return [s.labels["group"] for f in collector.collect() if f.name == "paxos_failed" for s in f.samples]
+
+        for name in "abcdef":
+            await (await node.create_group(name, kind="slow")).wait_ready(DEADLINE)
+        assert shown() == ["", "a", "b"]
+        for name in "def":
             with pytest.raises(paxos.StateMachineFailed):
-                await fails
-            with pytest.raises(paxos.NotAvailable):
-                node.propose(b"0")
-            for outcome, count in {"overloaded": 3, "failed": 1, "unavailable": 1, "unknown": 0, "applied": 0}.items():
-                assert figure(collector, "proposals_total", outcome=outcome) == count, outcome
-            assert figure(collector, "alarms_total", kind="apply-failed") == 1
-            assert figure(collector, "alarms_total", kind="disk-full") == 0
-            assert figure(collector, "lag_instances", group="") == figure(collector, "max_lag_instances") >= 1
-            assert "stopped applying" in Health.of(node).reason
-            assert "no number" not in Health.of(node).reason, "the pages need no password"
-        async with paxos.Node.open(tmp_path / "b", node_id=1, cluster=book(3), state_machine=Slow) as node:
-            collector = Collector(node)
-            with pytest.raises(paxos.NotAvailable):
-                await node.propose(b"0", timeout=0.01)
-            assert figure(collector, "proposals_total", outcome="unavailable") == 1
+                await node.group(name).propose(b"no number", timeout=DEADLINE)
+        assert shown() == ["", "a", "b", "d", "e"]
+        assert [figure(collector, "groups", state=state) for state in ("ok", "failed")] == [4, 3]
+        assert figure(collector, "omitted_groups") == 2
+        await until(lambda: Health.of(node).ready, "the other groups still serve")
+        await node.drop_group("a")
+        assert shown() == ["", "b", "c", "d", "e"]
 
-    asyncio.run(main())
+        for wrong in ((), (node.group("b"),), (node, node)):
+            with pytest.raises(paxos.ConfigError, match="Collector"):
+                Collector(*wrong)
 
 
-def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with cluster(tmp_path) as nodes:
-            leader = await leader_of(nodes)
-            at = str((await leader.status()).node_id)
-            registry = CollectorRegistry()
-            registry.register(collector := Collector(*nodes.values()))
-            begun, names = time.monotonic(), ("round_trip_duration_seconds", "log_write_duration_seconds")
-            before = {name: figure(collector, f"{name}_sum", node_id=at) for name in names}
-            for _ in range(10):
-                await leader.propose(b"x", timeout=DEADLINE)
-            for name in names:
-                assert figure(collector, f"{name}_count", node_id=at) >= 10
-                assert 0 < figure(collector, f"{name}_sum", node_id=at) - before[name] < time.monotonic() - begun + 1
-            assert (
-                figure(collector, "role", role="leader", node_id=at) == figure(collector, "led_groups", node_id=at) == 1
-            )
-            assert figure(collector, "applied_instances", node_id=at) == (await leader.status()).applied
-            await until(lambda: b"paxos_limit_used" in generate_latest(registry), "the limits are measured")
-            page = generate_latest(registry).decode()
-            assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == [
-                "commands_total",
-                "command_seconds_total",
-                "state_figure",
-            ]
-
-            await until(lambda: all(Health.of(node).ready for node in nodes.values()), "all nodes are ready")
-            others = [id_ for id_, node in nodes.items() if node is not leader]
-            for id_ in others:
-                await nodes[id_].close()
-            await until(lambda: str(others) in Health.of(leader).reason, "a leader without a majority is not ready")
-            assert Health.of(leader) == Health(
-                True, False, f"this node knows no leader, and has no connection to the nodes {others}"
-            )
-            assert figure(collector, "peer_connected", node_id=at, peer=str(others[0])) == 0
-            assert figure(collector, "healthy", node_id=str(others[0])) == 0
-
-    asyncio.run(main())
-
-
-def test_only_the_oldest_groups_and_some_in_trouble_have_series(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with alone(tmp_path) as node:
-            collector = Collector(node, max_groups=2)
-
-            def shown() -> list[str]:
-                return [s.labels["group"] for f in collector.collect() if f.name == "paxos_failed" for s in f.samples]
-
-            for name in "abcdef":
-                await (await node.create_group(name, kind="slow")).wait_ready(DEADLINE)
-            assert shown() == ["", "a", "b"]
-            for name in "def":
-                with pytest.raises(paxos.StateMachineFailed):
-                    await node.group(name).propose(b"no number", timeout=DEADLINE)
-            assert shown() == ["", "a", "b", "d", "e"]
-            assert [figure(collector, "groups", state=state) for state in ("ok", "failed")] == [4, 3]
-            assert figure(collector, "omitted_groups") == 2
-            await until(lambda: Health.of(node).ready, "the other groups still serve")
-            await node.drop_group("a")
-            assert shown() == ["", "b", "c", "d", "e"]
-
-            for wrong in ((), (node.group("b"),), (node, node)):
-                with pytest.raises(paxos.ConfigError, match="Collector"):
-                    Collector(*wrong)
-
-    asyncio.run(main())
-
-
-def test_a_node_is_not_ready_while_it_lags(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@story
+async def test_a_node_is_not_ready_while_it_lags(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos.metrics.health.MAX_LAG", 0)
-
-    async def main() -> None:
-        async with alone(tmp_path) as node:
-            await until(lambda: Health.of(node).ready, "the node is ready")
-            answer = node.propose(b"0", timeout=DEADLINE)
-            wait_until(lambda: "catching up" in Health.of(node).reason, "the lag shows")  # blocks the event loop
-            await answer
-            await until(lambda: Health.of(node).ready, "the node has caught up")
-
-    asyncio.run(main())
+    async with alone(tmp_path) as node:
+        await until(lambda: Health.of(node).ready, "the node is ready")
+        answer = node.propose(b"0", timeout=DEADLINE)
+        wait_until(lambda: "catching up" in Health.of(node).reason, "the lag shows")  # blocks the event loop
+        await answer
+        await until(lambda: Health.of(node).ready, "the node has caught up")
 
 
-def test_a_learner_is_not_ready_but_an_observer_is(tmp_path: Path) -> None:
-    async def main() -> None:
-        both = book(2)
-        async with cluster(tmp_path, addresses={1: both[1]}, machine=Slow) as nodes:
-            await nodes[1].admin.add(2, both[2], observer=True)
-            async with paxos.Node.open(tmp_path / "2", node_id=2, cluster=both, state_machine=Slow) as node:
-                await until(lambda: Health.of(node).ready, "the observer is ready")
-                with pytest.MonkeyPatch.context() as patch:  # a real learner gets its vote within milliseconds
-                    patch.setattr(node._calls.group.members, "now", Mock(get=lambda node_id: Mock(role="learner")))
-                    assert Health.of(node).reason == "this node has no vote yet"
-
-    asyncio.run(main())
+@story
+async def test_a_learner_is_not_ready_but_an_observer_is(tmp_path: Path) -> None:
+    both = book(2)
+    async with cluster(tmp_path, addresses={1: both[1]}, machine=Slow) as nodes:
+        await nodes[1].admin.add(2, both[2], observer=True)
+        async with paxos.Node.open(tmp_path / "2", node_id=2, cluster=both, state_machine=Slow) as node:
+            await until(lambda: Health.of(node).ready, "the observer is ready")
+            with pytest.MonkeyPatch.context() as patch:  # a real learner gets its vote within milliseconds
+                patch.setattr(node._calls.group.members, "now", Mock(get=lambda node_id: Mock(role="learner")))
+                assert Health.of(node).reason == "this node has no vote yet"
 
 
 @pytest.mark.parametrize("recovers", [True, False])
-def test_a_node_waits_once_for_its_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, recovers: bool) -> None:
-    async def main() -> None:
-        async with alone(tmp_path) as node:
-            group = await node.create_group("g", kind="slow")
+@story
+async def test_a_node_waits_once_for_its_groups(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, recovers: bool
+) -> None:
+    async with alone(tmp_path) as node:
+        group = await node.create_group("g", kind="slow")
 
-            async def lead(allowed: bool) -> None:
-                group._calls.group.engine.allow_leading(allowed)
-                await until(lambda: leads(group) == allowed, "the leader has changed")
+        async def lead(allowed: bool) -> None:
+            group._calls.group.engine.allow_leading(allowed)
+            await until(lambda: leads(group) == allowed, "the leader has changed")
 
+        await lead(True)
+        await lead(False)
+        await until(lambda: "in 1 of its groups" in Health.of(node).reason, "the node waits for the group")
+        if recovers:
             await lead(True)
-            await lead(False)
-            await until(lambda: "in 1 of its groups" in Health.of(node).reason, "the node waits for the group")
-            if recovers:
-                await lead(True)
-            else:
-                monkeypatch.setattr("paxos.metrics.health.PATIENCE", 0)
-            await until(lambda: Health.of(node).ready, "the node is ready")
-            await lead(False)
-            assert Health.of(node).ready
-            assert figure(Collector(node), "groups", state="no_leader") == 1
+        else:
+            monkeypatch.setattr("paxos.metrics.health.PATIENCE", 0)
+        await until(lambda: Health.of(node).ready, "the node is ready")
+        await lead(False)
+        assert Health.of(node).ready
+        assert figure(Collector(node), "groups", state="no_leader") == 1
 
-    asyncio.run(main())
+
+@pytest.mark.parametrize(
+    ("change", "state", "awaited", "reason"),
+    [
+        ({}, "ok", False, ""),
+        ({"failed": True, "has_leader": False}, "failed", False, "this node has stopped applying values: ..."),
+        ({"disk_full": True}, "ok", True, "the log cannot grow: ..."),
+        ({"formed": False}, "ok", True, "this node has not formed ..."),
+        ({"outside": True, "has_leader": False}, "ok", False, "this node is not a member of the cluster"),
+        ({"has_leader": False}, "no_leader", True, ""),
+        ({"leader_id": 0, "peers": {2: True}}, "ok", True, "this node knows no leader"),
+        ({"established": False, "peers": {2: True, 3: False}}, "ok", True, "... no connection to the nodes [3]"),
+        ({"lag": MAX_LAG + 1}, "behind", True, f"... it is {MAX_LAG + 1} instances behind"),
+        ({"needs_checkpoint": True}, "behind", True, "this node is catching up: ..."),
+        ({"checkpoint_failed": True}, "checkpoint_failed", False, ""),
+        ({"votes": False, "members": {}}, "ok", True, "this node has no vote yet"),
+    ],
+)
+def test_each_trouble_of_a_group_has_its_verdicts(change: Any, state: str, awaited: bool, reason: str) -> None:
+    fine = dict.fromkeys(["failed", "disk_full", "outside", "needs_checkpoint", "checkpoint_failed"], False)
+    group = Mock(**fine | {"lag": MAX_LAG} | change, engine_status=lambda: group)
+    assert (_state(group), _is_awaited(group)) == (state, awaited)
+    shows(_why_not_ready(group), reason)

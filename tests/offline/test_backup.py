@@ -21,7 +21,7 @@ from backups import SMALL
 from banks import Bank, FeeBank
 from disk_machines import Table
 from mirror_machines import Bare, Counted
-from nodes import DEADLINE, PATIENT, book, cluster, merged, until
+from nodes import DEADLINE, PATIENT, book, cluster, merged, story, until
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import RecoveryRefused
 from paxos.offline import restore, verify_backup
@@ -230,29 +230,25 @@ def test_a_group_without_snapshots_is_named(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["1"]
 
 
-def test_a_node_for_asyncio_makes_backups(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with cluster(tmp_path, 1, machine=Listed, **SMALL) as nodes:
-            assert await nodes[1].admin.backup(tmp_path / "backup") == verify_backup(tmp_path / "backup")
-            with nodes[1].admin.open_backup() as stream, pytest.raises(RuntimeError, match="wait for itself"):
-                stream.read(1)
-
-    asyncio.run(main())
+@story
+async def test_a_node_for_asyncio_makes_backups(tmp_path: Path) -> None:
+    async with cluster(tmp_path, 1, machine=Listed, **SMALL) as nodes:
+        assert await nodes[1].admin.backup(tmp_path / "backup") == verify_backup(tmp_path / "backup")
+        with nodes[1].admin.open_backup() as stream, pytest.raises(RuntimeError, match="wait for itself"):
+            stream.read(1)
 
 
 @pytest.mark.parametrize("end", [asyncio.CancelledError, paxos.NodeClosed])
-def test_a_waiting_backup_ends_with_its_task_or_its_node(tmp_path: Path, end: type[BaseException]) -> None:
-    async def main() -> None:
-        async with paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(2), state_machine=Listed, **SMALL) as node:
-            task = asyncio.create_task(node.admin.backup(tmp_path / "backup", timeout=10 * DEADLINE))
-            await until(lambda: node._calls.group.reads._waiting, "the backup waits for a leader")
-            task.cancel() if end is asyncio.CancelledError else await node.close()
-            await until(task.done, "the backup has ended")
-            with pytest.raises(end):
-                await task
-            assert os.listdir(tmp_path) == ["1"]
-
-    asyncio.run(main())
+@story
+async def test_a_waiting_backup_ends_with_its_task_or_its_node(tmp_path: Path, end: type[BaseException]) -> None:
+    async with paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(2), state_machine=Listed, **SMALL) as node:
+        task = asyncio.create_task(node.admin.backup(tmp_path / "backup", timeout=10 * DEADLINE))
+        await until(lambda: node._calls.group.reads._waiting, "the backup waits for a leader")
+        task.cancel() if end is asyncio.CancelledError else await node.close()
+        await until(task.done, "the backup has ended")
+        with pytest.raises(end):
+            await task
+        assert os.listdir(tmp_path) == ["1"]
 
 
 def test_a_large_value_under_way_is_restored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

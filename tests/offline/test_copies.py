@@ -10,7 +10,7 @@ import pytest
 
 import paxos
 from backups import SMALL
-from nodes import DEADLINE, book, until
+from nodes import DEADLINE, book, story, until
 from paxos.cli import main
 from paxos.offline import restore
 from paxos.recipes import Effect, Lock, Outbox, Queue, run_outbox
@@ -102,42 +102,38 @@ def test_a_copy_waits_for_its_operator(tmp_path: Path, capsys: pytest.CaptureFix
 
 
 @pytest.mark.proof
-def test_a_paused_database_frees_its_write_lock_and_a_queue_waits(tmp_path: Path) -> None:
-    async def run() -> None:
-        async with opened(tmp_path, "old") as node:
-            await node.create_group("db", kind="sql", timeout=DEADLINE)
-            await (await node.create_group("q", kind="queue")).execute(Queue.put("q", "job"))
-            await descend(node, tmp_path, "copy", copy=True)
-        async with opened(tmp_path, "copy") as node:
-            await descend(node, tmp_path, "again", copy=False)  # only the operator ends a pause
-        async with opened(tmp_path, "again") as node:
-            db, queue = node.group("db"), node.group("q")
-            assert await queue.execute(Queue.take_job("q", "t" * 32, 60, None, True), timeout=DEADLINE) is None
-            await db.execute_many([Database.take(1, 1.0), Database.take(2, 1.0)], timeout=DEADLINE)
-            await reads(db, Database.holder(), "")
-            await queue.admin.resume()
-            await reads(queue, Queue.ticket_waits("t" * 32), False)
-            assert await queue.execute(Queue.take_job("q", "t" * 32, 60, None, True)) is not None
-
-    asyncio.run(run())
+@story
+async def test_a_paused_database_frees_its_write_lock_and_a_queue_waits(tmp_path: Path) -> None:
+    async with opened(tmp_path, "old") as node:
+        await node.create_group("db", kind="sql", timeout=DEADLINE)
+        await (await node.create_group("q", kind="queue")).execute(Queue.put("q", "job"))
+        await descend(node, tmp_path, "copy", copy=True)
+    async with opened(tmp_path, "copy") as node:
+        await descend(node, tmp_path, "again", copy=False)  # only the operator ends a pause
+    async with opened(tmp_path, "again") as node:
+        db, queue = node.group("db"), node.group("q")
+        assert await queue.execute(Queue.take_job("q", "t" * 32, 60, None, True), timeout=DEADLINE) is None
+        await db.execute_many([Database.take(1, 1.0), Database.take(2, 1.0)], timeout=DEADLINE)
+        await reads(db, Database.holder(), "")
+        await queue.admin.resume()
+        await reads(queue, Queue.ticket_waits("t" * 32), False)
+        assert await queue.execute(Queue.take_job("q", "t" * 32, 60, None, True)) is not None
 
 
-def test_no_client_moves_to_a_copy(tmp_path: Path) -> None:
-    async def run() -> None:
-        async with opened(tmp_path, "old") as node:
-            await node.execute(Office.send(""), timeout=DEADLINE)
-            client = await paxos.connect(f"unix:{tmp_path}/sock")
-            await descend(node, tmp_path, "copy", copy=True)
-        async with client, opened(tmp_path, "copy") as node:
-            reading = asyncio.ensure_future(client.read(Office.has_rung(), timeout=DEADLINE))
-            await node.execute(Office.send(""), timeout=DEADLINE)
-            await until(
-                lambda: reading.done() or f"(epoch {node._runtime.first.agreed.epoch})" in client._link.all_reasons(),
-                "the refusal",
-            )
-            assert reading.cancel()
-
-    asyncio.run(run())
+@story
+async def test_no_client_moves_to_a_copy(tmp_path: Path) -> None:
+    async with opened(tmp_path, "old") as node:
+        await node.execute(Office.send(""), timeout=DEADLINE)
+        client = await paxos.connect(f"unix:{tmp_path}/sock")
+        await descend(node, tmp_path, "copy", copy=True)
+    async with client, opened(tmp_path, "copy") as node:
+        reading = asyncio.ensure_future(client.read(Office.has_rung(), timeout=DEADLINE))
+        await node.execute(Office.send(""), timeout=DEADLINE)
+        await until(
+            lambda: reading.done() or f"(epoch {node._runtime.first.agreed.epoch})" in client._link.all_reasons(),
+            "the refusal",
+        )
+        assert reading.cancel()
 
 
 def test_a_copy_never_names_the_ancestors_of_its_original() -> None:

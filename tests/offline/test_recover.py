@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import io
 import json
-import re
 import shutil
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from commands import complaint, printed, session, shows
 from frames import CHANGE, lasting, row, table, takeover
 from leftovers import (
     ALPHA,
@@ -336,8 +336,9 @@ def test_copies_of_a_majority_make_a_new_cluster(tmp_path: Path, capsys: pytest.
     command = ["recover", *map(str, old.dirs(1, 2, 3)), "--new-cluster", "--to", str(tmp_path / "new"), "--yes"]
     assert main(command) == 1
     assert "add --copies" in capsys.readouterr().err
-    assert main([*command, "--copies"]) == 0
-    assert "everything from instance 3 on, for example what is newer than the copies" in capsys.readouterr().out
+    assert "everything from instance 3 on, for example what is newer than the copies" in printed(
+        0, *command, "--copies"
+    )
     assert {path.name for path in (tmp_path / "new").iterdir()} == {"1", "2", "3", "recovered.json"}
 
 
@@ -621,21 +622,30 @@ def test_two_recoveries_into_one_directory_exclude_each_other(tmp_path: Path) ->
 # -- the command
 
 
-def test_the_report_changes_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_report_changes_nothing(tmp_path: Path) -> None:
     old = accepted_by_two(tmp_path)
     before = digest(tmp_path)
     one, two = map(str, old.dirs(1, 2))
-    assert main(["recover", one, two]) == 0
-    out = capsys.readouterr().out
-    assert "node 2       LOST: its log is damaged" in out
-    assert "kept          instances 0 to 3: certain" in out
-    assert "4: batch of 1 values, " in out
-    assert (
-        "MAY BE LOST   any instance from 4 on, without an upper bound: nodes 2, 3 are a majority by themselves" in out
-    )
-    assert "Nothing was changed or made" in out
-    assert main(["recover", one, two, "--json", "--new-cluster", "--to", str(tmp_path / "new"), "--dry-run"]) == 0
-    told = json.loads(capsys.readouterr().out)
+    session(f"""
+        $ recover {one} {two}
+        cluster       id 1122334455667788, 3 members, a majority is 2
+          node 1       here, and undamaged
+          node 2       LOST: its log is damaged
+          node 3       LOST: its directory is not here
+        logs
+          ~/1: node 1, good; 3 instances known to be chosen, 2 accepted above them
+          ~/2: node 2, damaged; 3 instances known to be chosen, 2 accepted above them
+            0000000000000001.seg, offset 12288: a record of this write does not verify, but the log was durable up to segment ...
+
+        built from    the logs, which begin at instance 0
+        kept          instances 0 to 3: certain, because they were chosen
+        kept          instance 4: accepted, but perhaps not chosen
+                        4: batch of 1 values, 40 bytes, ballot 2.2, accepted by 2
+        MAY BE LOST   any instance from 4 on, without an upper bound: nodes 2, 3 are a majority by themselves, so they may ...
+
+        Nothing was changed or made. To make the new cluster, add --new-cluster --to DIR. DIR must be a new directory
+    """)
+    told = json.loads(printed(0, "recover", one, two, "--json", "--new-cluster", "--to", tmp_path / "new", "--dry-run"))
     assert (told["kept"], told["lost"], told["made"], told["may_be_lost_from"]) == (5, [2, 3], None, 4)
     assert digest(tmp_path) == before
 
@@ -645,18 +655,25 @@ def test_the_command_makes_a_new_cluster(tmp_path: Path, capsys: pytest.CaptureF
     two, three = map(str, old.dirs(2, 3))
     made = ["recover", two, three, "--new-cluster", "--to", str(tmp_path / "new")]
     assert main([*made, "--yes"]) == 1
-    out, err = capsys.readouterr()
-    assert "LOST          instances 4 to 9: were chosen, but their values are in none of these directories" in out
-    assert "--accept-loss" in err
+    assert "--accept-loss" in capsys.readouterr().err
     assert main([*made, "--accept-loss"]) == 2, "there is no terminal to ask"
     assert "add --yes" in capsys.readouterr().err
     assert not (tmp_path / "new").exists()
-    assert main([*made, "--accept-loss", "--yes", "--nodes", "4,5", "--json"]) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert told["made"]["directories"] == {"4": str(tmp_path / "new" / "4"), "5": str(tmp_path / "new" / "5")}
-    assert main([*made[:-1], str(tmp_path / "other"), "--accept-loss", "--yes"]) == 0
-    out = capsys.readouterr().out
-    assert re.search("A new cluster was made, id [0-9a-f]{16},", out)
+    shows(printed(0, *made, "--accept-loss", "--yes", "--nodes", "4,5").partition("; checkpoints 4\n\n")[2], """
+        built from    checkpoint 4 in ~/3, and logs from there on
+        kept          instances 0 to 3: certain, because they were chosen
+        LOST          instances 4 to 9: were chosen, but their values are in none of these directories
+        MAY BE LOST   any instance from 4 on, without an upper bound: nodes 1, 4, 5 are a majority by themselves, so ...
+
+        A new cluster was made, id ~, ~ instances, chain checksum ~:
+          node 4       ~/new/4
+          node 5       ~/new/5
+        Move each directory to its machine. Never copy one twice. Start each node with its id and all 2 addresses.
+        Keep the old directories, but never start a node on them. ...
+        could still serve clients among themselves.
+    """)  # fmt: skip
+    told = json.loads(printed(0, *made[:-1], tmp_path / "other", "--accept-loss", "--yes", "--json"))
+    assert told["made"]["directories"] == {node: str(tmp_path / "other" / node) for node in "12345"}
     assert sorted(path.name for path in (tmp_path / "other").iterdir()) == ["1", "2", "3", "4", "5", "recovered.json"]
 
 
@@ -686,24 +703,14 @@ def test_the_command_asks_before_it_makes_a_cluster(
         (["--to", "{base}/2/log"], "overlap"),
     ],
 )
-def test_wrong_options_of_recover_are_refused(
-    tmp_path: Path, options: list[str], words: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_wrong_options_of_recover_are_refused(tmp_path: Path, options: list[str], words: str) -> None:
     old = Leftovers(tmp_path, 3)
     old.close()
-    assert main(["recover", str(tmp_path / "2"), *[option.format(base=tmp_path) for option in options]]) == 2
-    out, err = capsys.readouterr()
-    assert out == ""
-    assert words in err
-    assert err.count("\n") == 1
+    assert words in complaint(2, "recover", str(tmp_path / "2"), *[option.format(base=tmp_path) for option in options])
 
 
-def test_a_missing_or_foreign_directory_is_wrong_usage(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_missing_or_foreign_directory_is_wrong_usage(tmp_path: Path) -> None:
     assert main(["recover"]) == 2
     assert main(["recover", str(tmp_path / "none")]) == 2
-    assert main(["recover", str(tmp_path)]) == 2
-    assert "there is no log/ in it" in capsys.readouterr().err
-    assert main(["recover", "--help"]) == 0
-    out = capsys.readouterr().out
-    assert "Examples:" in out
-    assert "  paxos recover /mnt/old2 --new-cluster --to /srv/new" in out
+    assert "there is no log/ in it" in complaint(2, "recover", str(tmp_path))
+    assert "Examples:\n    paxos recover /mnt/old2 " in printed(0, "recover", "--help")

@@ -15,7 +15,7 @@ import pytest
 
 import paxos
 from kv_wire import until
-from nodes import DEADLINE, book
+from nodes import DEADLINE, book, story
 from paxos.errors import ValueTooLarge
 from paxos.kv import KvServer
 from paxos.kv.connection import Clients
@@ -78,57 +78,50 @@ def reads(count: int, group: str, consistency: str) -> bytes:
 
 @pytest.mark.parametrize("threads", [False, True])
 @pytest.mark.parametrize(("group", "consistency"), [("", "stale"), ("", "linearizable"), ("g", "linearizable")])
-def test_reads_wait_until_the_client_takes_its_replies(
+@story
+async def test_reads_wait_until_the_client_takes_its_replies(
     threads: bool, group: str, consistency: str, tmp_path: Path
 ) -> None:
-    async def main() -> None:
-        loop = asyncio.get_running_loop()
-        async with serving(tmp_path, threads) as (port, client, sock), asyncio.timeout(DEADLINE):
-            await loop.sock_sendall(sock, reads(100, group, consistency))
-            await until(lambda: any(one.held >= 500_000 for one in list(port.connections)))
-            assert await (client.group(group) if group else client).read(b"other") == b"other"
-            assert Large.reads < 20
-            parser, numbers = hiredis.Reader(), []
-            while len(numbers) < 100:
-                parser.feed(await loop.sock_recv(sock, 1 << 20))
-                while reply := parser.gets():
-                    assert reply[1] == LARGE
-                    numbers.append(reply[0])
-            assert sorted(numbers) == list(range(100))
-            await until(lambda: not any(one._asked or one._todo for one in list(port.connections)))
-
-    asyncio.run(main())
+    loop = asyncio.get_running_loop()
+    async with serving(tmp_path, threads) as (port, client, sock), asyncio.timeout(DEADLINE):
+        await loop.sock_sendall(sock, reads(100, group, consistency))
+        await until(lambda: any(one.held >= 500_000 for one in list(port.connections)))
+        assert await (client.group(group) if group else client).read(b"other") == b"other"
+        assert Large.reads < 20
+        parser, numbers = hiredis.Reader(), []
+        while len(numbers) < 100:
+            parser.feed(await loop.sock_recv(sock, 1 << 20))
+            while reply := parser.gets():
+                assert reply[1] == LARGE
+                numbers.append(reply[0])
+        assert sorted(numbers) == list(range(100))
+        await until(lambda: not any(one._asked or one._todo for one in list(port.connections)))
 
 
 @pytest.mark.parametrize("threads", [False, True])
-def test_one_call_cannot_ask_for_more_than_the_budget(threads: bool, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with serving(tmp_path, threads) as (_, client, _):
-            with pytest.raises(ValueTooLarge, match="Read less in one call"):
-                await client.read_many([b"large"] * 1000, timeout=DEADLINE)
-            assert Large.reads < 40
-            for many in (client.propose_many, client.execute_many):
-                with pytest.raises(paxos.PartialOutcome) as raised:
-                    await many([b"x"] * 100, timeout=DEADLINE)
-                assert list(map(type, raised.value.outcomes)) == [bytes] * 19 + [paxos.Applied] * 81
-                assert "does not send it" in str(raised.value.outcomes[-1])
-            queries = [b"%d" % number for number in range(40)]
-            assert await client.read_many(queries, timeout=DEADLINE) == queries
-            assert await client.propose(b"x", timeout=DEADLINE) == LARGE
-
-    asyncio.run(main())
+@story
+async def test_one_call_cannot_ask_for_more_than_the_budget(threads: bool, tmp_path: Path) -> None:
+    async with serving(tmp_path, threads) as (_, client, _):
+        with pytest.raises(ValueTooLarge, match="Read less in one call"):
+            await client.read_many([b"large"] * 1000, timeout=DEADLINE)
+        assert Large.reads < 40
+        for many in (client.propose_many, client.execute_many):
+            with pytest.raises(paxos.PartialOutcome) as raised:
+                await many([b"x"] * 100, timeout=DEADLINE)
+            assert list(map(type, raised.value.outcomes)) == [bytes] * 19 + [paxos.Applied] * 81
+            assert "does not send it" in str(raised.value.outcomes[-1])
+        queries = [b"%d" % number for number in range(40)]
+        assert await client.read_many(queries, timeout=DEADLINE) == queries
+        assert await client.propose(b"x", timeout=DEADLINE) == LARGE
 
 
-def test_calls_that_cannot_end_are_not_all_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@story
+async def test_calls_that_cannot_end_are_not_all_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "_CALL_BYTES", 20_000)
-
-    async def main() -> None:
-        async with serving(tmp_path, False, nodes=3) as (port, client, sock):
-            await asyncio.get_running_loop().sock_sendall(sock, reads(100, "", "linearizable"))
-            await until(lambda: any(len(one._todo) > 80 and not one._reading for one in port.connections))
-            assert (await client.status()).node_id == 1
-
-    asyncio.run(main())
+    async with serving(tmp_path, False, nodes=3) as (port, client, sock):
+        await asyncio.get_running_loop().sock_sendall(sock, reads(100, "", "linearizable"))
+        await until(lambda: any(len(one._todo) > 80 and not one._reading for one in port.connections))
+        assert (await client.status()).node_id == 1
 
 
 # ---- one user against the others ----
@@ -428,21 +421,20 @@ def test_a_refused_retry_has_an_unknown_outcome(tmp_path: Path, monkeypatch: pyt
     with_ports(tmp_path, body)
 
 
-def test_without_users_redis_clients_leave_room_at_the_socket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@story
+async def test_without_users_redis_clients_leave_room_at_the_socket(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(budgets, "CONNECTIONS", 48)
-
-    async def main() -> None:
-        at = f"unix:{tmp_path}/s"
-        async with asyncio.timeout(DEADLINE), AsyncExitStack() as stack:
-            node = await paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Large, serve=at)
-            stack.push_async_callback(node.close)
-            redis = KvServer(node)
-            await redis.start()
-            stack.push_async_callback(redis.close)
-            for _ in range(100):
-                stack.callback((await asyncio.open_connection(*redis.address))[1].close)
-            await until(lambda: budgets.budgets_of(node).connections.used >= 42)
-            async with paxos.connect(at) as client:
-                assert (await client.status()).node_id == 1
-
-    asyncio.run(main())
+    at = f"unix:{tmp_path}/s"
+    async with asyncio.timeout(DEADLINE), AsyncExitStack() as stack:
+        node = await paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Large, serve=at)
+        stack.push_async_callback(node.close)
+        redis = KvServer(node)
+        await redis.start()
+        stack.push_async_callback(redis.close)
+        for _ in range(100):
+            stack.callback((await asyncio.open_connection(*redis.address))[1].close)
+        await until(lambda: budgets.budgets_of(node).connections.used >= 42)
+        async with paxos.connect(at) as client:
+            assert (await client.status()).node_id == 1

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import struct
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
@@ -28,6 +29,11 @@ SMALL: dict[str, Any] = {
     "tuning": paxos.Tuning(segment_bytes=1 << 18, batch_bytes=1 << 16, log_hold=0), "max_value": 1 << 16, "log_budget": 1 << 20,
 }  # fmt: skip
 VALUE = b"x" * 500
+
+
+def story(test: Callable[..., Any]) -> Callable[..., None]:
+    """Runs an asynchronous test on a real event loop."""
+    return functools.wraps(test)(lambda **fixtures: asyncio.run(test(**fixtures)))
 
 
 class Journal(paxos.StateMachine):
