@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 import paxos
-from commands import complaint, printed
+from commands import complaint, printed, shows
 from paxos.cli import main
 from paxos.cli.params import parse_cluster
 from paxos.server.listener import listen
@@ -95,3 +95,9 @@ def test_the_command_tells_its_release_and_leaves_the_collector_of_its_caller_al
 def test_a_missing_package_is_named(name: str, words: str) -> None:
     with patch("paxos.cli.app.run", side_effect=ModuleNotFoundError("why", name=name)):
         assert words in complaint(1, "status")
+
+
+def test_bench_prints_its_figures(tmp_path: Path) -> None:
+    with patch("paxos.cli.bench._measure", return_value={"rate": 1234.56789, "groups": 7}):
+        assert printed(0, "bench", "--json", "--data", tmp_path / "a/b") == '{"rate": 1234.5679, "groups": 7}\n'
+        shows(" ".join(printed(0, "bench").split()), "... what ~ value ... rate ~ 1,234.568 ... groups ~ 7 ...")

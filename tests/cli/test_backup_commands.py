@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json
 import os
 import signal
@@ -25,6 +26,7 @@ from nodes import DEADLINE, book, story, until
 from paxos.cli import main
 from paxos.client.link import Call, Link, Target
 from paxos.kv import KvServer, KvStateMachine
+from paxos.offline import restore
 from paxos.server.backups import BackupSender
 
 PAXOS = [sys.executable, "-m", "paxos"]
@@ -133,6 +135,11 @@ def test_a_damaged_file_is_refused_with_the_place(tmp_path: Path) -> None:
         assert f"{file}, offset {good.index(b'content') - 8} (the snapshot of state machine 0" in complaint(
             1, *command, file
         )
+    source = io.BytesIO(good)
+    broken = MagicMock(["read"], read=lambda size: source.read(size) if source.tell() < 20 else os.read(-1, size))
+    with pytest.raises(paxos.PaxosError) as caught:
+        restore(broken, to=tmp_path / "other", nodes=[1], copy=True)
+    assert f"the backup, offset {source.tell()}: it cannot be read" in str(caught.value)
 
 
 @story

@@ -61,6 +61,7 @@ def test_the_tools_know_all_groups(tmp_path: Path, capsys: pytest.CaptureFixture
     assert (third["group"], third["checkpoint"]) == (3, third["chosen"])
     assert {record["group"] for record in lines(0, "log", directory, "--records")} == {0, 1, 2, 3}
     assert {record["group"] for record in lines(0, "log", directory, "--records", "--group", 1)} == {1}
+    assert " of group 1  " in printed(0, "inspect", "log", directory, "--records")
     found = lines(0, "log", directory, "--group", 1, "--instance", third["chosen"] - 1)
     assert found[0]["value"][0]["hex"] == b"one".hex()
     assert "group 2 was dropped" in complaint(2, "inspect", "log", str(directory), "--group", "2")

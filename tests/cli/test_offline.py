@@ -390,6 +390,7 @@ def test_log_reports_a_malformed_membership_change(tmp_path: Path, data: bytes) 
     old.close()
     *_, damage = lines(1, "log", tmp_path / "1")
     assert "contradicts the records before it" in damage["why"]
+    assert f"offset {damage['offset']}: the record here (accept, instance 0)" in printed(1, "inspect", "verify", 1)
     (told,) = lines(0, "log", tmp_path / "1", "--instance", 0)
     assert told["change"] == {"malformed": len(data)}
     assert f"  {{'malformed': {len(data)}}}\n" in printed(0, "inspect", "log", str(tmp_path / "1"), "--instance", "0")

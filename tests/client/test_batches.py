@@ -18,7 +18,7 @@ import pytest
 
 import paxos
 from fake_node import Fake, told
-from nodes import DEADLINE, book, until
+from nodes import DEADLINE, book, story, until
 from paxos.client import link
 from paxos.client import write_attempts as executing
 from paxos.errors import ValueTooLarge
@@ -99,8 +99,8 @@ def names(calls: list[link.Call]) -> list[str]:
     return found
 
 
-def with_node(path: Path, machine: Any, story: Callable[[Any, Any], Awaitable[None]], **options: Any) -> None:
-    """Runs ``story`` with a client, and a cluster of one node."""
+def with_node(path: Path, machine: Any, body: Callable[[Any, Any], Awaitable[None]], **options: Any) -> None:
+    """Runs ``body`` with a client, and a cluster of one node."""
 
     async def main() -> None:
         at = f"unix:{path}/s"
@@ -108,7 +108,7 @@ def with_node(path: Path, machine: Any, story: Callable[[Any, Any], Awaitable[No
         async with paxos.Node.open(path / "1", serve=at, **given) as node, paxos.connect(at) as client:
             await node.wait_ready(DEADLINE)
             async with asyncio.timeout(DEADLINE):
-                await story(client, node)
+                await body(client, node)
 
     asyncio.run(main())
 
@@ -140,7 +140,7 @@ async def outcomes(calls: Iterable[Any]) -> list[object]:
 def test_calls_share_a_request_and_only_the_first_asks_for_the_limits(
     keys: bool, tmp_path: Path, sent: list[link.Call]
 ) -> None:
-    async def story(client: Any, node: Any) -> None:
+    async def body(client: Any, node: Any) -> None:
         verb = "KEYED" if keys else "BATCH"
         assert await outcomes(begun(client, [Till.add(1)] * 500, keys)) == list(range(1, 501))
         assert names(sent) == ["LIMITS", verb]
@@ -149,7 +149,7 @@ def test_calls_share_a_request_and_only_the_first_asks_for_the_limits(
         assert await outcomes(begun(client, [Till.add(0)] * 1500, keys)) == [502] * 1500
         assert names(sent) == [verb, verb]
 
-    with_node(tmp_path, Till, story)
+    with_node(tmp_path, Till, body)
 
 
 @KEYS
@@ -169,17 +169,17 @@ def test_the_calls_of_threads_share_a_request(keys: bool, tmp_path: Path, sent: 
 
 @KEYS
 def test_a_bad_command_fails_alone(keys: bool, tmp_path: Path) -> None:
-    async def story(client: Any, node: Any) -> None:
+    async def body(client: Any, node: Any) -> None:
         values = [Till.add(1), broken(Till.add(1)), Till.add(-1), b"no command", Till.add(4).data[:-1], Till.add(2)]
         bad = paxos.InvalidValue
         assert await outcomes(begun(client, values, keys)) == [1, bad, ValueError, bad, bad, 3]
 
-    with_node(tmp_path, Till, story)
+    with_node(tmp_path, Till, body)
 
 
 @KEYS
 def test_a_bad_value_or_result_fails_alone(keys: bool, tmp_path: Path) -> None:
-    async def story(client: Any, node: Any) -> None:
+    async def body(client: Any, node: Any) -> None:
         values = [b"a", b"bad", bytes(1001), b"dict", b"error", b"b"]
         returned = paxos.ResultNotKept if keys else paxos.Applied
         expected = [b"a", paxos.InvalidValue, ValueTooLarge, paxos.Applied, returned, b"b"]
@@ -191,23 +191,23 @@ def test_a_bad_value_or_result_fails_alone(keys: bool, tmp_path: Path) -> None:
             assert list(map(type, raised.value.outcomes)) == [bytes, paxos.Applied, paxos.Applied, bytes]
 
     machine = Picky()
-    with_node(tmp_path, lambda: machine, story, max_value=1000)
+    with_node(tmp_path, lambda: machine, body, max_value=1000)
 
 
 @KEYS
 def test_a_batch_keeps_to_the_limits_of_its_node(keys: bool, tmp_path: Path) -> None:
-    async def story(client: Any, node: Any) -> None:
+    async def body(client: Any, node: Any) -> None:
         values = [b"%d" % number for number in range(300)] + [b"%900d" % number for number in range(11)]
         assert await outcomes(begun(client, values, keys)) == values
 
-    with_node(tmp_path, Picky, story, max_value=1024, tuning=paxos.Tuning(batch_bytes=4096))
+    with_node(tmp_path, Picky, body, max_value=1024, tuning=paxos.Tuning(batch_bytes=4096))
 
 
 @KEYS
 def test_a_cancelled_call_or_another_timeout_leaves_the_others_alone(
     keys: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def story() -> None:
+    async def body() -> None:
         async with faked(tmp_path, lambda words: requests.append(words)) as (client, node):
             first, never, last = begun(client, [b"first", b"never", b"last"], keys)
             hasty = asyncio.ensure_future(client.execute(b"hasty", key="k" if keys else None, timeout=0.01))
@@ -227,25 +227,23 @@ def test_a_cancelled_call_or_another_timeout_leaves_the_others_alone(
 
     requests: list[list[bytes]] = []
     monkeypatch.setattr(link, "GRACE", 0.05)
-    asyncio.run(story())
+    asyncio.run(body())
 
 
 @KEYS
-def test_a_call_that_is_not_sent_yet_ends_when_the_client_closes(keys: bool, tmp_path: Path) -> None:
-    async def story() -> None:
-        async with faked(tmp_path, lambda words: told(b"a")) as (client, node):
-            assert await outcomes(begun(client, [b"a"], keys)) == [b"a"]
-            calls = begun(client, [b"b", b"c"], keys)
-            await asyncio.sleep(0)
-            await client.close()
-            assert await outcomes(calls) == [paxos.NodeClosed] * 2
-            assert node.calls.count(b"KEYED" if keys else b"BATCH") == 1
-
-    asyncio.run(story())
+@story
+async def test_a_call_that_is_not_sent_yet_ends_when_the_client_closes(keys: bool, tmp_path: Path) -> None:
+    async with faked(tmp_path, lambda words: told(b"a")) as (client, node):
+        assert await outcomes(begun(client, [b"a"], keys)) == [b"a"]
+        calls = begun(client, [b"b", b"c"], keys)
+        await asyncio.sleep(0)
+        await client.close()
+        assert await outcomes(calls) == [paxos.NodeClosed] * 2
+        assert node.calls.count(b"KEYED" if keys else b"BATCH") == 1
 
 
 def test_a_cancelled_batch_frees_the_watermark(tmp_path: Path) -> None:
-    async def story() -> None:
+    async def body() -> None:
         async with faked(tmp_path, answer) as (client, _):
             calls.extend(begun(client, [b"a"], False))
             await asyncio.wait(calls)
@@ -260,14 +258,14 @@ def test_a_cancelled_batch_frees_the_watermark(tmp_path: Path) -> None:
 
     calls: list[Any] = []
     seen: list[tuple[int, ...]] = []
-    asyncio.run(story())
+    asyncio.run(body())
 
 
 @KEYS
 def test_all_attempts_have_one_name_and_one_expiry(keys: bool, tmp_path: Path) -> None:
     """Other calls learn later times meanwhile."""
 
-    async def story() -> None:
+    async def body() -> None:
         async with faked(tmp_path, answer) as (client, node):
             calls = begun(client, [b"a", b"b"], keys)
             await until(lambda: attempts, "the first attempt")
@@ -284,36 +282,32 @@ def test_all_attempts_have_one_name_and_one_expiry(keys: bool, tmp_path: Path) -
         return told(b"a", b"b") if len(attempts) > 1 else None
 
     attempts: list[list[bytes]] = []
-    asyncio.run(story())
+    asyncio.run(body())
 
 
 @KEYS
-def test_a_call_that_has_certainly_expired_begins_again(keys: bool, tmp_path: Path) -> None:
-    async def story() -> None:
-        expired = paxos.NotAvailable("the call has expired")
-        replies = [told(expired) if keys else encode(expired), told(b"a")]
-        async with faked(tmp_path, lambda words: replies.pop(0)) as (client, node):
-            assert await outcomes(begun(client, [b"a"], keys)) == [b"a"]
-            assert node.calls.count(b"LIMITS") == 2
-
-    asyncio.run(story())
+@story
+async def test_a_call_that_has_certainly_expired_begins_again(keys: bool, tmp_path: Path) -> None:
+    expired = paxos.NotAvailable("the call has expired")
+    replies = [told(expired) if keys else encode(expired), told(b"a")]
+    async with faked(tmp_path, lambda words: replies.pop(0)) as (client, node):
+        assert await outcomes(begun(client, [b"a"], keys)) == [b"a"]
+        assert node.calls.count(b"LIMITS") == 2
 
 
-def test_a_call_in_doubt_gets_no_new_expiry(tmp_path: Path) -> None:
-    async def story() -> None:
-        replies = [b"", encode(paxos.NotAvailable("the call has expired")), told(b"twice")]
-        async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
-            with pytest.raises(paxos.OutcomeUnknown, match="the call has expired"):
-                await client.execute(b"a")
-
-    asyncio.run(story())
+@story
+async def test_a_call_in_doubt_gets_no_new_expiry(tmp_path: Path) -> None:
+    replies = [b"", encode(paxos.NotAvailable("the call has expired")), told(b"twice")]
+    async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
+        with pytest.raises(paxos.OutcomeUnknown, match="the call has expired"):
+            await client.execute(b"a")
 
 
 @KEYS
 def test_a_write_between_two_attempts_keeps_its_client_busy_and_its_doubt(
     keys: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def story() -> None:
+    async def body() -> None:
         async with faked(tmp_path, lambda words: encode(paxos.OutcomeUnknown())) as (client, _):
             call = asyncio.ensure_future(client.execute(b"a", key="k" if keys else None, timeout=math.inf))
             with pytest.raises(paxos.OutcomeUnknown):  # a call without time for the pause does not end the other one
@@ -327,35 +321,31 @@ def test_a_write_between_two_attempts_keeps_its_client_busy_and_its_doubt(
                 await call
 
     monkeypatch.setattr("paxos.tasks.retry.FIRST_PAUSE", 10 * DEADLINE)
-    asyncio.run(story())
+    asyncio.run(body())
 
 
-def test_a_key_without_an_outcome_is_sent_again(tmp_path: Path) -> None:
-    async def story() -> None:
-        unknown, full = paxos.OutcomeUnknown(), paxos.Overloaded()
-        replies = [told(b"a", unknown, full, unknown), told(b"b", full)]
-        async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
-            found = await outcomes(begun(client, [b"a", b"b", b"c", b"d"], True))
-            assert found == [b"a", b"b", paxos.Overloaded, paxos.OutcomeUnknown]
-
-    asyncio.run(story())
+@story
+async def test_a_key_without_an_outcome_is_sent_again(tmp_path: Path) -> None:
+    unknown, full = paxos.OutcomeUnknown(), paxos.Overloaded()
+    replies = [told(b"a", unknown, full, unknown), told(b"b", full)]
+    async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
+        found = await outcomes(begun(client, [b"a", b"b", b"c", b"d"], True))
+        assert found == [b"a", b"b", paxos.Overloaded, paxos.OutcomeUnknown]
 
 
-def test_a_call_with_a_key_expires_within_the_lifetime(tmp_path: Path, sent: list[link.Call]) -> None:
-    async def story() -> None:
-        async with faked(tmp_path, lambda words: told(b"a", key_expiry=10**12 + 1)) as (client, node):
-            await client.execute(b"a")
-            node.answer = lambda words: told(*[b"a"] * (words[3] != b"LIMITS"), key_expiry=10**12 + 5)
-            await client.execute(b"a", key="k")
-            assert sent[-1].words[0] == 10**12 + 5
-            assert names(sent) == ["LIMITS", "BATCH", "LIMITS", "KEYED"], "the first limit has passed"
-
-    asyncio.run(story())
+@story
+async def test_a_call_with_a_key_expires_within_the_lifetime(tmp_path: Path, sent: list[link.Call]) -> None:
+    async with faked(tmp_path, lambda words: told(b"a", key_expiry=10**12 + 1)) as (client, node):
+        await client.execute(b"a")
+        node.answer = lambda words: told(*[b"a"] * (words[3] != b"LIMITS"), key_expiry=10**12 + 5)
+        await client.execute(b"a", key="k")
+        assert sent[-1].words[0] == 10**12 + 5
+        assert names(sent) == ["LIMITS", "BATCH", "LIMITS", "KEYED"], "the first limit has passed"
 
 
 @pytest.mark.parametrize("bad", [[b"b"], [b"a", b"c"]])
 def test_a_value_that_the_next_node_refuses_does_not_shift_the_results(bad: list[bytes], tmp_path: Path) -> None:
-    async def story(client: Any, node: Any) -> None:
+    async def body(client: Any, node: Any) -> None:
         await client.execute(b"first")
         (connection,) = node._server.connections
         connection.answer = lambda data, cost: (machine.bad.update(bad), connection.transport.abort())
@@ -365,14 +355,14 @@ def test_a_value_that_the_next_node_refuses_does_not_shift_the_results(bad: list
         assert machine.values == [b"first", *values]
 
     machine = Picky()
-    with_node(tmp_path, lambda: machine, story)
+    with_node(tmp_path, lambda: machine, body)
 
 
 @pytest.mark.parametrize(
     "words", [("BATCH", 0, "", NAME.pack(bytes(16), 0, 0), b"a"), ("KEYED", 0, "", b"k", b"a"), ("ABANDON", b"k")]
 )
 def test_a_node_refuses_an_expiry_that_is_far_away(words: tuple[Any, ...], tmp_path: Path) -> None:
-    async def story(client: Any, node: Any) -> None:
+    async def body(client: Any, node: Any) -> None:
         reply = asyncio.get_running_loop().create_future()
         client._link.begin(link.Call(reply, link.Target(), words[0], DEADLINE, (3 * HOUR, *words[1:]), True))
         with pytest.raises(paxos.NotAvailable, match="must expire within 7200 s"):
@@ -382,13 +372,13 @@ def test_a_node_refuses_an_expiry_that_is_far_away(words: tuple[Any, ...], tmp_p
         assert await client.execute(b"c", timeout=float("inf")) == b"c"
 
     machine = Picky()
-    with_node(tmp_path, lambda: machine, story)
+    with_node(tmp_path, lambda: machine, body)
 
 
 @KEYS
 @pytest.mark.parametrize("error", [-HOUR, 3 * HOUR])
 def test_a_client_with_a_wrong_time_asks_again(keys: bool, error: int, tmp_path: Path, sent: list[link.Call]) -> None:
-    async def story(client: Any, node: Any) -> None:
+    async def body(client: Any, node: Any) -> None:
         await client.execute(b"first")
         group = sent[0].group
         assert group.heard is not None
@@ -401,28 +391,26 @@ def test_a_client_with_a_wrong_time_asks_again(keys: bool, error: int, tmp_path:
         assert names(sent).count("LIMITS") == 2
 
     machine = Picky()
-    with_node(tmp_path, lambda: machine, story)
+    with_node(tmp_path, lambda: machine, body)
 
 
-def test_the_limits_of_a_cluster_are_not_used_in_a_restored_one(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with faked(tmp_path, lambda words: told(b"a")) as (client, node):
-            for epoch, signature, ancestor, first in ((1, "b", "a", client.execute), (2, "c", "b", client.read)):
-                await client.execute(b"a")
-                node.cluster = msgspec.json.encode(Identity(signature, epoch, (ancestor,)))
-                for transport in node.transports:
-                    transport.abort()
-                await until(lambda: not client._link.connected, "the end of the connection")
-                node.calls.clear()
-                await first(b"a")
-                assert await client.execute(b"a") == b"a"
-                assert [name for name in node.calls if name != b"READ"][:3] == [b"HELLO", b"LIMITS", b"BATCH"]
-
-    asyncio.run(story())
+@story
+async def test_the_limits_of_a_cluster_are_not_used_in_a_restored_one(tmp_path: Path) -> None:
+    async with faked(tmp_path, lambda words: told(b"a")) as (client, node):
+        for epoch, signature, ancestor, first in ((1, "b", "a", client.execute), (2, "c", "b", client.read)):
+            await client.execute(b"a")
+            node.cluster = msgspec.json.encode(Identity(signature, epoch, (ancestor,)))
+            for transport in node.transports:
+                transport.abort()
+            await until(lambda: not client._link.connected, "the end of the connection")
+            node.calls.clear()
+            await first(b"a")
+            assert await client.execute(b"a") == b"a"
+            assert [name for name in node.calls if name != b"READ"][:3] == [b"HELLO", b"LIMITS", b"BATCH"]
 
 
 def test_the_next_attempt_leaves_a_silent_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
+    async def body() -> None:
         async with (
             Fake(tmp_path / "1", lambda words: told() if words[3] == b"LIMITS" else None) as silent,
             Fake(tmp_path / "2", lambda words: told() if words[3] == b"LIMITS" else told(b"a")) as other,
@@ -433,7 +421,7 @@ def test_the_next_attempt_leaves_a_silent_node(tmp_path: Path, monkeypatch: pyte
 
     monkeypatch.setattr(executing, "FIRST", 0.05)
     monkeypatch.setattr(link, "GRACE", 0.05)
-    asyncio.run(story())
+    asyncio.run(body())
 
 
 def test_an_unexpected_error_of_the_node_tells_the_outcome(
@@ -442,7 +430,7 @@ def test_an_unexpected_error_of_the_node_tells_the_outcome(
     def fail(*arguments: object) -> None:
         raise MemoryError("none left")
 
-    async def story(client: Any, node: Any) -> None:
+    async def body(client: Any, node: Any) -> None:
         await client.execute(b"first")
         for name in (b"BATCH", b"KEYED", b"PROPOSE", b"READ"):
             monkeypatch.setitem(server._CALLS, name, server._CALLS[name]._replace(run=fail))
@@ -452,11 +440,11 @@ def test_an_unexpected_error_of_the_node_tells_the_outcome(
         assert len(sent) == 4, "the next attempt would fail, too"
         assert "has failed with MemoryError('none left')" in caplog.text
 
-    with_node(tmp_path, Picky, story)
+    with_node(tmp_path, Picky, body)
 
 
 def test_execute_many_tells_which_values_were_executed_before_a_bad_one(tmp_path: Path) -> None:
-    async def story(client: Any, node: Any) -> None:
+    async def body(client: Any, node: Any) -> None:
         with pytest.raises(paxos.InvalidValue):
             await client.execute_many([b"a", b"bad", *[b"b"] * 9])
         assert not machine.values
@@ -467,23 +455,21 @@ def test_execute_many_tells_which_values_were_executed_before_a_bad_one(tmp_path
         assert machine.values == [b"a", b"b", b"c"]
 
     machine = Picky()
-    with_node(tmp_path, lambda: machine, story, tuning=paxos.Tuning(batch_values=4))
+    with_node(tmp_path, lambda: machine, body, tuning=paxos.Tuning(batch_values=4))
 
 
-def test_execute_many_stays_in_doubt_if_the_next_node_refuses_a_value(tmp_path: Path) -> None:
-    async def story() -> None:
-        replies = [b"", told(None, paxos.InvalidValue(), refused=True)]
-        async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
-            with pytest.raises(paxos.OutcomeUnknown):
-                await client.execute_many([b"a", b"b"])
-
-    asyncio.run(story())
+@story
+async def test_execute_many_stays_in_doubt_if_the_next_node_refuses_a_value(tmp_path: Path) -> None:
+    replies = [b"", told(None, paxos.InvalidValue(), refused=True)]
+    async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
+        with pytest.raises(paxos.OutcomeUnknown):
+            await client.execute_many([b"a", b"b"])
 
 
 def test_typed_reads_share_a_request_and_fail_alone(
     tmp_path: Path, sent: list[link.Call], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def story(client: Any, node: Any) -> None:
+    async def body(client: Any, node: Any) -> None:
         await node.execute(Till.add(12))
         assert await outcomes(client.read(Till.share(parts)) for parts in range(4)) == [ZeroDivisionError, 12, 6, 4]
         assert names(sent) == ["READ"]
@@ -497,7 +483,7 @@ def test_typed_reads_share_a_request_and_fail_alone(
 
     monkeypatch.setattr(server, "_REPLY_BYTES", 5000)
     monkeypatch.setattr(server, "_RESULT_BYTES", 10_000)
-    with_node(tmp_path, Till, story)
+    with_node(tmp_path, Till, body)
 
 
 def test_a_write_goes_on_however_often_the_call_for_its_limits_is_cut_off(tmp_path: Path) -> None:
@@ -508,12 +494,12 @@ def test_a_write_goes_on_however_often_the_call_for_its_limits_is_cut_off(tmp_pa
             return told(b"a")
         return told() if next(broken, None) is None else b""
 
-    async def story() -> None:
+    async def body() -> None:
         async with Fake(tmp_path / "1", cut_off) as node, paxos.connect(node.address) as client:
             assert await client.execute(b"a", timeout=DEADLINE) == b"a"
             assert node.calls.count(b"LIMITS") == 6
 
-    asyncio.run(story())
+    asyncio.run(body())
 
 
 @pytest.mark.parametrize("name", ["BATCH", "KEYED", "READ", "READY"])
@@ -525,7 +511,7 @@ def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: s
         gc.collect()
         return sum(isinstance(each, server._Reply) for each in gc.get_objects())
 
-    async def story() -> None:
+    async def body() -> None:
         await sim.node(1).create_group("g", kind="g")
         client: Any = await sim.connect(1)
         handle = client.group(group) if group else client
@@ -549,4 +535,4 @@ def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: s
         assert replies() <= before + 4  # the engine still has these
 
     with SimCluster(Picky, kinds={"g": Picky}, tuning=paxos.Tuning(max_pending=4)) as sim:
-        sim.run(story())
+        sim.run(body())

@@ -95,10 +95,7 @@ async def test_each_command_is_timed_and_a_slow_one_is_logged(
         collector, name = Collector(node), sleeper.__name__
         for group in (node, await node.create_group("g", kind="sleeper")):
             await group.execute_many([sleeper.nap(0.02), sleeper.blink(), sleeper.blink()], timeout=DEADLINE)
-        assert [figure(collector, "commands_total", command=f"{name}.{each}") for each in ("nap", "blink")] == [
-            2,
-            4,
-        ]
+        assert [figure(collector, "commands_total", command=f"{name}.{each}") for each in ("nap", "blink")] == [2, 4]
         assert figure(collector, "command_seconds_total", command=f"{name}.nap") >= 0.04
         assert any("a slow write" in line for line in caplog.messages)
 
