@@ -405,12 +405,17 @@ class KvStateMachine(StateMachine):
                 return FULL_EXEC
             self._limit = NO_LIMIT  # so that it does not refuse a part of the transaction
         replies: list[Reply] = []
+        room = resp_replies.MAX_ANSWER // 2  # for all pops, so that the one answer of EXEC loses none of their elements
         for write, command in zip(writes, asked or writes, strict=True):
             if write and self._used >= self._limit and write[1] in v.GROWING:
                 replies.append(FULL)
             elif write:
                 try:
-                    replies.append(self._writes[write[1]](write))
+                    if whole and write[1] in v.POPS:
+                        replies.append(self._pop(write, room))
+                        room -= size_of(replies[-1])
+                    else:
+                        replies.append(self._writes[write[1]](write))
                 except v.MalformedValue:
                     replies.append(MALFORMED)
             elif command:
@@ -622,7 +627,7 @@ class KvStateMachine(StateMachine):
             self._changed(key)
         return len(found)
 
-    def _pop(self, value: bytes) -> Reply:
+    def _pop(self, value: bytes, room: float = inf) -> Reply:
         key, count, _ = v.decode_removal(value)
         found, left = self._stored(key), value[1] == v.OP_LPOP
         if found is None:
@@ -630,8 +635,8 @@ class KvStateMachine(StateMachine):
         if type(found) is not Elements:
             return WRONGTYPE
         popped: list[Reply] = [*islice(found if left else reversed(found), 1 if count < 0 else count)]
-        if (size := size_of(popped)) > resp_replies.MAX_ANSWER:  # the client would never get these elements
-            return too_large(size, ". Nothing was removed")
+        if (size := size_of(popped)) > min(room, resp_replies.MAX_ANSWER):  # the client would never get them
+            return too_large(size, ", or half of that for all pops of a transaction. Nothing was removed")
         if popped:
             self._shrunk(key, found.pop(len(popped), left))
         return popped[0] if count < 0 else popped

@@ -19,7 +19,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from paxos.kv.resp_replies import MAX_ANSWER, ErrorReply, Local, Reply, size_of, too_large
-from paxos.kv.values import READ_ONLY, encode_exec
+from paxos.kv.values import POPS, READ_ONLY, encode_exec
 
 #: A version that no watched key has.
 NEVER: Final = 0
@@ -71,9 +71,10 @@ class Transaction:
             return answer
         answers = iter(answer)
         replies = [next(answers) if isinstance(entry, bytes) else entry.reply for entry in self._entries]
-        left = MAX_ANSWER
-        for at, reply in enumerate(replies):
-            size = size_of(reply)
+        left = MAX_ANSWER - size_of([None] * len(replies))  # the array and its errors need room, too
+        pops = [isinstance(entry, bytes) and entry[1] in POPS for entry in self._entries]
+        for at in sorted(range(len(replies)), key=lambda at: not pops[at]):  # a pop has the last copy of its elements
+            size = size_of(replies[at])
             if size > left:
                 replies[at] = too_large(size, " for all answers of a transaction. The transaction was executed")
             else:

@@ -72,6 +72,7 @@ OP_LPOP: Final = 30
 OP_RPOP: Final = 31
 OP_LTRIM: Final = 32
 OP_LREM: Final = 33
+POPS: Final = OP_LPOP, OP_RPOP
 
 _NAMES: Final = {value: name[3:] for name, value in list(globals().items()) if name.startswith("OP_")}
 _OPERATIONS: Final = frozenset(_NAMES)

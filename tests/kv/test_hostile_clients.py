@@ -55,6 +55,12 @@ def test_answers_above_the_limit_are_errors(monkeypatch: pytest.MonkeyPatch) -> 
         assert isinstance(answers, list)
         assert (answers[0], answers[2], now) == (text.encode() + b"x", b"OK", b"1")
         assert "The transaction was executed" in answers[1][1]
+        third = b"v" * 300
+        for read in 0, 690, 900:  # no other answer takes the room of a removed element
+            wire.send("DEL l", "RPUSH l" + f" {text[:300]}" * 4)
+            wire.send("MULTI", f"GETRANGE b 0 {read}", *["LPOP l"] * 4, "EXEC", "LPOP l 3")
+            *_, answers, rest = await wire.replies(10)
+            assert (answers[1], str(answers).count("Nothing was removed"), rest) == (third, 3, [third] * 3)
 
     with_server(body)
 
