@@ -52,24 +52,28 @@ async def test_a_cluster_client_finds_all_nodes_that_are_up(node: FakeNode, kv: 
     assert rest == [b"OK", ("error", "ERR wrong number of arguments for 'cluster|slots' command")]
 
 
-@pytest.mark.parametrize(("way", "stored"), [("default", 2), ("guide", 1), ("transaction", 1), ("pipeline", 2)])
-def test_a_lost_reply_repeats_a_write_only_where_the_guide_says(way: str, stored: int) -> None:
+@pytest.mark.parametrize(
+    ("way", "stored"), [("default", 2), ("guide", 1), ("transaction", 1), ("pipeline", 1), ("watch", 1)]
+)
+def test_the_client_of_the_guide_repeats_no_write_whose_reply_is_lost(way: str, stored: int) -> None:
     def push(address: tuple[str, int]) -> None:
         with redis.RedisCluster(*address) if way == "default" else guide_redis.connect([address]) as client:
             if way in ("default", "guide"):
                 client.rpush("l", "x")
+            elif way == "watch":
+                client.transaction(lambda pipe: (pipe.multi(), pipe.rpush("l", "x")), "l")
             else:
                 client.pipeline(transaction=way == "transaction").rpush("l", "x").execute()
 
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
         def apply(instance: int, values: list[bytes]) -> object:
-            for connection in [*kv.clients.connections] if instance == 0 else []:
+            for connection in [*kv.clients.connections] if instance == int(way == "watch") else []:
                 connection._transport.abort()
             return KvStateMachine.apply_batch(node.machine, instance, values)
 
         with patch.object(node.machine, "apply_batch", apply):
             (error,) = await asyncio.gather(asyncio.to_thread(push, kv.address), return_exceptions=True)
-        assert (len(node.machine._data[b"l"]), isinstance(error, redis.ConnectionError)) == (stored, stored == 1)
+        assert (len(node.machine._data[b"l"]), "no answer" in str(error)) == (stored, stored == 1)
 
     with_server(body)
 
@@ -147,7 +151,7 @@ def test_a_cluster_client_goes_on_at_another_node(make_cluster: MakeCluster) -> 
     cluster.wait_ready()
 
     def writes() -> bool:
-        with suppress(redis.ConnectionError, redis.ResponseError):
+        with suppress(redis.RedisError, redis.RedisClusterException):
             return bool(smart.pipeline(transaction=True).set("other", 1).execute())
         return False
 

@@ -1,6 +1,5 @@
 """The Redis client that the guide recommends. The code comes from the page, so the tests cannot use other settings."""
 
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -10,5 +9,4 @@ def connect(addresses: list[tuple[str, int]], password: str | None = None) -> An
     section = (Path(__file__).parents[2] / "docs/how-to/deploy.md").read_text().partition("\n## The Redis service\n")[2]
     names: dict[str, Any] = {}
     exec(section.partition("```python\n")[2].partition("```")[0], names)
-    names["RedisCluster"] = partial(names["RedisCluster"], password=password)
-    return names["connect"](addresses)
+    return names["connect"](addresses, password=password)
