@@ -80,7 +80,12 @@ def run(folder: Path, given: argparse.Namespace, counts: Mapping[str, Counter[st
     prepare(folder)
     deck, began, number = Deck(given.faults, given.seed), time.monotonic(), 0
     span = given.seconds / max(len(given.voters), math.ceil(given.seconds / LIFE))
-    while number < len(given.voters) or time.monotonic() < began + given.seconds - span / 4:
+
+    def missing() -> bool:
+        """A busy machine plays fewer rounds in the same time, but it must not leave out a fault."""
+        return not all(counts["faults"].values())
+
+    while number < len(given.voters) or time.monotonic() < began + given.seconds - span / 4 or missing():
         voters, direct = given.voters[number % len(given.voters)], (given.seed + number + number // 2) % 2 == 0
         number += 1
         end, base = min(time.monotonic() + span, began + given.seconds), folder / str(number)
@@ -92,7 +97,8 @@ def run(folder: Path, given: argparse.Namespace, counts: Mapping[str, Counter[st
                 play(life, deck.draw(life.cluster.release, played < 2))
                 print(f"healed, {len(life.history.calls)} calls", flush=True)
                 limit = end if life.cluster.release == 1 else began + given.seconds  # the rollback is still to come
-                if time.monotonic() > limit or len(life.cluster.made) + 2 > MACHINES:
+                overtime = number >= len(given.voters) and missing()
+                if (time.monotonic() > limit and not overtime) or len(life.cluster.made) + 2 > MACHINES:
                     break
                 if life.choose.random() < 0.2:
                     with life.audit():
@@ -117,7 +123,10 @@ def main() -> None:
     names = [*FAULTS, *PROCEDURES]
     parser = argparse.ArgumentParser(prog="make faults", description=__doc__)
     parser.add_argument(
-        "--seconds", type=float, default=180, help="after this time, no further round begins (default: 180)"
+        "--seconds",
+        type=float,
+        default=180,
+        help="the run ends after this time, once each fault has come (default: 180)",
     )
     parser.add_argument(
         "--seed", type=int, default=random.randrange(1 << 20), help="draws the same faults; the timing differs"
@@ -134,6 +143,8 @@ def main() -> None:
     if reason := netns.missing():
         print(f"left out: {', '.join(PARTITIONS)}, because {reason}")
         given.faults = [name for name in given.faults if name not in PARTITIONS] or parser.error("no fault is left")
+    if FAULTS.keys() & given.faults == {"lost_disk"} and PROCEDURES.keys() & given.faults:
+        parser.error("lost_disk never shares a round with a procedure: name one more fault")
     for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
         signal.signal(number, interrupt)
     folder, counts = Path(tempfile.mkdtemp(prefix="paxos-faults-")), defaultdict(Counter)

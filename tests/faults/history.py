@@ -20,7 +20,7 @@ from typing import Any
 ACKNOWLEDGED, REFUSED, UNKNOWN, BROKEN = "acknowledged", "refused", "unknown", "broken"
 KEYS = range(4)
 #: The steps that change something. porcupine/main.go defines all steps.
-WRITES = ("append", "set", "setnx", "add", "lock")
+WRITES = ("append", "lpop", "rpop", "set", "setnx", "add", "lock")
 #: While a file of this name exists, the callers begin no calls, and each machine audits its database.
 HOLD = "hold"
 #: While this one exists, the harness has waited long. A caller that has just written leaves the processors to the others.

@@ -32,7 +32,7 @@ def operations(calls: list[Call]) -> Iterator[dict[str, Any]]:
     """
     finals = [call for call in calls if call.kind == "final" and call.outcome == ACKNOWLEDGED]
     first, last = min(call.began for call in calls), max(max(call.began, call.ended) for call in calls) + 1
-    cut = min((call.began for call in finals), default=last)
+    cut = max((call.began for call in finals), default=last)
     lists = (
         [max((call.steps[key]["text"] for call in finals), key=len) for key in KEYS] if calls[0].model in LISTS else []
     )
@@ -40,7 +40,7 @@ def operations(calls: list[Call]) -> Iterator[dict[str, Any]]:
     stale = []
     for call in sorted(calls, key=lambda call: call.ended):
         steps, began, ended = call.steps, call.began, call.ended
-        # A call that ends during the final reads may have met appends that those do not show.
+        # A call that ends after the last final read began may have met appends that no final read shows.
         late = not ended or bool(lists and ended > cut and call not in finals)
         happened = call.writes and call.outcome != REFUSED
         if happened and (late or call.outcome == UNKNOWN):
@@ -105,6 +105,7 @@ def falling_tokens(calls: list[Call], write: Call) -> None:
 CONTROLS = {
     **dict.fromkeys(LISTS, (lost_write, refused_write, repeated_write, stale_read)),
     "redis-register": (invented_value,),
+    "redis-queue": (invented_value,),
     "redis-counter": (repeated_write, stale_read),
     "lock": (two_holders, falling_tokens),
 }

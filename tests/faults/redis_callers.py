@@ -15,6 +15,7 @@ PASSWORD = "for-tests"
 COMMANDS = {
     "redis-lists": ["rpush", "append"],
     "redis-register": ["set", "set", "setnx", "del"],
+    "redis-queue": ["rpush"] * 4 + ["lpop", "rpop", "ltrim"],
     "redis-counter": ["incrby"],
 }
 
@@ -38,7 +39,7 @@ class Redis(Caller):
         )
 
     def once(self) -> None:
-        # Each unknown write of a register or a counter doubles the search, so a caller makes at most one in a part.
+        # Except in "redis-lists", each unknown write doubles the search, so a caller makes at most one in a part.
         model = self.choose.choice(list(COMMANDS))
         reads = self.choose.random() < 0.4 or (self.unsure == self.part and model != "redis-lists")
         call = self.send(model, "read" if reads else self.choose.choice(COMMANDS[model]))
@@ -63,7 +64,9 @@ class Redis(Caller):
     def read(self, call: Call, names: list[str]) -> None:
         def get(client: Any, key: int) -> Any:
             return (
-                client.lrange(names[key], 0, -1) if self.model == "redis-lists" and key < 2 else client.get(names[key])
+                client.lrange(names[key], 0, -1)
+                if "rpush" in COMMANDS[self.model] and key < 2
+                else client.get(names[key])
             )
 
         if call.kind == "final":
@@ -83,12 +86,17 @@ class Redis(Caller):
             self.record(call)
             return names[key], text
 
-        key = self.choose.randrange(2)
+        key = self.choose.randrange(2) if self.model == "redis-lists" else 0
         match call.kind:
             case "rpush":
                 call.step("items", key, self.client.rpush(*announced("append", key, call.item)))
             case "append":
                 call.step("bytes", key + 2, self.client.append(*announced("append", key + 2, call.item)))
+            case "lpop" | "rpop":
+                element = self.client.execute_command(call.kind.upper(), announced(call.kind, 0, "?")[0])
+                call.steps[0]["text"] = (element or b"").decode()
+            case "ltrim":
+                assert self.client.ltrim(announced("lpop", 0, "?")[0], 1, -1)
             case "incrby":
                 call.step("read", 0, self.client.incrby(*announced("add", 0, self.choose.choice([1, 1, 3]))))
             case "set":
@@ -96,6 +104,6 @@ class Redis(Caller):
             case "setnx":
                 call.step("exists", 0, not self.client.set(*announced("setnx", 0, call.item), nx=True))
                 call.steps.reverse()  # the reply tells of the state before the write
-            case "del":  # RedisCluster.delete uses a pipeline, which repeats its commands
-                call.step("exists", 0, bool(self.client.execute_command("DEL", announced("set", 0, "")[0])))
+            case "del":
+                call.step("exists", 0, bool(self.client.delete(announced("set", 0, "")[0])))
                 call.steps.reverse()

@@ -265,9 +265,8 @@ def play(life: Life, names: Sequence[str]) -> None:
             for name in [name for name in FAULTS if name in names]:
                 time.sleep(life.choose.uniform(0, 0.5))
                 count = life.choose.choice([1, 1, 1, minority, minority, minority, minority + 1, len(order)])
-                count = {"kill_all": len(order), "blackout": len(order), "lost_disk": min(count, minority)}.get(
-                    name, count
-                )
+                most = {"lost_disk": minority, "split": len(order) - 1}.get(name, count)
+                count = len(order) if name in ("kill_all", "blackout") else min(count, most)
                 victims = order[:: life.choose.choice([1, 1, 1, -1])][:count]
                 print(f"{name} at {sorted(machine.id for machine in victims)}", end="; ", flush=True)
                 faults.enter_context(contextlib.contextmanager(FAULTS[name])(life, victims))

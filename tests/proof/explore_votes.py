@@ -375,6 +375,7 @@ SMALL = (
     )),
     Scope("skip", "an operator skips a value that some nodes have applied, or have not judged yet", "skip", (
         "first, outcomes MaaM, call 1, skip 1|2",
+        "first, change 4, outcomes MaaM, call 1, skip 1",
         "first, outcomes MKKM, deafen 23 verdict, call 1, deafen 3?, skip 1",
         "first, outcomes MMaM|KKaK, call 3, checkpoint 3, skip 1",
         "first|named|thread, crowd, outcomes MMMM, call 1, cut 1234, restart 1234, skip 1",

@@ -69,7 +69,11 @@ def mutations(file: str, source: str) -> Iterator[Mutation]:
     for statement in _statements(tree):
         if changes := [change for node in _parts(statement) for change in _changes(node)]:
             lines = frozenset(each.lineno for each in _users(statement, running))
-            yield from (Mutation(file, old, new, lines) for old, new in changes)
+            for old, new in changes:
+                if new.count(":=") >= sum(
+                    isinstance(part, ast.NamedExpr) for part in ast.walk(old)
+                ):  # else a NameError
+                    yield Mutation(file, old, new, lines)
 
 
 def with_probes(source: str, offset: int) -> ast.Module:

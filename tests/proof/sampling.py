@@ -48,10 +48,9 @@ def copied(project: Path, changed: dict[str, str]) -> Iterator[Path]:
     """Makes a copy with some changed files. It has the tests, because they start processes on the package beside them."""
     with tempfile.TemporaryDirectory(prefix="mut") as folder:
         copy, ignore = Path(folder, "p"), shutil.ignore_patterns(".git", ".venv*", ".*_cache", "build", "wheelhouse")
-        # Only the first copy is a real one. So you can go on editing, and the others cost little.
-        shutil.copytree(project, copy, ignore=ignore, copy_function=shutil.copy2 if project == TOP else os.link)
+        # No hard links: each new one changes the time of a file, and mirrors in other copies take that for a deployment.
+        shutil.copytree(project, copy, ignore=ignore)
         for name, text in changed.items():
-            (copy / name).unlink()
             (copy / name).write_text(text)
         yield copy
 
@@ -98,7 +97,6 @@ def record(project: Path, sources: dict[str, str], workers: int) -> dict[str, Pa
                 code = compile(with_probes(sources[name], offset), copy / name, "exec", dont_inherit=True)
                 bytecode = Path(cache_from_source(str(copy / name)))
                 bytecode.parent.mkdir(exist_ok=True)
-                bytecode.unlink(missing_ok=True)
                 bytecode.write_bytes(MAGIC_NUMBER + _UNCHECKED + marshal.dumps(code))
             # To rewrite assertions, pytest would compile the package's own plugin again, without the probes.
             results = run(copy, [f"-n{workers}", "--dist=worksteal", "--assert=plain", *missing], {})

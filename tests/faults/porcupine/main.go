@@ -50,6 +50,12 @@ func apply(text string, s step) (string, bool) {
 		return text, (text != "") == (s.Text == "True")
 	case "append":
 		return text + s.Text, true
+	case "lpop": // The text of the step is the element, or "?" if the caller has not learned it.
+		at := strings.Index(text, " ") + 1
+		return text[at:], s.Text == "?" || s.Text == text[:at]
+	case "rpop":
+		at := strings.LastIndex(strings.TrimSuffix(text, " "), " ") + 1
+		return text[:at], s.Text == "?" || s.Text == text[at:]
 	case "set":
 		return s.Text, true
 	case "setnx":
