@@ -13,6 +13,7 @@ import pytest
 
 import paxos
 from archives import Notes
+from commands import shows
 from paxos.archive.stores import Folder
 from paxos.cli import archive_listing, main, target
 from paxos.errors import group_title
@@ -81,20 +82,30 @@ def tool(
     return Tool(capfd, lost[1])
 
 
-def test_the_list_has_each_group(tool: Tool) -> None:
+def test_the_list_has_each_group(tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.archive.archive_format.USUAL_HEAD", 40)  # so a head needs a second read
     (cluster,) = json.loads(tool("backup list --json"))["clusters"]
     assert [group["name"] for group in cluster["groups"]] == ["", "acme"]
-    title, _, acme = tool("backup list").splitlines()
-    assert title.startswith(f"cluster {cluster['cluster_id']}, made 20")
-    assert "COPY" not in title
-    assert acme.startswith("  group 'acme': 20")
+    groups = "  the main state machine: 20...\n  group 'acme': 20..."
+    shows(tool("backup list"), f"cluster {cluster['cluster_id']}, made 20~Z\n{groups}")
 
 
 def test_a_restore_has_the_newest_state_or_that_of_a_moment(tool: Tool) -> None:
     tool("backup restore --replace --to new")
     assert "STILL RUNS" not in tool.err
     assert (tool.items("--path new/1"), tool.items("--path new/1 --group acme")) == ([1, 4], [2, 3])
-    assert "It is a copy" in tool(f"backup restore --copy --to early --group acme --before {tool.wrong}")
+    advice = """
+        A new cluster was made, id ~:
+          node 1 at HOST:PORT: ...early/1
+        Its last write is from 20~Z.
+        It is a copy. ...
+        Give it its own settings, ...
+        Move each directory ...
+          paxos run copy.toml --node-id ID --cluster 1=HOST:PORT --path DIRECTORY
+        On several machines, ...
+    """
+    shows(tool(f"backup restore --copy --to early --group acme --before {tool.wrong}"), advice)
+    assert "--cluster 1=127.0.0.1:2 " in tool("backup restore --copy --to other --cluster 1=127.0.0.1:2")
     assert (tool.items("--path early/1"), tool.items("--path early/1 --group acme")) == ([1], [2])
 
 
@@ -103,6 +114,10 @@ def test_mistakes_are_named(tool: Tool) -> None:
     assert "or an archive" in tool.refusal("backup restore arhcive --copy --to new")
     assert "has no cluster 'abc'" in tool.refusal("backup restore --copy --to new --cluster-id abc")
     assert "no such early state" in tool.refusal("backup restore --copy --to new --before 2001-01-01T00:00Z", 1)
+    for words in "--as a --copy", "--as a --replace", "--as a --to b", "--as a --accept-loss", "--group a", "--kind a":
+        assert "for one group, give --as NAME" in tool.refusal(f"backup restore {words}")
+    for words, why in ("--copy", "give --to"), ("a b --as c", "from one archive"), ("- - --copy --to a", "in a pipe"):
+        assert why in tool.refusal(f"backup restore {words}")
     Path("node.toml").write_text(SETTINGS.replace('archive = "archive"', ""))
     for line in "backup list", "backup restore --copy --to new", "inspect verify --trial":
         assert "the setting archive is not known" in tool.refusal(line)
@@ -169,7 +184,7 @@ def test_verify_fails_beside_a_node_that_hangs(tool: Tool, monkeypatch: pytest.M
     assert "cannot say what is chosen" in tool.err
 
 
-def test_verify_fails_if_only_an_older_cluster_is_archived(
+def test_an_archive_of_an_older_cluster_fails_to_verify_but_gives_groups(
     tool: Tool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (old,) = list_archive("archive")
@@ -178,6 +193,10 @@ def test_verify_fails_if_only_an_older_cluster_is_archived(
         node.execute(Notes.add(1))
         assert "has nothing of the running cluster" in tool.refusal("inspect verify archive", 1)
         tool(f"inspect verify --cluster-id {old.cluster_id}")
+        back = f"backup restore archive --cluster-id {old.cluster_id} --group acme --before {tool.wrong} --as"
+        shows(tool(f"{back} a&b"), f"The group 'a&b' ... 'acme' before instance {tool.wrong}.\n... --group 'a&b'")
+        assert json.loads(tool(f"{back} c --json"))["instances"] == tool.wrong
+        assert node.group("c").read(Notes.all()) == [2]
 
 
 @pytest.mark.proof
@@ -235,11 +254,3 @@ def test_a_dropped_group_comes_back_without_an_alarm(tool: Tool, tmp_path: Path)
         wait_until(is_archived, "the new group in the archive")
     assert tool.items(f"--backup archive --group a&b --before {end}") == [2]
     assert not [alarm for alarm in alarms if alarm.cause.startswith("archive")]
-
-
-@pytest.mark.proof
-def test_a_copy_is_not_sent_to_the_addresses_of_the_original(tool: Tool) -> None:
-    advice = tool("backup restore --copy --to new")
-    assert "127.0.0.1:1" not in advice
-    assert "paxos run copy.toml --node-id ID --cluster 1=HOST:PORT" in advice
-    assert "--cluster 1=127.0.0.1:2 " in tool("backup restore --copy --to other --cluster 1=127.0.0.1:2")

@@ -152,16 +152,23 @@ def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) 
     assert "runs at the upgrade" not in told
     freeze()
     assert written() == ["shop_0001", "shop_0002", "shop_0003"]
+    shop = project.load()
+    one, two, three = (each.checksum for each in copies_of(shop))
+    prune, needs = Series(shop()).prune, "{} needs the copies from shop_000{} on".format
+    assert [*prune(["other"], {})] == ["the cluster runs none of the copies, so all stay"]
+    assert [*prune([three, one], {"b": [two]})] == [needs("the cluster", 1), needs("b", 2)]
+    assert [*prune([three], {"b": ["other"]})][1:] == ["no copy has the code of b, so it may need all copies"]
+    *_, removed, warning = prune([three], {"b": [two], "c": [three]})
+    assert (removed, written()) == (f"removed {COPIES}/shop_0001", ["shop_0002", "shop_0003"])
+    assert warning.startswith("backups from before the upgrade to shop_0002")
+    for words in "--check --from=a", "--check --prune --at=h:1", "--keep-for=a", "--at=h:1":
+        assert "--prune" in freeze(*words.split(), status=2)
 
 
 @pytest.mark.proof
 @pytest.mark.parametrize(
     ("old", "new"),
-    [
-        ("909", "809"),
-        ("from ..mart.late", "from mart.late"),
-        ("DEFAULT = 117", "DEFAULT = 117\nRATES.update(d=116)"),
-    ],
+    [("909", "809"), ("from ..mart.late", "from mart.late"), ("DEFAULT = 117", "DEFAULT = 117\nRATES.update(d=116)")],
 )
 def test_an_edited_copy_is_refused(project: Project, freeze: Freeze, old: str, new: str) -> None:
     freeze()
@@ -187,23 +194,18 @@ def test_copies_follow_a_class_that_is_renamed_and_moved(project: Project, freez
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "status", "words"),
+    ("old", "new", "words"),
     [
-        ("module.gold()", "__import__('mart')", 1, "Write an import statement"),
-        ("DEFAULT = 117", "globals()['DEFAULT'] = 1", 1, "DEFAULT does not have the value"),
-        (
-            "print(913)",
-            "pass\nShop = type('Made', (Shop,), {'__module__': __name__})  # paxos: allow",
-            1,
-            "not defined at the top level",
-        ),
-        ("print(913)", "LIMIT = 5", 1, "may change LIMIT"),
+        ("module.gold()", "__import__('mart')", "Write an import statement"),
+        ("DEFAULT = 117", "globals()['DEFAULT'] = 1", "DEFAULT does not have the value"),
+        ("print(913)", "pass\nShop = type('Made', (Shop,), {'__module__': __name__})  # paxos: allow", "the top level"),
+        ("print(913)", "LIMIT = 5", "may change LIMIT"),
     ],
 )
-def test_what_a_copy_would_miss(project: Project, freeze: Freeze, old: str, new: str, status: int, words: str) -> None:
+def test_what_a_copy_would_miss(project: Project, freeze: Freeze, old: str, new: str, words: str) -> None:
     project.edit(old, new)
-    assert words in freeze(status=status)
-    assert COPIES.exists() == (not status)
+    assert words in freeze(status=1)
+    assert not COPIES.exists()
 
 
 @pytest.mark.parametrize("checkout", ["HEAD", *proofs("../../old")])

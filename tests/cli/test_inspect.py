@@ -35,7 +35,7 @@ from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.offline import StoppedNode, StoredGroup, to_json
 from paxos.offline.history import _Values
 from paxos.recipes import Counter, Dict
-from paxos.system.records import CALLS, SYSTEM, AbandonKey, Calls, KeyedCalls
+from paxos.system.records import CALLS, SYSTEM, AbandonKey, Calls, JoinParts, KeyedCalls, ValuePart
 from releases import follows
 
 NOISE = "what the code of a user prints must not get into the JSON"
@@ -188,10 +188,8 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
         assert tool.err == 'found no such command. These instances have "add", "offer"\n'
         assert await tool.calls("--group", name, *place, "--text", '"hat"') == []
         assert "may have missed" in tool.err
-        assert await tool.calls("--group", name, *place, "--from", found[3]["instance"]) == [
-            *calls[2:],
-            ("offer", None),
-        ]
+        later = await tool.calls("--group", name, *place, "--from", found[3]["instance"])
+        assert later == [*calls[2:], ("offer", None)]
         text = await tool("history", *shop, *place, "--to", found[3]["instance"], "--text", "b", "--limit", 1)
         assert text.endswith('Z  add(name="b\\u001b\\u009b", count=5)\n')
         for command in "state", "history":
@@ -257,11 +255,8 @@ def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool, mon
         )
         assert await tool.state(*shop) == {"total": 5}
         old, new = await tool.history(*shop)
-        assert (old["arguments"], old["notes"], new["notes"]) == (
-            {"name": "a", "count": 4},
-            ["does not fit this code"],
-            [],
-        )
+        assert old["arguments"] == {"name": "a", "count": 4}
+        assert (old["notes"], new["notes"]) == (["does not fit this code"], [])
         assert await tool.state(*shop, "--before", new["instance"]) == {"total": 4}
         assert "version 2" in await tool("state", *app("OldShop"), *shop[2:], status=1)
 
@@ -322,28 +317,14 @@ def test_the_key_value_service_and_its_rights(tmp_path: Path, tool: Tool, monkey
             await server.start()
             client = redis.asyncio.Redis(host="127.0.0.1", port=server.address[1], single_connection_client=True)
             try:
-                for line in [
-                    "SET a 1 NX EX 9999",
-                    "MULTI",
-                    "INCR a",
-                    "RPUSH l x y",
-                    "EXEC",
-                    "SET b 1 PXAT 1",
-                ]:
+                for line in ["SET a 1 NX EX 9999", "MULTI", "INCR a", "RPUSH l x y", "EXEC", "SET b 1 PXAT 1"]:
                     await client.execute_command(*line.split())
                 kv = ["--app", "paxos.kv:KvStateMachine", "--at", at, "--user"]
                 assert await tool.state(*kv, "admin", "keys") == {"a": "2", "l": ["x", "y"]}
+                queued = [{"INCRBY": {"key": "a", "delta": 1}}, {"RPUSH": {"key": "l", "elements": ["x", "y"]}}]
                 assert (await tool.calls(*kv, "admin", "--text", '"a"')) == [
                     ("SET", {"key": "a", "value": "1", "nx": True, "px": 9_999_000}),
-                    (
-                        "EXEC",
-                        {
-                            "commands": [
-                                {"INCRBY": {"key": "a", "delta": 1}},
-                                {"RPUSH": {"key": "l", "elements": ["x", "y"]}},
-                            ]
-                        },
-                    ),
+                    ("EXEC", {"commands": queued}),
                 ]
                 await tool("history", *kv[2:], "admin")
                 assert "give --app paxos.kv:KvStateMachine" in tool.err
@@ -417,18 +398,24 @@ def test_the_reader_at_a_node_rests_and_can_be_stopped(monkeypatch: pytest.Monke
         pace()
 
 
-def test_a_second_attempt_of_a_batch_is_marked() -> None:
+def test_each_record_gives_its_values_and_notes() -> None:
+    def call(number: int, watermark: int) -> Calls:
+        return Calls(0, 3, 0, bytes(16), number, watermark, 0, b"c")
+
     values, batch = _Values(), Calls(0, 0, 2, bytes(16), 1, 0, 0, b"").encode()
-    single = Calls(0, 3, 0, bytes(16), 2, 0, 0, b"c").encode()
-    runs = [(0, [b"plain"]), (CALLS, [batch, b"a", b"b", batch, b"a", b"b"]), (SYSTEM, [single])]
-    assert [(place, machine, value, notes) for place, _, machine, value, notes in values.of(7, runs)] == [
-        (0, 0, b"plain", []),
-        (2, 0, b"a", []),
-        (3, 0, b"b", []),
-        (5, 0, b"a", ["repeats the call of 7.2"]),
-        (6, 0, b"b", ["repeats the call of 7.3"]),
-        (7, 3, b"c", []),
+    records = [call(0, 0), call(2, 2), call(1, 0), AbandonKey(0, 0, 0, bytes(16)), ValuePart(1, 5, 0, b"z")]
+    records += [KeyedCalls(0, 0, 0, 0, 0, 0, 0, bytes(32) + b"v"), JoinParts(1, 5, 1, SYSTEM, call(2, 2).encode())]
+    singles = [each.encode() for each in [*records, JoinParts(1, 6, 1, 4, b"x")]]
+    runs = [(0, [b"plain"]), (1, []), (CALLS, [batch, b"a", b"b"] * 2), (SYSTEM, singles)]
+    assert [(place, machine, value, *notes) for place, _, machine, value, notes in values.of(7, runs)] == [
+        *[(0, 0, b"plain"), (2, 0, b"a"), (3, 0, b"b")],
+        *[(5, 0, b"a", "repeats the call of 7.2"), (6, 0, b"b", "repeats the call of 7.3")],
+        *[(7, 3, b"c"), (8, 3, b"c"), (9, 3, b"c", "a late attempt")],
+        (12, 0, b"v", "its key was abandoned at 7.10"),
+        (13, 3, b"cz", "repeats the call of 7.8"),
+        (14, 4, b"x", "only the beginning of a large value: its parts are missing, or in earlier instances"),
     ]
+    assert list(values._callers[bytes(11)].batches) == [2]
 
 
 @pytest.mark.parametrize(
@@ -507,16 +494,6 @@ def test_objects_that_refer_to_each_other_are_printed_once() -> None:
     assert shown["users"][0] == {"friends": [f"<same as .users.{at}>" for at in range(1, 5)]}
     assert shown["deep"] == [["<same as .users.1>"]]
     assert (shown["small"], shown["large"]) == ([small, small], [large, "<same as .large.0>"])
-
-
-def test_late_attempts_and_abandoned_keys_are_marked() -> None:
-    def call(number: int, watermark: int) -> bytes:
-        return Calls(0, 0, 0, bytes(16), number, watermark, 0, b"v").encode()
-
-    values, keyed = _Values(), KeyedCalls(0, 0, 0, 0, 0, 0, 0, bytes(32) + b"v").encode()
-    runs = [(SYSTEM, [call(0, 0), call(2, 2), call(1, 0), AbandonKey(0, 0, 0, bytes(16)).encode(), keyed])]
-    assert [each[4] for each in values.of(7, runs)] == [[], [], ["a late attempt"], ["its key was abandoned at 7.3"]]
-    assert list(values._callers[bytes(11)].batches) == [2]
 
 
 @pytest.mark.proof

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import paxos
-from commands import DEADLINE, one_line
+from commands import DEADLINE, complaint, one_line, printed, shows
 from paxos.cli import main
 from paxos.recipes import Dict
 from ports import free_port
@@ -150,13 +150,11 @@ def test_refusals_take_one_line_and_ctrl_c_interrupts(make_cluster: MakeCluster)
 # ---- without processes ----
 
 
-def test_an_address_without_a_node_gives_a_clear_error(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_address_without_a_node_gives_a_clear_error() -> None:
     port = free_port()
     for command in (["status"], ["member", "remove", "1"]):
-        assert main([*command, "--at", f"127.0.0.1:{port}"]) == 1
-        assert f"127.0.0.1:{port}: nothing listens there. If that node is down, ask another" in (
-            err := capsys.readouterr().err
-        )
+        err = complaint(1, *command, "--at", f"127.0.0.1:{port}")
+        assert f"127.0.0.1:{port}: nothing listens there. If that node is down, ask another" in err
         assert "Name the address that a running node has as serve" in err
 
 
@@ -173,13 +171,8 @@ def test_an_address_without_a_node_gives_a_clear_error(capsys: pytest.CaptureFix
         (["member", "rename", "4"], "No such command 'rename'"),
     ],
 )
-def test_wrong_usage_of_member_commands_is_refused(
-    arguments: list[str], words: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert main(arguments) == 2
-    out, err = capsys.readouterr()
-    assert (out, err.count("\n")) == ("", 1)
-    assert words in err
+def test_wrong_usage_of_member_commands_is_refused(arguments: list[str], words: str) -> None:
+    assert words in complaint(2, *arguments)
 
 
 def test_a_change_prints_the_members_and_what_to_do_next(tmp_path: Path) -> None:
@@ -188,13 +181,16 @@ def test_a_change_prints_the_members_and_what_to_do_next(tmp_path: Path) -> None
         tmp_path, node_id=1, cluster={1: one}, state_machine=Dict, serve=serve, mirror=False
     ) as node:
         node.admin.move(1, one, timeout=DEADLINE)
-        head, _, old, new, waiting, start, *_ = run(
-            "member", "replace", "1", "4", four, "--at", serve
-        ).stdout.splitlines()
-        members = node.members()
-    assert head == f"members, version {members.version}, as node 1 knows them"
-    assert old.split() == ["1", "voter", one, members.members[0].incarnation[:8]]
-    assert new == f"4     learner, for 1  {four}  not joined yet"
-    assert waiting == "waiting: node 4 cannot get its vote, because there is no connection to it: start it"
-    assert start.startswith("now start node 4")
-    assert f"--cluster 1={one},4={four}" in start
+        said, members = printed(0, "member", "replace", 1, 4, four, "--at", serve), node.members()
+    expected = f"""
+        members, version {members.version}, as node 1 knows them
+        node  role            address ... data directory
+        1     voter           {one} ...{members.members[0].incarnation[:8]}
+        4     learner, for 1  {four} ...not joined yet
+        waiting: node 4 cannot get its vote, because there is no connection to it: start it
+        now start node 4, with an empty directory: paxos run node.toml --node-id 4 --cluster 1={one},4={four}
+        if the other nodes run your own program, ...
+        if the other nodes have secret= or tls=, node 4 needs ...
+        a node with join= ...
+    """
+    shows(said, expected)

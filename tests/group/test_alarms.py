@@ -27,7 +27,7 @@ from paxos.alarm import HELP, Alarms, Kind, kind_of
 from paxos.checkpoints.scrub import Scrub
 from paxos.cli.run_process import opened
 from paxos.engine.engine_events import ChainsDiffer, LeaderChanged, LeadershipChosen, LogLine, MembershipChanged
-from paxos.errors import DamagedCheckpoint
+from paxos.errors import WAS_REMOVED, DamagedCheckpoint
 from paxos.group.divergence import MARK_AGAIN
 from paxos.protocol._codec import checksum
 from paxos.testing.cluster import Cluster as SimulatedNodes
@@ -266,6 +266,27 @@ def test_paxos_run_restarts_once_for_a_problem(
         return again.is_set()
 
     assert [asyncio.run(opens_again()) for _ in range(2)] == [restarts, False]
+
+
+@pytest.mark.parametrize("then", ["exit", "idle"])
+@pytest.mark.parametrize("joins", [False, True])
+@pytest.mark.parametrize("refusals", [0, 2])
+def test_paxos_run_after_a_removal(quiet: pytest.LogCaptureFixture, then: str, joins: bool, refusals: int) -> None:
+    stop, again, say = asyncio.Event(), asyncio.Event(), Mock()
+    opening = AsyncMock(side_effect=[*[paxos.ChangeRefused(WAS_REMOVED)] * refusals, AsyncMock()])
+
+    async def story() -> None:
+        async with opened(
+            Mock(options={"join": "a"} if joins else {}, when_removed=then), say, stop, again, set()
+        ) as node:
+            if node:
+                opening.call_args.kwargs["on_alarm"](Mock(kind="removed"))
+
+    with patch.object(paxos.Node, "open", opening), patch("paxos.cli.run_process._ASK_AGAIN", 0):
+        asyncio.run(story())
+    ends = then == "exit" and (refusals > 0 or not joins)
+    assert (stop.is_set(), say.call_count, again.is_set()) == (ends, ends, joins and not ends)
+    assert quiet.text.count(WAS_REMOVED) == bool(refusals)
 
 
 # ---- alarms of the comparison and of the scrub ----

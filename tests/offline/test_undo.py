@@ -119,11 +119,8 @@ def test_only_the_lost_keys_come_back(tmp_path: Path, monkeypatch: pytest.Monkey
             return False
 
     commands, program = blocks("In the Redis service")
-    port, far, lost = (
-        free_port(),
-        1 << 42,
-        {b"\xff": bytes(range(256)), b"\\xff": "ä\U000e0001".encode(), b"again": b""},
-    )
+    port, far = free_port(), 1 << 42
+    lost = {b"\xff": bytes(range(256)), b"\\xff": "ä\U000e0001".encode(), b"again": b""}
     with (
         SqlNodes(tmp_path, "--set=databases=shop", f"--set=redis.bind=127.0.0.{{node_id}}:{port}") as nodes,
         redis.Redis("127.0.0.1", port) as live,

@@ -19,9 +19,9 @@ from typing import Any
 import pytest
 
 import paxos
-from commands import DEADLINE, one_line
+from commands import DEADLINE, complaint, one_line, printed
 from marks import proofs
-from paxos.cli import main, sql_files
+from paxos.cli import main, sql_files, sql_shell
 from paxos.cli.sql import command
 from paxos.kernel import sync_data
 from paxos.sql import session
@@ -37,9 +37,10 @@ Sql = Callable[..., tuple[int, str, str]]
 def sql(site: Site, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Sql:
     """Runs ``paxos sql`` in this process. Returns the exit status, stdout and stderr."""
 
-    def run(*arguments: object, stdin: bytes = b"", at: str = site.address) -> tuple[int, str, str]:
+    def run(*arguments: object, stdin: bytes = b"", terminal: bool = False) -> tuple[int, str, str]:
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
-        return main(["sql", *map(str, arguments), "--at", at]), *capfd.readouterr()
+        monkeypatch.setattr(sys.stdin, "isatty", lambda: terminal)
+        return main(["sql", *map(str, arguments), "--at", site.address]), *capfd.readouterr()
 
     return run
 
@@ -116,10 +117,23 @@ def test_the_list_has_sizes_and_quotas(site: Site, sql: Sql) -> None:
     assert json.loads(sql("list", "--json")[1]) == {"databases": [row]}
 
 
-@pytest.mark.proof
-def test_an_address_without_a_node_is_named(sql: Sql, tmp_path: Path) -> None:
-    status, _, err = sql("shop", "select 1", at=f"unix:{tmp_path}/none")
-    assert (status, f"{tmp_path}/none" in one_line(err)) == (1, True)
+def test_a_dialogue_with_the_shell(sql: Sql, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    dialogue = [
+        ("shop> ", "begin; create table", ""),
+        ("  ...> ", "t (a); create index i on t (a);", ""),
+        ("shop*> ", ".indexes T;", "i\n"),
+        ("shop*> ", ".indexes u", ""),
+        ("shop*> ", ".help", sql_shell._HELP + "\n"),
+        ("shop*> ", "commit; select none; select 1;", ""),
+        ("shop> ", "select 1 ab, x'0a' c;", "┌────┬───────┐\n│ ab │ c     │\n├────┼───────┤\n│  1 │ x'0a' │\n└────┴───────┘\n"),
+        ("shop> ", ".mode json", ""),
+        ("shop> ", "select -9e999 a union select 'ä';", '[{"a": -9e999},\n{"a": "ä"}]\n'),
+    ]  # fmt: skip
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    status, out, err = sql("shop", stdin="\n".join(line for _, line, _ in dialogue).encode(), terminal=True)
+    assert out.partition("commands.\n")[2] == "".join(prompt + said for prompt, _, said in dialogue) + "shop> \n"
+    assert (status, err) == (0, "error: no such column: none\n")
+    assert (tmp_path / "state/paxos/sql_history").stat().st_mode & 0o777 == 0o600
 
 
 @pytest.mark.parametrize(
@@ -211,9 +225,8 @@ def test_an_export_has_one_state_and_overwrites_nothing(site: Site, sql: Sql, tm
 
 
 @pytest.mark.parametrize("name", sorted(command.commands))
-def test_each_subcommand_has_an_example(name: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["sql", name, "--help"]) == 0
-    assert "  paxos sql " in capsys.readouterr().out.partition("Example")[2]
+def test_each_subcommand_has_an_example(name: str) -> None:
+    assert "  paxos sql " in printed(0, "sql", name, "--help").partition("Example")[2]
 
 
 @pytest.mark.processes
@@ -290,21 +303,7 @@ def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) 
         nodes.running[3].terminate()
         assert nodes.running[3].wait(DEADLINE) == 0
         assert main(["inspect", "verify", str(tmp_path / "3")]) == 0
-    assert (
-        main(
-            [
-                "backup",
-                "restore",
-                "--replace",
-                str(tmp_path / "backup"),
-                "--cluster",
-                "1=127.0.0.1:1",
-                "--to",
-                str(tmp_path / "new"),
-            ]
-        )
-        == 0
-    )
+    printed(0, "backup", "restore", "--replace", tmp_path / "backup", "--cluster=1=127.0.0.1:1", f"--to={tmp_path}/new")
     with SqlNodes(tmp_path / "new", size=1) as nodes:
         assert soon(nodes.address(1)) == [(8,)]
 
@@ -315,19 +314,15 @@ def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) 
 def test_a_node_at_a_port_has_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "password").write_text("a&b =c")
     port = f"127.0.0.1:{free_port()}"
-    with SqlNodes(
-        tmp_path,
-        "--set=databases=shop",
-        f"--set=serve={port}",
-        f"--set=access.password_file={tmp_path}/password",
-        size=1,
-    ):
+    login = f"--set=access.password_file={tmp_path}/password"
+    with SqlNodes(tmp_path, "--set=databases=shop", f"--set=serve={port}", login, size=1):
         assert main(["sql", "shop", "create table t (a)", "--at", port]) == 1
         monkeypatch.setenv("PAXOS_PASSWORD", "a&b =c")
         assert main(["sql", "shop", "create table t (a)", "--at", port]) == 0
         assert main(["sql", "list", "--at", port]) == 0
 
 
-def test_the_shell_does_not_wait_for_a_node_that_is_down(site: Site, sql: Sql) -> None:
+def test_the_shell_does_not_wait_for_a_node_that_is_down(site: Site) -> None:
     site.node.close()
-    assert "nothing listens there" in sql("shop", "select 1")[2]
+    said = complaint(1, "sql", "shop", "select 1", "--at", site.address)
+    assert all(words in said for words in ("nothing listens there", site.address.removeprefix("unix:")))

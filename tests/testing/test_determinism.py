@@ -15,11 +15,11 @@ import pytest
 
 import paxos
 from marks import proofs
+from paxos.children import environment
 from paxos.errors import ConfigError, StateMachineFailed
 from paxos.testing import Nondeterministic, SimCluster, UnsupportedResult, check_determinism
 from paxos.testing.determinism import canonical
 
-TOP = Path(__file__).resolve().parent.parent.parent
 NAMES = [b"alice", b"bob", b"carol", b"dave", b"eve", b"frank"]
 
 
@@ -129,30 +129,13 @@ def test_an_equal_exception_on_all_replicas_is_not_a_difference() -> None:
         check_determinism(Raises, NAMES, hash_seeds=(7,))
 
 
-def test_results_that_cannot_be_compared_are_refused() -> None:
+def test_results_have_a_unique_text_or_are_refused() -> None:
+    atoms = [1, True, 1.0, "1", b"1", None, (1, 2), (2, 1)]
+    values = [each for atom in atoms for each in (atom, [atom], (atom,), {atom: 0}, {0: [atom, {}]})]
+    assert len({*map(canonical, [*values, [1, 2], [2, 1]])}) == len(values) + 2
+    assert canonical({"a": b"a", "b": values}) == canonical({"b": values, "a": bytearray(b"a")})
     with pytest.raises(UnsupportedResult, match=r"a result of type set cannot be compared .* sorted list"):
         check_determinism(Sets, NAMES)
-
-
-@pytest.mark.parametrize(
-    ("left", "right", "same"),
-    [
-        ({"a": 1, "b": 2}, {"b": 2, "a": 1}, True),
-        ([1, 2], [2, 1], False),
-        ([1], (1,), False),
-        (1, True, False),
-        (1, 1.0, False),
-        (b"a", "a", False),
-        (b"a", bytearray(b"a"), True),
-        ({1: [None, {"x": (b"",)}]}, {1: [None, {"x": (b"",)}]}, True),
-        ("1", 1, False),
-    ],
-)
-def test_canonical_texts_tell_types_apart(left: object, right: object, same: bool) -> None:
-    assert (canonical(left) == canonical(right)) is same
-
-
-def test_canonical_refuses_values_without_a_unique_text() -> None:
     for value in ({1}, frozenset(), object(), ValueError(), [1, {2}], {"a": {1}}):
         with pytest.raises(UnsupportedResult):
             canonical(value)
@@ -182,7 +165,9 @@ def test_wrong_arguments_of_check_determinism_are_refused() -> None:
         (int, NAMES, (0,), "its module builtins has no file"),
         (Names(), NAMES, (0,), "cannot be imported by another process"),
         (Names, [], (0,), "history is empty"),
-        (Names, NAMES, (-1,), "hash_seeds: -1"),
+        *[(Names, NAMES, (0, 2**32 - 1, bad), f"hash_seeds: {bad} ") for bad in (-1, 2**32, True, 1.0)],
+        (type("Names", (Names,), {"__module__": __name__}), NAMES, (0,), "Names is not <class"),
+        (type("Used", (Names,), {"last_applied": lambda _: 0}), NAMES, (), "has applied nothing, not 0"),
         (Path, NAMES, (), "must be a paxos.StateMachine"),
     ]
     for factory, history, hash_seeds, message in misuse:
@@ -199,12 +184,6 @@ def test_an_unguarded_script_does_not_start_processes_for_ever(tmp_path: Path) -
         "class M(paxos.StateMachine):\n    def apply(self, instance, value): return 1\n"
         "check_determinism(M, [b'a'])\n"
     )
-    run = subprocess.run(
-        [sys.executable, str(script)],
-        env={**os.environ, "PYTHONPATH": str(TOP)},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    run = subprocess.run([sys.executable, script], env=environment(), capture_output=True, text=True, check=False)
     assert run.returncode == 1
     assert 'put the call below `if __name__ == "__main__":`' in run.stderr
