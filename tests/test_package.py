@@ -196,6 +196,11 @@ def broken(tmp_path: Path) -> Path:
     return package.parent
 
 
+def python_in(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
+    env = {**os.environ, "PYTHONPATH": os.pathsep.join([str(TOP), os.environ["PYTHONPATH"]])}
+    return subprocess.run([sys.executable, *words], cwd=folder, env=env, capture_output=True, text=True, check=False)
+
+
 @pytest.mark.proof
 @pytest.mark.processes
 @pytest.mark.parametrize(
@@ -206,14 +211,8 @@ def broken(tmp_path: Path) -> Path:
     ],
 )
 def test_commands_start_processes_of_their_own_package(broken: Path, command: str) -> None:
-    run = subprocess.run(
-        [sys.executable, "-P", "-m", "paxos", *command.split()],  # as the installed script: not from the current folder
-        cwd=broken,
-        env={**os.environ, "PYTHONPATH": os.pathsep.join([str(TOP), os.environ["PYTHONPATH"]])},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    # As with the installed script, no module comes from the current folder.
+    run = python_in(broken, "-P", "-m", "paxos", *command.split())
     assert run.returncode == 0, run.stdout + run.stderr
     assert json.loads(run.stdout)
 
@@ -224,14 +223,7 @@ def test_commands_start_processes_of_their_own_package(broken: Path, command: st
 def test_calls_start_processes_of_their_own_package(broken: Path, code: str, said: str) -> None:
     """``python -c`` looks for modules in the current folder, which changes here after the package was imported."""
     (broken.parent / "counter.py").write_text(MACHINE)
-    run = subprocess.run(
-        [sys.executable, "-c", code.replace("%d", str(free_port()))],
-        cwd=broken.parent,
-        env={**os.environ, "PYTHONPATH": os.pathsep.join([str(TOP), os.environ["PYTHONPATH"]])},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    run = python_in(broken.parent, "-c", code.replace("%d", str(free_port())))
     assert run.stdout.strip() == said, run.stdout + run.stderr
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -39,6 +39,7 @@ class Engine(StubEngine):
 
     def deliver_after(self, applied: int) -> None:
         """The test hands over the values itself."""
+        self.after = applied
 
 
 @pytest.fixture
@@ -69,18 +70,6 @@ def kept(engine: Any, files: Files, damage: Callable[[], object] = lambda: None)
     return unapplied
 
 
-def test_the_next_start_finds_the_values_until_a_checkpoint_has_them(files: Files) -> None:
-    engine: Any = Engine()
-    kept(engine, files)
-    assert engine.covered == [9]
-    again = Unapplied(engine, files, Mock(), Alarms(1), engine.trim_log_below)
-    assert again.open(9) == 4
-    assert list(again.values(5)) == VALUES[1:]
-    again.covered(9)
-    assert again.open(9) == 9
-    assert files.names() == []
-
-
 def test_values_are_read_in_pieces(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos.checkpoints.unapplied.PIECE", 60)
     unapplied = kept(Engine(), files)
@@ -102,7 +91,7 @@ def test_a_file_of_another_node_counts_only_after_it_was_verified(files: Files) 
     first, end, size = source.file_with(6) or (0, 0, 0)
     data = source.read(first, 0, size)
     engine.incarnation = "08" * 16
-    here = Unapplied(engine, files, Mock(), Alarms(1), engine.trim_log_below)
+    here = opened(engine, files)
 
     def receive(sent: bytes) -> int:
         with here.receiving(first, end) as file:
@@ -115,32 +104,55 @@ def test_a_file_of_another_node_counts_only_after_it_was_verified(files: Files) 
     receive(data)
     assert here.open(9) == 4
     assert here.values(4) == VALUES
+    assert opened(engine, files.part("g1-")).open(9) == 9  # these values belong to a log that was set aside
 
 
-def test_values_of_a_log_that_was_set_aside_are_ignored(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
-    engine: Any = Engine()
-    kept(engine, files)
-    monkeypatch.setattr(Engine, "incarnation", "08" * 16)
-    assert Unapplied(engine, files, Mock(), Alarms(1), engine.trim_log_below).open(9) == 9
+def test_a_file_is_durable_before_its_name_and_both_before_the_log_goes(files: Files) -> None:
+    kept(engine := Engine(), files)
+    disk = MagicMock(path="", names=list, create=lambda _: disk.file, open=lambda _: files.open(*files.names()))
+    engine.trim_log_below = disk.trim
+    kept(engine, disk)
+    assert [call[0] for call in disk.method_calls][-4:] == ["file.sync", "rename", "sync_directory", "trim"]
+
+
+def test_no_damage_to_a_file_goes_unnoticed(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
+    kept(engine := Engine(), files)
+    monkeypatch.setattr(Alarms, "sound", sound := Mock())
+    whole = (path := Path(files.path, *files.names())).read_bytes()
+    for at in range(0, len(whole), 5):
+        for damaged in whole[:at], whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :]:
+            sound.reset_mock()
+            path.write_bytes(damaged)
+            unapplied = opened(engine, files)
+            assert (unapplied.open(9), unapplied.size, sound.call_count) == (9, 0, 1)
+            unapplied.add(4, 9, len(whole))  # as if the damage had come after the start
+            found = unapplied.values(4)
+            assert found == VALUES[: len(found)]
+            assert found == VALUES or (unapplied.end(4), unapplied.size, sound.call_count) == (4, 0, 2)
 
 
 def test_the_files_have_all_values_between_the_checkpoint_and_the_log(files: Files) -> None:
     """Rule 26. Copies, checkpoints and restarts come in any order. A checkpoint may end in the middle of a file."""
     engine: Any = Engine()
     dice, unapplied = random.Random(1), opened(engine, files)
-    newest = cut = 2  # the instance of the checkpoint, and the first instance of the log
+    newest = cut = 0  # the instance of the checkpoint, and the first instance of the log
     engine.first_instance = lambda: cut
     log = [(instance, instance * 7, [(0, [b"%d" % instance])]) for instance in range(400)]
     for event in dice.choices(["copy", "checkpoint", "restart"], [2, 1, 1], k=60):
-        if event == "copy":
+        if event == "copy" or not cut:
             end = cut + dice.randint(1, 5)
-            unapplied.begin(newest, end)
-            for value in log[cut:end]:
+            for wanted in dice.choice([[end], [999, 999, end]]):  # the third call gives up a copy that does not move
+                unapplied.begin(newest, wanted)
+            for value in log[max(0, cut - 1) : end + 1]:
                 unapplied.take(*value)
-            cut = engine.covered[-1]
-            assert cut == end
+                if value[0] >= cut:
+                    unapplied.begin(newest, end)
+            assert (engine.covered.pop(), engine.covered, engine.after) == (end, [], cut - 1)
+            cut = end
         elif event == "checkpoint":
             newest = dice.randint(newest, cut + 1)
+            if newest > cut:
+                unapplied.begin(cut, 999)  # the checkpoint overtakes this copy
             cut = max(cut, newest)
             unapplied.covered(newest)
         else:
@@ -148,16 +160,6 @@ def test_the_files_have_all_values_between_the_checkpoint_and_the_log(files: Fil
             assert unapplied.open(cut) <= newest
         assert list(unapplied.values(newest)) == log[newest:cut]
         assert unapplied.end(newest) == cut
+        assert all(unapplied.chain_reader(instance)() == chain for instance, chain, _ in log[newest:cut])
         assert unapplied.size == sum(Path(files.path, name).stat().st_size for name in files.names())
-        assert bool(unapplied.size) == (newest < cut)
-
-
-def test_a_file_may_begin_with_instance_0(files: Files) -> None:
-    engine: Any = Engine()
-    engine.first_instance = lambda: 0
-    values = [(instance, 77, [(0, [b"a"])]) for instance in range(9)]
-    unapplied = opened(engine, files)
-    unapplied.begin(0)
-    for value in values:
-        unapplied.take(*value)
-    assert unapplied.values(0) == values
+        assert bool(files.names()) == (newest < cut)

@@ -40,24 +40,27 @@ def alarms() -> list[Alarm]:
 @pytest.fixture(params=[3, 5])
 def cluster(request: pytest.FixtureRequest, alarms: list[Alarm]) -> Iterator[Cluster]:
     cluster = Cluster(lambda node, before: Registers(), nodes=request.param, seed=5, on_alarm=alarms.append)
-    try:
+    with closing(cluster):
         write(cluster, b"first")
         yield cluster
-    finally:
-        cluster.close()
 
 
 def follower(cluster: Cluster) -> Replica:
     return next(replica for replica in cluster.replicas if replica is not cluster.leader())
 
 
-def test_a_node_sets_an_old_copy_aside_when_it_starts(cluster: Cluster, alarms: list[Alarm]) -> None:
-    old = follower(cluster)
-    snapshot, incarnation = cluster.world.snapshot(old.index), cluster.world.incarnation(old.index)
+def put_back(cluster: Cluster, old: Replica) -> None:
+    snapshot = cluster.world.snapshot(old.index)
     write(cluster, b"second")
     cluster.run(0.3)
     cluster.crash(old)
     cluster.world.restore(old.index, snapshot)
+
+
+def test_a_node_sets_an_old_copy_aside_when_it_starts(cluster: Cluster, alarms: list[Alarm]) -> None:
+    old = follower(cluster)
+    incarnation = cluster.world.incarnation(old.index)
+    put_back(cluster, old)
     assert old.start()
     assert cluster.world.incarnation(old.index) != incarnation
     assert [alarm.cause for alarm in alarms] == ["log-set-aside"]
@@ -81,12 +84,7 @@ def test_a_node_that_lost_nothing_keeps_its_log(cluster: Cluster, alarms: list[A
 
 
 def test_a_node_stops_voting_when_it_hears_late_that_it_is_old(cluster: Cluster, alarms: list[Alarm]) -> None:
-    old = follower(cluster)
-    snapshot = cluster.world.snapshot(old.index)
-    write(cluster, b"second")
-    cluster.run(0.3)
-    cluster.crash(old)
-    cluster.world.restore(old.index, snapshot)
+    put_back(cluster, old := follower(cluster))
     cluster.cut([old], [replica for replica in cluster.replicas if replica is not old])
     cluster.world.unjudged()  # the judge remembers the promises that the copy lacks
     assert old.start()
@@ -106,12 +104,7 @@ def test_a_node_stops_voting_when_it_hears_late_that_it_is_old(cluster: Cluster,
 @pytest.mark.parametrize("cause", ["full disk", "no connection"])
 def test_an_old_copy_is_found_after_many_starts(cluster: Cluster, alarms: list[Alarm], cause: str) -> None:
     """Each of these starts adds to the log. So the log gets as long as the others remember it."""
-    old = follower(cluster)
-    snapshot = cluster.world.snapshot(old.index)
-    write(cluster, b"second")
-    cluster.run(0.3)
-    cluster.crash(old)
-    cluster.world.restore(old.index, snapshot)
+    put_back(cluster, old := follower(cluster))
     cluster.world.unjudged()  # the judge remembers the promises that the copy lacks
     if cause == "full disk":
         cluster.world.disk(old.index, full=True)

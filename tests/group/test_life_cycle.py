@@ -5,7 +5,9 @@ from __future__ import annotations
 from itertools import product
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
+from paxos.group.last_resort import LastResort
 from paxos.group.state import Change, GroupState
 
 FAILURES = Change.FAIL, Change.DIVERGE
@@ -34,3 +36,11 @@ def test_no_order_of_changes_lets_a_stopped_group_go_on_by_accident() -> None:
             assert may_lead[-1] == (not errors and not state.needs_checkpoint), changes
         state.lead_as_last_resort(True)
         assert may_lead[-1] == (not diverged and not state.needs_checkpoint), changes
+
+
+def test_only_an_open_group_that_agrees_with_the_others_may_be_the_last_resort() -> None:
+    for error, hangs, differs, closed in product((None, ValueError()), *[(False, True)] * 3):
+        state, tasks = Mock(error=error, hangs=hangs, differs=differs, closed=closed), Mock()
+        tasks.start.side_effect = lambda coroutine: coroutine.close()
+        LastResort(Mock(), Mock(), state, Mock(), tasks, 1).follow_changes()
+        assert tasks.start.called == (bool(error or hangs) and not (differs or closed))

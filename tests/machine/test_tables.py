@@ -9,6 +9,7 @@ import enum
 import functools
 import gc
 import io
+import itertools
 import math
 import struct
 import threading
@@ -162,15 +163,24 @@ KEYS = [
 def test_keys_come_back_in_the_order_of_python(kind: Any, keys: Any, data: Any) -> None:
     first, second, *rest = data.draw(st.lists(keys, min_size=12, max_size=12))
     table, ordered = keyed(kind)().rows, sorted({first, *rest})
-    table.update((key, 0) for key in (first, *rest))
+    table.update((key, ordered.index(key)) for key in (first, *rest))
     assert [*table] == ordered == [*reversed(table)][::-1]
-    view, expected = table.keys(start=first, stop=second), [key for key in ordered if first <= key < second]
-    assert [*view] == expected == [key for key in ordered if key in view]
-    assert (len(view), bool(view)) == (len(expected), bool(expected))
+    tests = {"start": lambda key: first <= key, "stop": lambda key: key < second}
+    bounds = [{}, {"start": first}, {"stop": second}, {"start": first, "stop": second}]
     if isinstance(first, str | bytes | tuple):
-        prefix = first[:1]
-        assert [*table.keys(prefix=prefix)] == [key for key in ordered if key[: len(prefix)] == prefix]
-    assert (table.popitem(), [*table]) == ((ordered[-1], 0), ordered[:-1])
+        tests["prefix"] = lambda key: key[: len(first[:1])] == first[:1]
+        bounds += [{**each, "prefix": first[:1]} for each in bounds]
+    for limits, name in itertools.product(bounds, ["keys", "values", "items"]):
+        model = {key: at for at, key in enumerate(ordered) if all(tests[each](key) for each in limits)}
+        view, expected = (make := getattr(table, name))(**limits), [*getattr(model, name)()]
+        assert [*view] == expected == [each for each in make() if each in view]
+        assert [*reversed(view)] == expected[::-1] == [*make(**limits, reverse=True)]
+        assert (len(view), bool(view), repr(view)) == (len(model), bool(model), f"<{name} of Mine.rows>")
+    assert (second in table.keys(start=second), (first, -1) in table.items()) == (second in ordered, False)
+    assert (table.popitem(), [*table]) == ((ordered[-1], len(ordered) - 1), ordered[:-1])
+    table.clear()
+    with pytest.raises(KeyError, match="is empty"):
+        table.popitem()
 
 
 def test_equal_keys_name_one_row() -> None:

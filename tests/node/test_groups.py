@@ -17,7 +17,6 @@ from paxos.checkpoints.manager import CheckpointManager
 from paxos.checkpoints.policy import CheckpointPolicy, StoredSizes
 from paxos.engine.engine_events import ClusterFormed, LeaderChanged
 from paxos.errors import ConfigError, NotAvailable
-from paxos.members.known_leader import Leader
 from paxos.members.member_table import Table
 from paxos.node.runtime import NodeRuntime
 from paxos.system.group_table import GroupRow, GroupTable
@@ -289,40 +288,6 @@ def test_a_checkpoint_that_had_to_wait_goes_on() -> None:
     state.applying = False
     runtime.do_regular_work()
     done.assert_called_once()
-
-
-def test_leaderships_go_to_voters_that_take_them() -> None:
-    """This node handed its groups over to an observer for ever, or to a node with priority=0. One group without a leader
-    stopped this, too."""
-    engine, at = Other(), 1
-    runtime = node_of(engine)
-    voters = [(id_, f"{id_:02x}" * 16) for id_ in (1, 3, 4)]
-    for id_ in (1, 3, 4):
-        runtime.groups.table.change(id_, KnownKinds(id_, ("ledger",)))
-    for name in "abcdefgh":
-        runtime.groups.table.change(5, CreateGroup(name, "ledger", voters, True))
-    follow(engine)
-    without, *sides = named(runtime).values()
-    without.leadership.now = None
-    for side in sides:
-        side.leads.return_value = True
-        side.leadership.now = Leader(1, 1)
-    engine.peers = lambda: {2: True, 3: True, 4: True}  # type: ignore[method-assign]
-    engine.now = lambda: at  # type: ignore[method-assign]
-
-    def given() -> list[int]:
-        """Returns who was asked to take over groups."""
-        for side in sides:
-            side.engine.transfer.reset_mock()
-        runtime.balancer.note_second(False)
-        runtime.balancer.balance(runtime.first)
-        return [call.args[0] for side in sides for call in side.engine.transfer.call_args_list]
-
-    assert given() == [3, 3, 3]
-    assert given() == [4, 4, 4]
-    assert given() == []
-    at += 11 * 10**9
-    assert given() == [3, 3, 3]
 
 
 def test_a_refused_change_of_members_does_not_stop_the_others() -> None:

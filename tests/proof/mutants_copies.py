@@ -79,6 +79,6 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "checkpoints/unapplied.py:values",
         "self._read_to[:2] == (start, first) else _VALUES_AT",
         "self._read_to[:2] == (start, first) and first else 0",
-        hunt="test checkpoints/test_unapplied.py::test_a_file_may_begin_with_instance_0",
+        hunt="test checkpoints/test_unapplied.py::test_the_files_have_all_values_between_the_checkpoint_and_the_log",
     ),
 )

@@ -499,17 +499,7 @@ def test_a_late_refusal_of_the_old_leader_still_counts() -> None:
     core.pump(T)
     core.receive(T, frame(HEARTBEAT, 3, ballot=ballot(2, 3), settled=1))
     core.receive(T, frame(LEARNED, 3, chosen=1, chain=chain([(0, b"")]), count=1, data=VALUE.pack(0, 0, 0, 0)))
-    refusal = frame(
-        FORWARD_REFUSED,
-        2,
-        ballot=ballot(1, 2),
-        restart_count=1,
-        reason=NOT_AVAILABLE,
-        count=1,
-        incarnation_tag=11,
-        data=struct.pack("<Q", 1),
-    )
-    assert core.receive(T + MS, refusal) == []
+    assert core.receive(T + MS, refusal()) == []
     assert short(core.pump(T + MS)) == [
         ("send", "forward", [3], 0, {"ballot": (2, 3), "restart_count": 1, "count": 1, "n": 1}, chunk(1, 1, [b"a"])),
     ]

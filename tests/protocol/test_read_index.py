@@ -156,8 +156,7 @@ def test_a_node_that_is_no_member_neither_confirms_nor_reads() -> None:
     assert core.receive(AT, answer(3, AT)) == [("read_index", 1, 7)]
 
 
-@pytest.mark.parametrize(("since", "counts"), [(12, False), (11, True)])
-def test_a_new_voter_confirms_reads_after_its_change_is_in_force(since: int, counts: bool) -> None:
+def leader_with_a_new_voter(since: int) -> Core:
     core = node()
     three = (3, *OTHER_INCARNATION, since)
     core.install(T, 10, 5, [(1, *incarnation(1), 0), (2, *incarnation(2), 0), three], version=1)
@@ -166,6 +165,12 @@ def test_a_new_voter_confirms_reads_after_its_change_is_in_force(since: int, cou
     core.pump(T)
     core.durable(T, core.state()["logged"])
     core.receive(T, frame(ACCEPTED, 2, ballot=ballot(1, 1), first=10, last=10))
+    return core
+
+
+@pytest.mark.parametrize(("since", "counts"), [(12, False), (11, True)])
+def test_a_new_voter_confirms_reads_after_its_change_is_in_force(since: int, counts: bool) -> None:
+    core = leader_with_a_new_voter(since)
     assert (core.state()["settled"], core.state()["chosen"]) == (True, 11)
     core.read(AT, 7)
     core.pump(AT)
@@ -258,14 +263,7 @@ def test_a_round_is_not_repeated_while_answers_may_still_come() -> None:
 
 def test_a_round_is_repeated_when_a_change_comes_into_force() -> None:
     """Node 3 votes from instance 12 on, and no other node answers. So the first round cannot confirm the read."""
-    core = node()
-    three = (3, *OTHER_INCARNATION, 12)
-    core.install(T, 10, 5, [(1, *incarnation(1), 0), (2, *incarnation(2), 0), three], version=1)
-    candidate(core=core)
-    core.receive(T, frame(PROMISE, 2, ballot=ballot(1, 1), attempt=1))
-    core.pump(T)
-    core.durable(T, core.state()["logged"])
-    core.receive(T, frame(ACCEPTED, 2, ballot=ballot(1, 1), first=10, last=10))
+    core = leader_with_a_new_voter(12)
     core.read(AT, 7)
     core.pump(AT)
     assert core.receive(AT, answer(3, AT, inc=OTHER_INCARNATION)) == []

@@ -1,0 +1,70 @@
+"""Which groups node 1 offers to which nodes, second by second. Node 2 is an observer, and the voter 5 is down."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace as Fake
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from paxos.cluster import balancing
+from paxos.status import Leader
+from paxos.tasks.messages import Appointed, SpareMe
+
+S, VOTERS = 10**9, (1, 3, 4, 5)
+BETTER = {VOTERS: [(0.001, 3), (0.002, 4)]}
+# The leaders of the groups a, b, c and so on; the circumstances; the offers, with a bar after each second.
+CASES = [
+    ("1134", {}, ""),
+    ("11134", {}, "a3"),
+    ("1" * 8 + "3" * 6 + "4" * 5, {}, "a4"),
+    ("1" * 8 + "3" * 6 + "4" * 6, {}, ""),  # among many groups, a small difference is not worth a change
+    ("1" * 16, {}, "a3b3c3|d4e4f4|g3h3i3|j4k4"),
+    ("01111", {"refused": True}, "b3c3|b4c4||b3c3|b4c4||b3c3|b4c4"),
+    ("1111", {"declining": {(3, VOTERS)}}, "a4b4"),
+    ("1111", {"spared": [3]}, "a4b4|||||c3"),
+    ("11134", {"appointed": 1}, "b3"),
+    ("11134", {"appointed": 2}, "a3"),  # the operator has meant another leadership
+    ("113344", {"writes": "04343434"}, ""),  # the instances of a and b in each second
+    ("113344", {"writes": "04410000", "refused": True}, "||a3|a4"),
+    ("113344", {"writes": "04420000", "refused": True}, "||a3|a4||a3"),
+    ("1111", {"writes": "44444444", "spared": [3, 4]}, "|||||a3|c4"),
+    ("134", {"better": BETTER, "refused": True}, "a4|a3||a4||||a3"),
+    ("11113344", {"better": BETTER}, "a4b3c4|d3"),
+    ("134", {"better": {(1, 3): [(0.001, 3)]}}, ""),
+    ("134", {"better": BETTER, "appointed": 1}, ""),
+    ("134", {"better": BETTER, "appointed": 1, "lost": 9}, "a4"),
+    ("11134", {"appointed": 1, "lost": 9}, "b3"),
+]
+
+
+@pytest.mark.parametrize(("leaders", "case", "expected"), CASES)
+def test_the_offers_of_each_second(leaders: str, case: Any, expected: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"MOST": 3, "BUSY": 8, "PERIOD": 2 * S, "GIVE_AGAIN": 3 * S, "SPARED": 5 * S}.items():
+        monkeypatch.setattr(balancing, name, value)
+
+    def group(name: str, leader: int) -> Any:
+        def transfer(to: int, forced: bool) -> None:
+            offers.append(f"{name}{to}" + "!" * forced)
+            led.now = led.now if "refused" in case else Leader(to, 2)
+
+        led, engine = Fake(now=Leader(leader, 1) if leader else None), Fake(transfer=transfer)
+        return Fake(name=name, node_id=1, applied=50, leadership=led, engine=engine, leads=lambda: led.now == mine)
+
+    offers, handlers, mine = list[str](), dict[type, Any](), Leader(1, 1)
+    groups = {at + 1: group(chr(ord("a") + at), int(leader)) for at, leader in enumerate(leaders)}
+    engine = Fake(now=lambda: offers.count("|") * S, node=Fake(peers=lambda: {2: True, 3: True, 4: True, 5: False}))
+    first = Mock(node_id=1, engine=engine, peers=Fake(on=handlers.setdefault), leads=lambda: False)
+    scores = Mock(better=case.get("better", {}), declining=lambda: case.get("declining", ()))
+    scores.present, scores.lost_with = lambda _: 0.1, lambda _: (0.1, case.get("lost", 0))
+    balancer = balancing.Balancer(first, Mock(rows=dict.fromkeys(groups, Fake(voters=VOTERS))), groups, Mock(), scores)
+    handlers[Appointed](3, Appointed(1 if "appointed" in case else 99, case.get("appointed", 1)))
+    for node in case.get("spared", ()):
+        handlers[SpareMe](node, SpareMe())
+    for writes in case.get("writes", "0" * 8):
+        groups[1].applied = groups[2].applied = groups[1].applied + int(writes)
+        balancer.note_second(False)
+        balancer.balance(first)
+        offers.append("|")
+    assert "".join(offers).rstrip("|") == expected
