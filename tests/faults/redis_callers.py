@@ -39,7 +39,7 @@ class Redis(Caller):
         )
 
     def once(self) -> None:
-        # Except in "redis-lists", each unknown write doubles the search, so a caller makes at most one in a part.
+        # Except in "redis-lists", each unknown write multiplies the search, so a caller makes at most one in a part.
         model = self.choose.choice(list(COMMANDS))
         reads = self.choose.random() < 0.4 or (self.unsure == self.part and model != "redis-lists")
         call = self.send(model, "read" if reads else self.choose.choice(COMMANDS[model]))

@@ -7,6 +7,7 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"hash/crc32"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -78,6 +79,7 @@ func judge(name string, history []operation) porcupine.CheckResult {
 	tries := 0
 	model := porcupine.Model{
 		Init: func() any { return state{} },
+		Hash: func(s any) uint64 { return uint64(crc32.ChecksumIEEE([]byte(s.(state)[0]))) },
 		Step: func(before, input, _ any) (bool, any) {
 			tries++
 			after, fits := before.(state), tries <= mostTries
