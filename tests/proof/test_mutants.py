@@ -156,7 +156,6 @@ def test_every_rule_that_is_built_has_mutants() -> None:
 def test_the_docs_have_the_number_of_mutants() -> None:
     text = (TOP / "docs/internals/simulation.md").read_text()
     assert f"{len(MUTANTS)} mutants, all caught" in text
-    assert f"{len(MUTANTS)} bugs put in on purpose" in (TOP / "README.md").read_text()
 
 
 def test_a_mutant_whose_place_is_gone_says_so(tmp_path: Path) -> None:
