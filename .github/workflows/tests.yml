@@ -61,6 +61,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3
         with:
           init-shell: none
+      - run: apt-get update -qq && apt-get install -qq --no-install-recommends iproute2
       - run: make check
         if: github.event_name != 'schedule'
       - run: make nightly

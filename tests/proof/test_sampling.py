@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from proof import sampling
-from proof.mutations import mutations, with_probes
+from proof.mutations import PROBE_BYTES, mutations, with_probes
 
 SOURCE = """LIMIT = 3
 def f(ä, seen: list[0]):
@@ -35,9 +35,9 @@ def test_each_mutation_changes_one_place_and_knows_the_lines_that_reach_it() -> 
 
 
 def test_probes_note_the_lines_that_have_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("builtins._reached", probes := bytearray(7), raising=False)
+    monkeypatch.setattr("builtins._reached", probes := bytearray(PROBE_BYTES), raising=False)
     exec(compile(with_probes(SOURCE + "f(3, [])", 1), "f.py", "exec"), {})
-    assert [*probes] == [0, 0, 0, 0, 0, 1, 0]
+    assert [*probes[:7]] == [0, 0, 0, 0, 0, 1, 0]
 
 
 @pytest.mark.parametrize(
