@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 import threading
 from pathlib import Path
@@ -21,212 +22,195 @@ from ports import free_port
 from process_cluster import wait_until
 
 
+def story(test: Any) -> Any:
+    """Runs an asynchronous test within the time limit of ``run``."""
+    return functools.wraps(test)(lambda **fixtures: run(lambda: test(**fixtures)))
+
+
 @pytest.mark.proof
-def test_a_cluster_grows_to_five_and_shrinks_while_clients_write(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path) as f, f.written():
-            for new in (4, 5):
-                await f.more()
-                members = await f.nodes[1].admin.add(new, f.address(new), timeout=DEADLINE)
-                assert new in members.ids
-                await f.open(new)
-                await f.votes(*range(1, new + 1))
-                f.usable.add(new)
+@story
+async def test_a_cluster_grows_to_five_and_shrinks_while_clients_write(tmp_path: Path) -> None:
+    async with Fleet(tmp_path) as f, f.written():
+        for new in (4, 5):
             await f.more()
-            for old in (1, 2):
-                members = await f.remove(old)
-                assert old not in members.ids
-                await f.nodes.pop(old).close()
-                await f.more()
-            await f.votes(3, 4, 5)
-            assert (await f.nodes[5].members()).version == 8, (
-                "two nodes were added, came and were promoted, and two were removed"
-            )
-
-    run(main)
+            members = await f.nodes[1].admin.add(new, f.address(new), timeout=DEADLINE)
+            assert new in members.ids
+            await f.open(new)
+            await f.votes(*range(1, new + 1))
+            f.usable.add(new)
+        await f.more()
+        for old in (1, 2):
+            members = await f.remove(old)
+            assert old not in members.ids
+            await f.nodes.pop(old).close()
+            await f.more()
+        await f.votes(3, 4, 5)
+        assert (await f.nodes[5].members()).version == 8, (
+            "two nodes were added, came and were promoted, and two were removed"
+        )
 
 
 @pytest.mark.proof
-def test_all_nodes_are_replaced_while_clients_write(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path) as f, f.written():
-            for old, new in ((1, 4), (2, 5), (3, 6)):
-                await f.more()
-                await f.leave(old)
-                members = await f.nodes[old].admin.replace(old, new, f.address(new), timeout=DEADLINE)
-                learner = members.get(new)
-                assert learner is not None
-                assert (learner.role, learner.replaces, learner.address) == ("learner", old, f.address(new))
-                await f.open(new)
-                await f.votes(*sorted({*members.voters, new} - {old}))
-                f.usable.add(new)
-                await f.nodes.pop(old).close()
-            assert (await f.nodes[6].members()).ids == (4, 5, 6)
-
-    run(main)
+@story
+async def test_all_nodes_are_replaced_while_clients_write(tmp_path: Path) -> None:
+    async with Fleet(tmp_path) as f, f.written():
+        for old, new in ((1, 4), (2, 5), (3, 6)):
+            await f.more()
+            await f.leave(old)
+            members = await f.nodes[old].admin.replace(old, new, f.address(new), timeout=DEADLINE)
+            learner = members.get(new)
+            assert learner is not None
+            assert (learner.role, learner.replaces, learner.address) == ("learner", old, f.address(new))
+            await f.open(new)
+            await f.votes(*sorted({*members.voters, new} - {old}))
+            f.usable.add(new)
+            await f.nodes.pop(old).close()
+        assert (await f.nodes[6].members()).ids == (4, 5, 6)
 
 
-def test_a_dead_node_is_replaced(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path) as f:
-            leader = await leader_of(f.nodes)
-            dead = await f.other_than_leader()
-            await f.nodes.pop(dead).close()
-            await leader.admin.replace(dead, 7, f.address(7), timeout=DEADLINE)
-            await f.open(7)
-            await f.votes(*sorted(f.nodes))
-            await f.nodes[7].propose(b"x", timeout=DEADLINE)
-
-    run(main)
+@story
+async def test_a_dead_node_is_replaced(tmp_path: Path) -> None:
+    async with Fleet(tmp_path) as f:
+        leader = await leader_of(f.nodes)
+        dead = await f.other_than_leader()
+        await f.nodes.pop(dead).close()
+        await leader.admin.replace(dead, 7, f.address(7), timeout=DEADLINE)
+        await f.open(7)
+        await f.votes(*sorted(f.nodes))
+        await f.nodes[7].propose(b"x", timeout=DEADLINE)
 
 
-def test_a_node_may_start_before_it_is_added(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path) as f:
-            early = await f.open(4)
-            await until(
-                lambda: sum(n.status().result().frames_refused["not_member"] for n in f.nodes.values()),
-                "the node asks to join",
-            )
-            assert (await early.members()).members == ()
-            assert (await early.status()).member_role == "none"
-            await f.nodes[1].admin.add(4, f.address(4), timeout=DEADLINE)
-            await f.votes(1, 2, 3, 4)
-            assert await early.propose(b"x", timeout=DEADLINE) == 0
-            assert (await early.status()).member_role == "voter"
-
-    run(main)
+@story
+async def test_a_node_may_start_before_it_is_added(tmp_path: Path) -> None:
+    async with Fleet(tmp_path) as f:
+        early = await f.open(4)
+        await until(
+            lambda: sum(n.status().result().frames_refused["not_member"] for n in f.nodes.values()),
+            "the node asks to join",
+        )
+        assert (await early.members()).members == ()
+        assert (await early.status()).member_role == "none"
+        await f.nodes[1].admin.add(4, f.address(4), timeout=DEADLINE)
+        await f.votes(1, 2, 3, 4)
+        assert await early.propose(b"x", timeout=DEADLINE) == 0
+        assert (await early.status()).member_role == "voter"
 
 
-def test_a_cluster_of_one_moves_to_another_node(tmp_path: Path) -> None:
+@story
+async def test_a_cluster_of_one_moves_to_another_node(tmp_path: Path) -> None:
     """At the end no node of those that formed the cluster is left."""
-
-    async def main() -> None:
-        async with Fleet(tmp_path, 1) as f:
-            await f.nodes[1].propose(b"x", timeout=DEADLINE)
-            await f.nodes[1].admin.add(2, f.address(2), timeout=DEADLINE)
-            await f.open(2)
-            await f.votes(1, 2)
-            members = await f.nodes[1].admin.remove(1, timeout=DEADLINE)
-            assert members.voters == (2,)
-            await f.nodes.pop(1).close()
-            await f.votes(2)
-            assert await f.nodes[2].propose(b"y", timeout=DEADLINE) == 1
-            await f.nodes[2].admin.add(3, f.address(3), timeout=DEADLINE)
-            await f.open(3, known=(2,))  # it has never heard of node 1
-            await f.votes(2, 3)
-            assert await f.nodes[3].read(None, timeout=DEADLINE) == 2
-
-    run(main)
+    async with Fleet(tmp_path, 1) as f:
+        await f.nodes[1].propose(b"x", timeout=DEADLINE)
+        await f.nodes[1].admin.add(2, f.address(2), timeout=DEADLINE)
+        await f.open(2)
+        await f.votes(1, 2)
+        members = await f.nodes[1].admin.remove(1, timeout=DEADLINE)
+        assert members.voters == (2,)
+        await f.nodes.pop(1).close()
+        await f.votes(2)
+        assert await f.nodes[2].propose(b"y", timeout=DEADLINE) == 1
+        await f.nodes[2].admin.add(3, f.address(3), timeout=DEADLINE)
+        await f.open(3, known=(2,))  # it has never heard of node 1
+        await f.votes(2, 3)
+        assert await f.nodes[3].read(None, timeout=DEADLINE) == 2
 
 
 # ---- removing the leader, and being removed ----
 
 
-def test_a_leader_hands_over_before_it_is_removed(tmp_path: Path) -> None:
-    async def main() -> None:
-        # An election by timeout would take longer than this test may.
-        async with Fleet(tmp_path, 5, election_timeout=60, tuning=paxos.Tuning(heartbeat=0.05)) as f, f.written():
-            for own in (True, False):
-                leader = await f.wait_leader()
-                await f.leave(leader)
-                version = (await f.nodes[leader].status()).leadership
-                at = leader if own else await f.other_than_leader()
-                members = await f.nodes[at].admin.remove(leader, timeout=DEADLINE)
-                assert leader not in members.ids
-                await f.nodes.pop(leader).close()
-                await f.more()
-                successor = await leader_of(f.nodes)
-                assert (await successor.status()).leadership == version + 1, "the leadership was handed over once"
-
-    run(main)
+@story
+async def test_a_leader_hands_over_before_it_is_removed(tmp_path: Path) -> None:
+    # An election by timeout would take longer than this test may.
+    async with Fleet(tmp_path, 5, election_timeout=60, tuning=paxos.Tuning(heartbeat=0.05)) as f, f.written():
+        for own in (True, False):
+            leader = await f.wait_leader()
+            await f.leave(leader)
+            version = (await f.nodes[leader].status()).leadership
+            at = leader if own else await f.other_than_leader()
+            members = await f.nodes[at].admin.remove(leader, timeout=DEADLINE)
+            assert leader not in members.ids
+            await f.nodes.pop(leader).close()
+            await f.more()
+            successor = await leader_of(f.nodes)
+            assert (await successor.status()).leadership == version + 1, "the leadership was handed over once"
 
 
-def test_a_removed_node_raises_an_alarm_and_refuses_all_calls(tmp_path: Path) -> None:
+@story
+async def test_a_removed_node_raises_an_alarm_and_refuses_all_calls(tmp_path: Path) -> None:
     alarms: list[paxos.Alarm] = []
-
-    async def main() -> None:
-        async with Fleet(tmp_path, on_alarm=alarms.append) as f:
-            old = await f.other_than_leader()
-            await f.nodes[old].propose(b"x", timeout=DEADLINE)
-            node = f.nodes[old]
-            waiting = node.read(None, timeout=0.001)
-            await node.admin.remove(old, timeout=DEADLINE)
-            await until(lambda: [a.kind for a in alarms] == ["removed"], "the node raises the alarm")
-            with contextlib.suppress(paxos.NotAvailable):
-                await waiting
-            assert alarms[0].node_id == old
-            assert "removed from the cluster" in alarms[0].text
-            assert (await node.status()).alarms == {"removed": 1}
-            assert (await node.status()).member_role == "none"
-            for call in (
-                lambda: node.propose(b"y"),
-                lambda: node.propose_many([b"y"]),
-                lambda: node.read(None),
-                lambda: node.read(None, consistency="stale"),
-            ):
-                with pytest.raises(paxos.NotAvailable, match=f"node {old} has been removed from the cluster"):
-                    call()
-            with pytest.raises(paxos.NotAvailable, match="ask at another node"):
-                await node.admin.add(9, "127.0.0.1:9")
-            await f.nodes.pop(old).close()
-            # It also finds out after a restart, because no member lets it in.
-            again = await f.open(old, known=(1, 2, 3))
-            await until(lambda: again.status().result().alarms == {"removed": 1}, "it finds out again")
-            with pytest.raises(paxos.NotAvailable, match="removed"):
-                again.propose(b"y")
-
-    run(main)
+    async with Fleet(tmp_path, on_alarm=alarms.append) as f:
+        old = await f.other_than_leader()
+        await f.nodes[old].propose(b"x", timeout=DEADLINE)
+        node = f.nodes[old]
+        waiting = node.read(None, timeout=0.001)
+        await node.admin.remove(old, timeout=DEADLINE)
+        await until(lambda: [a.kind for a in alarms] == ["removed"], "the node raises the alarm")
+        with contextlib.suppress(paxos.NotAvailable):
+            await waiting
+        assert alarms[0].node_id == old
+        assert "removed from the cluster" in alarms[0].text
+        assert (await node.status()).alarms == {"removed": 1}
+        assert (await node.status()).member_role == "none"
+        for call in (
+            lambda: node.propose(b"y"),
+            lambda: node.propose_many([b"y"]),
+            lambda: node.read(None),
+            lambda: node.read(None, consistency="stale"),
+        ):
+            with pytest.raises(paxos.NotAvailable, match=f"node {old} has been removed from the cluster"):
+                call()
+        with pytest.raises(paxos.NotAvailable, match="ask at another node"):
+            await node.admin.add(9, "127.0.0.1:9")
+        await f.nodes.pop(old).close()
+        # It also finds out after a restart, because no member lets it in.
+        again = await f.open(old, known=(1, 2, 3))
+        await until(lambda: again.status().result().alarms == {"removed": 1}, "it finds out again")
+        with pytest.raises(paxos.NotAvailable, match="removed"):
+            again.propose(b"y")
 
 
-def test_a_node_removed_while_it_was_down_learns_of_it_after_its_start(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path) as f:
-            leader = await leader_of(f.nodes)
-            old = await f.other_than_leader()
-            await f.nodes.pop(old).close()
-            members = await leader.admin.remove(old, timeout=DEADLINE)
-            assert old not in members.ids
-            back = await f.open(old, known=(1, 2, 3))
-            await until(lambda: back.status().result().alarms == {"removed": 1}, "the node knows that it was removed")
-            with pytest.raises(paxos.NotAvailable, match="has been removed"):
-                back.propose(b"x")
-
-    run(main)
+@story
+async def test_a_node_removed_while_it_was_down_learns_of_it_after_its_start(tmp_path: Path) -> None:
+    async with Fleet(tmp_path) as f:
+        leader = await leader_of(f.nodes)
+        old = await f.other_than_leader()
+        await f.nodes.pop(old).close()
+        members = await leader.admin.remove(old, timeout=DEADLINE)
+        assert old not in members.ids
+        back = await f.open(old, known=(1, 2, 3))
+        await until(lambda: back.status().result().alarms == {"removed": 1}, "the node knows that it was removed")
+        with pytest.raises(paxos.NotAvailable, match="has been removed"):
+            back.propose(b"x")
 
 
-def test_a_removed_learner_frees_its_id_and_address(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path) as f:
-            await f.nodes[1].admin.add(4, f.address(4), timeout=DEADLINE)  # this node never starts
-            assert (await f.nodes[2].admin.remove(4, timeout=DEADLINE)).ids == (1, 2, 3)
-            # Its place, id and address are free again.
-            await f.nodes[3].admin.add(5, f.address(4), timeout=DEADLINE)
-            assert (await f.nodes[1].admin.remove(5, timeout=DEADLINE)).ids == (1, 2, 3)
-            await f.nodes[1].admin.add(4, f.address(4), timeout=DEADLINE)
-            await f.open(4)
-            await f.votes(1, 2, 3, 4)
-
-    run(main)
+@story
+async def test_a_removed_learner_frees_its_id_and_address(tmp_path: Path) -> None:
+    async with Fleet(tmp_path) as f:
+        await f.nodes[1].admin.add(4, f.address(4), timeout=DEADLINE)  # this node never starts
+        assert (await f.nodes[2].admin.remove(4, timeout=DEADLINE)).ids == (1, 2, 3)
+        # Its place, id and address are free again.
+        await f.nodes[3].admin.add(5, f.address(4), timeout=DEADLINE)
+        assert (await f.nodes[1].admin.remove(5, timeout=DEADLINE)).ids == (1, 2, 3)
+        await f.nodes[1].admin.add(4, f.address(4), timeout=DEADLINE)
+        await f.open(4)
+        await f.votes(1, 2, 3, 4)
 
 
 # ---- requests for a change ----
 
 
-def test_repeated_and_concurrent_changes_take_effect_once(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path) as f:
-            wanted = [(f.nodes[1 + i % 3], 4 + i % 3) for i in range(18)]
-            for members in await asyncio.gather(
-                *(node.admin.add(i, f.address(i), observer=True, timeout=DEADLINE) for node, i in wanted)
-            ):
-                assert members.version <= 3
-            await until(lambda: f.nodes[1].members().result().observers == (4, 5, 6), "all three are members")
-            assert (await f.nodes[1].members()).version == 3, "each change was chosen once"
-            gone = await asyncio.gather(*(node.admin.remove(i, timeout=DEADLINE) for node, i in wanted))
-            assert gone[-1].version <= 6
-
-    run(main)
+@story
+async def test_repeated_and_concurrent_changes_take_effect_once(tmp_path: Path) -> None:
+    async with Fleet(tmp_path) as f:
+        wanted = [(f.nodes[1 + i % 3], 4 + i % 3) for i in range(18)]
+        for members in await asyncio.gather(
+            *(node.admin.add(i, f.address(i), observer=True, timeout=DEADLINE) for node, i in wanted)
+        ):
+            assert members.version <= 3
+        await until(lambda: f.nodes[1].members().result().observers == (4, 5, 6), "all three are members")
+        assert (await f.nodes[1].members()).version == 3, "each change was chosen once"
+        gone = await asyncio.gather(*(node.admin.remove(i, timeout=DEADLINE) for node, i in wanted))
+        assert gone[-1].version <= 6
 
 
 class Losing:
@@ -245,187 +229,170 @@ class Losing:
         return bool(self.engine.send(node, data))
 
 
-def test_lost_requests_and_answers_are_sent_again(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path) as f:
-            leader = await leader_of(f.nodes)
-            asking = f.nodes[await f.other_than_leader()]
-            for ends in (asking, leader):  # first the request is lost, then the answer
-                peers = ends._calls.group.peers
-                peers._engine = losing = Losing(peers._engine, 2)  # type: ignore[assignment]
-                before = (await asking.members()).version
-                observers = (await asking.admin.add(4, f.address(4), observer=True, timeout=DEADLINE)).observers
-                assert observers == (4,)
-                assert losing.losses == 0
-                # The answer is lost, so the node asks again when node 4 is not a member any more.
-                losing.losses = 2
-                assert (await asking.admin.remove(4, timeout=DEADLINE)).observers == ()
-                assert losing.losses == 0
-                assert (await leader.members()).version == before + 2
-                peers._engine = losing.engine
-
-    run(main)
+@story
+async def test_lost_requests_and_answers_are_sent_again(tmp_path: Path) -> None:
+    async with Fleet(tmp_path) as f:
+        leader = await leader_of(f.nodes)
+        asking = f.nodes[await f.other_than_leader()]
+        for ends in (asking, leader):  # first the request is lost, then the answer
+            peers = ends._calls.group.peers
+            peers._engine = losing = Losing(peers._engine, 2)  # type: ignore[assignment]
+            before = (await asking.members()).version
+            observers = (await asking.admin.add(4, f.address(4), observer=True, timeout=DEADLINE)).observers
+            assert observers == (4,)
+            assert losing.losses == 0
+            # The answer is lost, so the node asks again when node 4 is not a member any more.
+            losing.losses = 2
+            assert (await asking.admin.remove(4, timeout=DEADLINE)).observers == ()
+            assert losing.losses == 0
+            assert (await leader.members()).version == before + 2
+            peers._engine = losing.engine
 
 
-def test_the_leader_removes_a_member_that_the_asking_node_never_saw(tmp_path: Path) -> None:
+@story
+async def test_the_leader_removes_a_member_that_the_asking_node_never_saw(tmp_path: Path) -> None:
     """The asking node may lag, and may never have heard of the node that it wants to remove."""
+    async with Fleet(tmp_path) as f:
+        leader = await leader_of(f.nodes)
+        await leader.admin.add(4, f.address(4), observer=True, timeout=DEADLINE)
+        peers, other = leader._calls.group.peers, await f.other_than_leader()
+        sent: list[tuple[int, Message]] = []
+        peers._engine = engine = Losing(peers._engine, 0)  # type: ignore[assignment]
+        engine.send = lambda node, data: sent.append((node, decode(data)))  # type: ignore[method-assign]
 
-    async def main() -> None:
-        async with Fleet(tmp_path) as f:
-            leader = await leader_of(f.nodes)
-            await leader.admin.add(4, f.address(4), observer=True, timeout=DEADLINE)
-            peers, other = leader._calls.group.peers, await f.other_than_leader()
-            sent: list[tuple[int, Message]] = []
-            peers._engine = engine = Losing(peers._engine, 0)  # type: ignore[assignment]
-            engine.send = lambda node, data: sent.append((node, decode(data)))  # type: ignore[method-assign]
+        def answers() -> dict[int, tuple[int, type]]:
+            return {m.number: (node, type(m)) for node, m in sent if isinstance(m, ChangeDone | ChangeDenied)}
 
-            def answers() -> dict[int, tuple[int, type]]:
-                return {m.number: (node, type(m)) for node, m in sent if isinstance(m, ChangeDone | ChangeDenied)}
-
-            for number, node_id in ((7, 4), (8, 9)):
-                peers.receive(other, encode(RequestChange(number, 30_000, 3, False, node_id, 0, "")))
-            # Malformed messages have no effect.
-            peers.receive(other, encode(RequestChange(9, 30_000, 3, False, 4, 0, ""))[:-1])
-            peers.receive(other, encode(RequestChange(9, 30_000, 99, False, 4, 0, "")))
-            peers.receive(other, encode(ChangeDone(0, 0, b"\x07")))
-            await until(lambda: 7 in answers(), "the request is answered")
-            assert answers() == {7: (other, ChangeDone), 8: (other, ChangeDenied)}
-            peers._engine = engine.engine
-
-    run(main)
+        for number, node_id in ((7, 4), (8, 9)):
+            peers.receive(other, encode(RequestChange(number, 30_000, 3, False, node_id, 0, "")))
+        # Malformed messages have no effect.
+        peers.receive(other, encode(RequestChange(9, 30_000, 3, False, 4, 0, ""))[:-1])
+        peers.receive(other, encode(RequestChange(9, 30_000, 99, False, 4, 0, "")))
+        peers.receive(other, encode(ChangeDone(0, 0, b"\x07")))
+        await until(lambda: 7 in answers(), "the request is answered")
+        assert answers() == {7: (other, ChangeDone), 8: (other, ChangeDenied)}
+        peers._engine = engine.engine
 
 
-def test_a_change_that_times_out_has_an_unknown_outcome(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path) as f:
-            asking = f.nodes.pop(await f.other_than_leader())
-            others = dict(f.nodes)
-            for node in others.values():
-                await f.nodes.pop(next(i for i, n in f.nodes.items() if n is node)).close()
-            f.nodes[0] = asking
-            with pytest.raises(
-                paxos.OutcomeUnknown, match=r"adding node 4 was not finished within 0\.3 s, but may still happen"
-            ):
-                await asking.admin.add(4, f.address(4), timeout=0.3)
-            waiting = asyncio.create_task(asking.admin.add(4, f.address(4), timeout=DEADLINE))
-            await asyncio.sleep(0)
-            with pytest.raises(paxos.OutcomeUnknown):  # requests begin in order, so `waiting` has begun after this one
-                await asking.admin.add(4, f.address(4), timeout=0.01)
-            await asking.close()
-            with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):
-                await waiting
-            with pytest.raises(paxos.NodeClosed):
-                await asking.admin.add(4, f.address(4))
-
-    run(main)
+@story
+async def test_a_change_that_times_out_has_an_unknown_outcome(tmp_path: Path) -> None:
+    async with Fleet(tmp_path) as f:
+        asking = f.nodes.pop(await f.other_than_leader())
+        others = dict(f.nodes)
+        for node in others.values():
+            await f.nodes.pop(next(i for i, n in f.nodes.items() if n is node)).close()
+        f.nodes[0] = asking
+        with pytest.raises(
+            paxos.OutcomeUnknown, match=r"adding node 4 was not finished within 0\.3 s, but may still happen"
+        ):
+            await asking.admin.add(4, f.address(4), timeout=0.3)
+        waiting = asyncio.create_task(asking.admin.add(4, f.address(4), timeout=DEADLINE))
+        await asyncio.sleep(0)
+        with pytest.raises(paxos.OutcomeUnknown):  # requests begin in order, so `waiting` has begun after this one
+            await asking.admin.add(4, f.address(4), timeout=0.01)
+        await asking.close()
+        with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):
+            await waiting
+        with pytest.raises(paxos.NodeClosed):
+            await asking.admin.add(4, f.address(4))
 
 
-def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path) as f:
-            at = f.nodes[await f.other_than_leader()]
-            addresses = f.addresses
-            for call, why in (
-                (at.admin.remove(9), "node 9 is no member; there are nodes 1, 2, 3"),
-                (at.admin.promote(9), "node 9 is no member"),
-                (at.admin.move(9, f.address(9)), "node 9 is no member"),
-                (at.admin.replace(9, 10, f.address(10)), "node 9 is no member"),
-                (at.admin.add(1, f.address(9)), f"node 1 is a member already, at {addresses[1]}, not at .*use move"),
-                (at.admin.add(9, addresses[2]), f"node 2 is at {addresses[2]} already"),
-                (at.admin.move(1, addresses[2]), "give node 1 an address of its own"),
-                (at.admin.replace(1, 2, addresses[2]), "node 2 is a voter already: remove node 1"),
-                (at.admin.add(1, addresses[1], observer=True), "a voter already, no observer"),
-            ):
-                with pytest.raises(paxos.ChangeRefused, match=why):
-                    await call
-            for bad in (0, -1, 1 << 32, "4", True, 1.5, None):
-                with pytest.raises(paxos.ConfigError, match="node id"):
-                    await at.admin.add(bad, f.address(9))  # type: ignore[arg-type]
-                with pytest.raises(paxos.ConfigError, match="node id"):
-                    await at.admin.remove(bad)  # type: ignore[arg-type]
-            for address in (
-                "",
-                "x",
-                "127.0.0.1",
-                "127.0.0.1:0",
-                "::1:7101",
-                "a b:1",
-                "0.0.0.0:7101",
-                7101,
-                "h" * 255 + ":1",
-            ):
-                with pytest.raises(paxos.ConfigError, match="address"):
-                    await at.admin.add(9, address)  # type: ignore[arg-type]
-            with pytest.raises(paxos.ConfigError, match="cannot replace itself"):
-                await at.admin.replace(1, 1, addresses[1])
-            assert (await at.members()).version == 0, "none of these changes was proposed"
-
-    run(main)
+@story
+async def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None:
+    async with Fleet(tmp_path) as f:
+        at = f.nodes[await f.other_than_leader()]
+        addresses = f.addresses
+        for call, why in (
+            (at.admin.remove(9), "node 9 is no member; there are nodes 1, 2, 3"),
+            (at.admin.promote(9), "node 9 is no member"),
+            (at.admin.move(9, f.address(9)), "node 9 is no member"),
+            (at.admin.replace(9, 10, f.address(10)), "node 9 is no member"),
+            (at.admin.add(1, f.address(9)), f"node 1 is a member already, at {addresses[1]}, not at .*use move"),
+            (at.admin.add(9, addresses[2]), f"node 2 is at {addresses[2]} already"),
+            (at.admin.move(1, addresses[2]), "give node 1 an address of its own"),
+            (at.admin.replace(1, 2, addresses[2]), "node 2 is a voter already: remove node 1"),
+            (at.admin.add(1, addresses[1], observer=True), "a voter already, no observer"),
+        ):
+            with pytest.raises(paxos.ChangeRefused, match=why):
+                await call
+        for bad in (0, -1, 1 << 32, "4", True, 1.5, None):
+            with pytest.raises(paxos.ConfigError, match="node id"):
+                await at.admin.add(bad, f.address(9))  # type: ignore[arg-type]
+            with pytest.raises(paxos.ConfigError, match="node id"):
+                await at.admin.remove(bad)  # type: ignore[arg-type]
+        for address in (
+            "",
+            "x",
+            "127.0.0.1",
+            "127.0.0.1:0",
+            "::1:7101",
+            "a b:1",
+            "0.0.0.0:7101",
+            7101,
+            "h" * 255 + ":1",
+        ):
+            with pytest.raises(paxos.ConfigError, match="address"):
+                await at.admin.add(9, address)  # type: ignore[arg-type]
+        with pytest.raises(paxos.ConfigError, match="cannot replace itself"):
+            await at.admin.replace(1, 1, addresses[1])
+        assert (await at.members()).version == 0, "none of these changes was proposed"
 
 
-def test_a_removal_that_would_lose_the_majority_is_refused(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path) as f:
-            leader = await leader_of(f.nodes)
-            down = await f.other_than_leader()
-            up = await f.other_than_leader(down)
-            await f.nodes.pop(down).close()
-            await until(lambda: not leader.status().result().peers[down], "the leader knows that it is down")
-            for victim in (up, await f.wait_leader()):  # of the other two nodes, one is down
-                with pytest.raises(paxos.ChangeRefused, match=f"no connection to node {down}"):
-                    await f.nodes[up].admin.remove(victim, timeout=DEADLINE)
-            # The node that is down may be removed: then two members remain, and both are connected.
-            await leader.admin.remove(down, timeout=DEADLINE)
-            await f.votes(*sorted(f.nodes))
-            await f.nodes.pop(up).close()
-            await until(lambda: not leader.status().result().peers[up], "the leader knows that it is down")
-            # Its removal would have to be chosen by two of two voters.
-            with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):
-                await leader.admin.remove(up, timeout=0.3)
-
-    run(main)
+@story
+async def test_a_removal_that_would_lose_the_majority_is_refused(tmp_path: Path) -> None:
+    async with Fleet(tmp_path) as f:
+        leader = await leader_of(f.nodes)
+        down = await f.other_than_leader()
+        up = await f.other_than_leader(down)
+        await f.nodes.pop(down).close()
+        await until(lambda: not leader.status().result().peers[down], "the leader knows that it is down")
+        for victim in (up, await f.wait_leader()):  # of the other two nodes, one is down
+            with pytest.raises(paxos.ChangeRefused, match=f"no connection to node {down}"):
+                await f.nodes[up].admin.remove(victim, timeout=DEADLINE)
+        # The node that is down may be removed: then two members remain, and both are connected.
+        await leader.admin.remove(down, timeout=DEADLINE)
+        await f.votes(*sorted(f.nodes))
+        await f.nodes.pop(up).close()
+        await until(lambda: not leader.status().result().peers[up], "the leader knows that it is down")
+        # Its removal would have to be chosen by two of two voters.
+        with pytest.raises(paxos.OutcomeUnknown, match="may still happen"):
+            await leader.admin.remove(up, timeout=0.3)
 
 
-def test_force_removes_a_node_without_a_connected_majority(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path, 4) as f:
-            leader = await leader_of(f.nodes)
-            down = await f.other_than_leader()
-            await f.nodes.pop(down).close()
-            await leader.admin.add(5, f.address(5), timeout=DEADLINE)
-            await f.open(5)
-            await until(
-                lambda: len(leader.members().result().voters) == 5 and not leader.members().result().pending,
-                "node 5 has a vote",
-            )
-            gone = await f.other_than_leader()
-            await f.nodes.pop(gone).close()
-            await until(lambda: not leader.status().result().peers[gone], "the leader knows that it is down")
-            victim = await f.other_than_leader()
-            with pytest.raises(
-                paxos.ChangeRefused, match=f"no connection to nodes {min(down, gone)}, {max(down, gone)}"
-            ):
-                await leader.admin.remove(victim, timeout=DEADLINE)
-            at = leader
-            forced = asyncio.create_task(at.admin.remove(victim, force=True, timeout=DEADLINE))
-            await until(lambda: at.members().result().leaving == (victim,), "the removal is chosen by the old voters")
-            assert not forced.done(), "it is not in force: only two of the four remaining voters are up"
-            with pytest.raises(paxos.OutcomeUnknown, match="a change is chosen but not in force yet"):
-                await at.admin.move(1, f.address(9), timeout=0.1)
-            await f.open(gone)
-            assert victim not in (await forced).ids
-
-    run(main)
+@story
+async def test_force_removes_a_node_without_a_connected_majority(tmp_path: Path) -> None:
+    async with Fleet(tmp_path, 4) as f:
+        leader = await leader_of(f.nodes)
+        down = await f.other_than_leader()
+        await f.nodes.pop(down).close()
+        await leader.admin.add(5, f.address(5), timeout=DEADLINE)
+        await f.open(5)
+        await until(
+            lambda: len(leader.members().result().voters) == 5 and not leader.members().result().pending,
+            "node 5 has a vote",
+        )
+        gone = await f.other_than_leader()
+        await f.nodes.pop(gone).close()
+        await until(lambda: not leader.status().result().peers[gone], "the leader knows that it is down")
+        victim = await f.other_than_leader()
+        with pytest.raises(paxos.ChangeRefused, match=f"no connection to nodes {min(down, gone)}, {max(down, gone)}"):
+            await leader.admin.remove(victim, timeout=DEADLINE)
+        at = leader
+        forced = asyncio.create_task(at.admin.remove(victim, force=True, timeout=DEADLINE))
+        await until(lambda: at.members().result().leaving == (victim,), "the removal is chosen by the old voters")
+        assert not forced.done(), "it is not in force: only two of the four remaining voters are up"
+        with pytest.raises(paxos.OutcomeUnknown, match="a change is chosen but not in force yet"):
+            await at.admin.move(1, f.address(9), timeout=0.1)
+        await f.open(gone)
+        assert victim not in (await forced).ids
 
 
-def test_the_only_voter_cannot_be_removed(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Fleet(tmp_path, 1) as f:
-            for force in (False, True):
-                with pytest.raises(paxos.ChangeRefused, match=r"node 1 is the only voter.*Add a node"):
-                    await f.nodes[1].admin.remove(1, force=force, timeout=DEADLINE)
-
-    run(main)
+@story
+async def test_the_only_voter_cannot_be_removed(tmp_path: Path) -> None:
+    async with Fleet(tmp_path, 1) as f:
+        for force in (False, True):
+            with pytest.raises(paxos.ChangeRefused, match=r"node 1 is the only voter.*Add a node"):
+                await f.nodes[1].admin.remove(1, force=force, timeout=DEADLINE)
 
 
 # ---- reports of changes ----
