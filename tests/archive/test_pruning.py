@@ -57,6 +57,7 @@ async def test_a_wrong_clock_deletes_nothing(sim: Archiving) -> None:
         await sim.start(1)
     assert sim.names("checkpoints")
     assert not sim.names("expired")
+    await sim.until(lambda: sim.names("expired"), within=WINDOW)  # the time before the restarts counts
 
 
 @pytest.mark.proof

@@ -13,7 +13,7 @@ from typing_extensions import override
 import paxos
 from archives import Archiving, Notes, notes_in, scene
 from paxos.archive import archiver, checkpoint_uploads
-from paxos.archive.archive_format import Archive
+from paxos.archive.archive_format import Archive, Span
 from paxos.archive.uploaders import Uploaders
 from paxos.group.checks import Checks
 from paxos.machine import samples
@@ -289,6 +289,13 @@ async def test_a_state_whose_samples_always_fail_is_uploaded(sim: Archiving, mon
     """Otherwise a bug in digest() would leave the archive without checkpoints."""
     monkeypatch.setattr(samples, "take", Mock(side_effect=TypeError))
     assert await _write_until_a_checkpoint(sim)
+
+
+def test_runs_without_a_time_leave_the_times_of_their_span() -> None:
+    span = Span(0, 1, 0, 0, 0, 1, b"")
+    for first, times in enumerate([(5, 6), (7, 8), (0, 0)], 1):
+        span.extend(Span(first, first + 1, first, *times, 1, bytes([1 << first])))
+    assert span == Span(0, 4, 3, 5, 8, 4, bytes([0b1110]))
 
 
 def test_a_restore_does_not_choose_between_two_histories() -> None:

@@ -478,10 +478,11 @@ def test_wrong_options_of_log_are_refused(directory: Path, options: list[str], w
 # -- checkpoint
 
 
-def test_checkpoint_prints_why_a_node_cannot_make_one() -> None:
+def test_checkpoint_prints_why_a_node_cannot_make_one(caplog: pytest.LogCaptureFixture) -> None:
     with paxos.SyncNode.open("1", node_id=1, cluster=book(1), state_machine=Bare, serve=(at := book(1)[1])) as node:
         node.wait_ready(DEADLINE)
         assert "no checkpoint is possible" in complaint(1, "admin", "checkpoint", "--at", at)
+    assert "no checkpoint could be made: no checkpoint is possible" in caplog.text
 
 
 def test_checkpoint_asks_a_running_node_for_a_checkpoint() -> None:

@@ -225,6 +225,7 @@ def test_the_directory_of_another_node_stays_as_it_is(site: Site) -> None:
     first = site.first()
     with site.open(2, join=1) as second:
         votes(second)
+    assert joined_addresses(site.path / "2").keys() == {1}
     old = site.files("2")
     with pytest.raises(WrongDirectory, match="belongs to node 2, not to node 3"):
         may_open(site.path / "2", 3, {3: site.at[3]}, None, Options(join=site.at[1], **SECRET), 0)

@@ -24,7 +24,7 @@ from mirror_machines import Bare, Counted
 from nodes import DEADLINE, PATIENT, book, cluster, merged, story, until
 from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import RecoveryRefused
-from paxos.offline import restore, verify_backup
+from paxos.offline import group_in_backup, restore, verify_backup
 
 
 class Listed(Counted):
@@ -153,6 +153,8 @@ def test_groups_on_other_nodes_are_never_left_out_silently(tmp_path: Path) -> No
         with pytest.raises(paxos.PaxosError, match=r"node 1 lacks 1 of 2 groups: 'on 2' is on the nodes \[2\]"):
             nodes[0].admin.backup(one)
         assert list(nodes[0].admin.backup(one, partial=True).missing) == ["on 2"]
+        with pytest.raises(paxos.UnknownGroup, match="the backup lacks"), group_in_backup(one, "on 2"):
+            pass
         nodes[1].execute(b"newer")
         nodes[1].admin.backup(two, partial=True)
         nodes[1].close()

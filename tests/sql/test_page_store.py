@@ -307,6 +307,7 @@ def test_the_file_shrinks_with_the_database(bare: Bare, store: Store, busy: bool
                 old, pages[7] = pages[7], page(bare.instance)
                 bare.machine.write(1, bare.write_lock.base, pack([(7, old, pages[7])]), 299, True)
                 store.step()
+                assert bare.pages()[7] == old, "a move shows no page of an unfinished instance"
                 bare.commit()
         if busy:
             bare.commit()

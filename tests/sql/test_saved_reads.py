@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import paxos.sql
-from paxos.sql import MayBeCommitted, Unavailable, file, request
+from paxos.sql import MayBeCommitted, Unavailable, file, request, request_block
 from paxos.sql.session import Session
 from process_cluster import DEADLINE, wait_until
 from sql_nodes import SqlNodes
@@ -139,6 +139,7 @@ def test_a_block_sees_its_own_writes(site: Site, calls: Calls) -> None:
     far = site.closing(paxos.sql.connect(f"unix:{site.path}/far", "shop", isolation_level=None, timeout=DEADLINE))
     with request():
         near.execute("insert into t values (1)")
+        request_block.note_commit("unix:far", "another database", None)
         assert calls.of(db) == []
         assert db.execute("select v from t").fetchall() == [(1,)]
         with request():

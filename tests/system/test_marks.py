@@ -9,10 +9,11 @@ import io
 import random
 import shutil
 import sqlite3
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import DEFAULT, Mock
 
 import msgspec
 import pytest
@@ -35,12 +36,9 @@ from support.alarm_causes import causes
 WAIT = 60.0
 
 
-def simulate(story: Callable[[SimCluster], Awaitable[None]], machine: Any = None, **options: Any) -> None:
-    async def whole() -> None:
-        await story(sim)
-
+def simulate(story: Callable[[SimCluster], Coroutine[Any, Any, None]], machine: Any = None, **options: Any) -> None:
     with SimCluster(machine, limit=600, **options) as sim:
-        sim.run(whole())
+        sim.run(story(sim))
 
 
 async def until(sim: SimCluster, condition: Callable[[], object]) -> None:
@@ -147,7 +145,8 @@ def test_a_restore_that_was_broken_off_is_no_state() -> None:
         await sim.node(1).admin.checkpoint()
         await sim.crash(1)
         shutil.rmtree(root(sim, 1) / "state")
-        assert not sim.cluster.replicas[0].start()
+        with pytest.raises(paxos.StorageError, match="node 1 did not start within"):
+            await asyncio.wait_for(sim.start(1, timeout=0.01), 1)
         Torn.breaks = False
         assert await (await sim.start(1)).read(None, timeout=WAIT) == [b"a"]
 
@@ -583,6 +582,20 @@ def test_a_fetched_checkpoint_replaces_an_older_state(machine: Any) -> None:
     simulate(story, machine)
 
 
+def test_a_state_behind_the_last_checkpoint_needs_only_the_log() -> None:
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(b"a")
+        sim.machine(1).commit_instance = Mock()  # so the restart loses the next value
+        side(sim, 1).checkpoints.retention.hold_from(0)  # as an archive does
+        await sim.execute(b"b")
+        await sim.node(1).admin.checkpoint()
+        await sim.node(1).close()
+        assert await (await sim.start(1)).read(None) == [b"a", b"b"]
+        assert "restore" not in sim.machine(1).calls
+
+    simulate(story, Table, nodes=1, check_results=False)
+
+
 @pytest.mark.proof
 def test_the_checksum_of_an_orderly_close_covers_the_last_event(tmp_path: Path) -> None:
     for row in (1, 2):
@@ -724,6 +737,23 @@ def test_a_damaged_state_is_built_again(machine: Any, method: str, nodes: int, c
         await same_system_states(sim)
 
     simulate(story, machine, kinds={"notes": machine}, nodes=nodes)
+
+
+def test_damage_ends_the_replay_of_unapplied_values() -> None:
+    async def story(sim: SimCluster) -> None:
+        sim.cluster.may_raise = (TypeError,)
+        group = await sim.node(1).create_group("g", kind="table")
+        (state := sim.machine(1, group="g")).snapshot = None
+        assert [await group.execute(b"x") for _ in range(3)] == [1, 2, 3]
+        while side(sim, 1, "g").engine.first_instance() < 3:
+            await asyncio.gather(sim.execute(bytes(60_000)), sim.sleep(1))
+        damage = [paxos.DamagedState("a bad page")] * 2 + [DEFAULT] * 4  # the second one hits the repair
+        state.insert = Mock(wraps=state.insert, side_effect=damage)
+        await group.execute(b"y")
+        assert await group.read(None) == [b"x"] * 3 + [b"y"]
+
+    tuning = paxos.Tuning(segment_bytes=1 << 16)
+    simulate(story, WithoutMarks, kinds={"table": Table}, nodes=1, log_budget=1 << 20, tuning=tuning)
 
 
 def test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -1117,8 +1147,13 @@ def test_the_checkpoints_of_a_state_that_has_shrunk_give_their_room_back(monkeyp
         await until(sim, lambda: sim.machine(1).copies == 3)
         await sim.sleep(25)
         assert large() == [True, True], "nothing has replaced them"
+        old = side(sim, 1).checkpoints.retention
         sim.machine(1).damage = ""
         await until(sim, lambda: sim.machine(1).copies == 4)
+        await until(sim, lambda: large() == [False, True] and not old._removals)
+        for _ in range(2):
+            old.remove_oversized()
+        assert old._removals == 1, "removals do not pile up behind a slow disk"
         await until(sim, lambda: large() == [False])
 
     simulate(story, Shrinks, nodes=1, check_results=False)

@@ -77,6 +77,8 @@ def test_a_crashed_node_can_be_started_again(sim_cluster: MakeSimCluster) -> Non
         assert again is cluster.node(1) is not first
         assert await cluster.start(1) is again
         await again.wait_ready(timeout=30)
+        with pytest.raises(NotAvailable):
+            await cluster.propose(b"1", timeout=0)
         assert await again.propose(b"1") == total + 1
         assert cluster.machine(1) is not machine, "a state machine in memory is made again, and the log is replayed"
         await cluster.crash(3)
