@@ -164,6 +164,7 @@ WRONG: dict[str, Callable[[int], object]] = {
     "object keys": lambda wrong: {Key(Color.RED, k): v for k, v in changed(numbers(2000), wrong).items()},
     "identity keys": lambda wrong: {Box(k): v for k, v in changed(numbers(2000), wrong).items()},
     "long keys": lambda wrong: {f"{k:1000}": v for k, v in changed(numbers(5000), wrong).items()},
+    "mixed keys": lambda wrong: defaultdict(int, {f"{k:{1 if k % 9 else 1000}}": 1 + wrong for k in range(SIZE)}),
     "graph": lambda wrong: {**graph(1000), 5000: Box(wrong)},
     "deep": wide,
 }

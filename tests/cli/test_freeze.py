@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import runpy
 import shutil
 import subprocess
 import sys
@@ -17,7 +18,7 @@ from marks import proofs
 from nodes import DEADLINE, book
 from paxos.cli.app import run
 from paxos.machine.choice import Choice
-from paxos.machine.deploy.frozen import copies_of
+from paxos.machine.deploy.frozen import copies_of, folder_of
 from paxos.machine.deploy.source import source_of
 from paxos.offline.deploy.freezing import Series
 from paxos.testing import SimCluster, frozen_copies
@@ -49,10 +50,10 @@ def written() -> list[str]:
     return sorted(each.name for each in COPIES.glob("*_0*"))
 
 
-@pytest.mark.proof
 def test_a_copy_works_without_the_live_modules(
     project: Project, freeze: Freeze, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    project.edit("from .late", "from mart.late")
     told = freeze()
     assert "wrote mart/paxos_frozen/shop_0001" in told
     assert "warning" not in told
@@ -74,7 +75,6 @@ def test_a_copy_works_without_the_live_modules(
     assert not {"mart", "mart_taxes"} & {*sys.modules}
 
 
-@pytest.mark.proof
 def test_new_code_with_a_mistake_gets_no_copy(project: Project, freeze: Freeze) -> None:
     project.edit("103, 104", "hash('a'), 104")
     assert "fees.py" in freeze(status=1)
@@ -108,6 +108,12 @@ class Till(paxos.Replicated):
     # new: @paxos.command
     # new: def refund(self) -> Bill: ...
 """
+
+
+@pytest.mark.parametrize(("script", "top"), [("till.py", ""), ("mart/a/till.py", "mart"), ("mart/b/till.py", "mart/b")])
+def test_a_script_has_the_copies_of_its_top_package(project: Project, script: str, top: str) -> None:
+    project.write({"mart/a/__init__.py": "", script: TILL.format("command", "int") + "found = folder_of(Till)"})
+    assert runpy.run_path(script, {"folder_of": folder_of}, "__main__")["found"] == Path.cwd() / top / COPIES.name
 
 
 def changes(project: Project, freeze: Freeze, *releases: str) -> str:
@@ -165,7 +171,6 @@ def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) 
         assert "--prune" in freeze(*words.split(), status=2)
 
 
-@pytest.mark.proof
 @pytest.mark.parametrize(
     ("old", "new"),
     [("909", "809"), ("from ..mart.late", "from mart.late"), ("DEFAULT = 117", "DEFAULT = 117\nRATES.update(d=116)")],
@@ -179,7 +184,6 @@ def test_an_edited_copy_is_refused(project: Project, freeze: Freeze, old: str, n
     assert "was edited" in freeze("--check", status=1)
 
 
-@pytest.mark.proof
 def test_copies_follow_a_class_that_is_renamed_and_moved(project: Project, freeze: Freeze) -> None:
     other = "import paxos\nclass Shop(paxos.Replicated):\n @paxos.command\n def add(self) -> None: ..."
     settings = 'state_machine = "mart.state:Shop"\n[kinds]\nb = "mart.other:Shop"\nc = "paxos.recipes:Counter"'
@@ -222,7 +226,6 @@ def test_a_copy_from_an_earlier_checkout(project: Project, freeze: Freeze, check
     assert "shop_0002 has the present code" in freeze("--check")
 
 
-@pytest.mark.proof
 def test_callers_get_the_classes_of_the_live_code(project: Project, freeze: Freeze) -> None:
     freeze()
     project.edit("101", "201")
@@ -318,7 +321,6 @@ def test_pruning_keeps_what_the_cluster_and_a_backup_need(
         assert node.execute(shop.buy("ann")) == paid + shop().buy("ann")
 
 
-@pytest.mark.proof
 def test_freeze_says_what_becomes_of_an_edited_conversion(project: Project, freeze: Freeze) -> None:
     freeze()
     project.edit("    def _shown", HOOK.replace("spent", "paid"))
@@ -331,7 +333,7 @@ def test_freeze_says_what_becomes_of_an_edited_conversion(project: Project, free
     assert "`upgrade_from_1 = None`" in freeze(status=1)
 
 
-@pytest.mark.parametrize("conflict", [False, *proofs(True)])
+@pytest.mark.parametrize("conflict", [False, True])
 def test_two_branches_that_have_each_frozen_are_found_and_joined(
     project: Project, freeze: Freeze, conflict: bool
 ) -> None:

@@ -100,7 +100,7 @@ class Banks(Failing):
         self.lacks, self.code, self.name = dict(enumerate(lacks, 1)), code, name
         super().__init__(code, nodes=len(lacks), first=first or len(lacks), **options)
         self.cluster.compare = lambda *anything: None  # type: ignore[method-assign]
-        self.cluster.may_raise = KeyError, ValueError, OSError, MemoryError, ImportError, paxos.Diverged
+        self.cluster.may_raise = KeyError, ValueError, OSError, MemoryError, ImportError, GeneratorExit, paxos.Diverged
 
     def _below(self, nodes: int, options: Any) -> Any:
         for node in self.lacks:
@@ -431,6 +431,7 @@ def test_a_stream_of_failing_calls_starves_nothing(options: dict[str, Any]) -> N
     ("code", "lacks", "call", "error"),
     [
         (Bank, "ImportError", Bank.transfer(1), paxos.OutcomeUnknown),
+        (Bank, "GeneratorExit", Bank.transfer(1), paxos.OutcomeUnknown),
         (Bank, "MemoryError", Bank.broad(), paxos.OutcomeUnknown),
         (Bank, "KeyError", Bank.broad(), KeyError),
         (Bank, "PermissionError", Bank.named(), PermissionError),

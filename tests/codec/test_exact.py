@@ -163,11 +163,12 @@ def test_callers_and_nodes_agree_on_the_deepest_argument(shared: bool) -> None:
 
 
 @pytest.mark.parametrize(("wrap", "most"), [(lambda each: (each,), 1000), (Key, 200)], ids=["tuple", "object"])
-def test_a_key_that_no_restore_would_take_fails_the_checkpoint(wrap: Any, most: int) -> None:
+@pytest.mark.parametrize("kind", [dict, OrderedDict, Counter])
+def test_a_key_that_no_restore_would_take_fails_the_checkpoint(kind: Any, wrap: Any, most: int) -> None:
     holder = Holder()
-    holder.value = {nested(most, 1, wrap): 1}
+    holder.value = kind({nested(most, 1, wrap): 1})
     expect_none(difference(holder.value, restored(Holder, snapshot_of(holder)).value))
-    holder.value = {nested(most + 1, 1, wrap): 1}
+    holder.value = kind({0: 0, nested(most + 1, 1, wrap): 1})
     with pytest.raises(TypeError, match=r"Holder\.value has a key that is nested too deeply"):
         snapshot_of(holder)
 

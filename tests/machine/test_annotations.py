@@ -55,6 +55,7 @@ def schema(module: Any) -> Schema:
     "source",
     [
         "class Item(NamedTuple):\n date: date" + SHOP,
+        "@dataclass\nclass Item:\n nothing: None" + SHOP,
         "class Item(TypedDict):\n date: date" + SHOP,
         "class Item(msgspec.Struct):\n date: date" + SHOP,
         "@dataclass\nclass Item:\n day: date\n @property\n def date(self): ..." + SHOP,
@@ -165,7 +166,8 @@ def test_an_inherited_command_knows_the_type_parameters_of_its_class(load: Load)
         base = SHOP.replace("Shop", "Base[Item: int]")
     else:
         base = SHOP.replace("Shop", "Base") + "    __type_params__ = (TypeVar('Item', bound=int),)\n"
-    assert schema(load(FUTURE + base + "class Shop(Base): ..."))["command put/parameter item"] == "int"
+    heir = "class Shop(Base): __type_params__ = ()"  # as from Python 3.12 on
+    assert schema(load(FUTURE + base + heir))["command put/parameter item"] == "int"
 
 
 def test_a_typed_dict_knows_the_type_parameters_of_its_base(load: Load) -> None:

@@ -22,12 +22,18 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, Cluster, run
+from paxos.machine.methods import label_of
 from paxos.machine.outcomes import compared
 from paxos.testing import SimCluster
 
 
 def applied(machine: paxos.Replicated, call: paxos.Command[Any]) -> Any:
     return call.method.result(machine.apply_batch(0, [call.data])[0])
+
+
+def test_a_slow_query_gets_only_a_name_that_its_class_has() -> None:
+    assert label_of(Point, b"count(x)") == "Point.count"
+    assert {label_of(Point, b"secret(x)"), label_of(Point, "count(x)"), label_of(None, b"count(x)")} == {None}
 
 
 # -- arguments
@@ -203,7 +209,6 @@ def test_shared_parts_count_at_their_deepest_place() -> None:
         Box.keep([part, nested(40, part)])
 
 
-@pytest.mark.proof
 def test_a_small_argument_cannot_stand_for_a_huge_one() -> None:
     with pytest.raises(paxos.InvalidValue, match="repeats its parts too often"):
         Box.keep(nested(60, wrap=lambda value: [value, value]))

@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 import paxos
-from marks import proofs
 from paxos.machine.deploy.source import source_of
 from projects import MART, Project, project_in
 
@@ -35,10 +34,9 @@ def test_each_python_and_each_release_gives_the_same_checksum(project: Project) 
     assert checksum(project) == CHECKSUM
 
 
-@pytest.mark.parametrize("step", [6, *proofs(1)])
-def test_all_that_decides_a_result_counts(project: Project, step: int) -> None:
+def test_all_that_decides_a_result_counts(project: Project) -> None:
     seen = {checksum(project)}
-    for number in range(101, 127, step):
+    for number in range(101, 127):
         project.edit(str(number), str(number + 100))
         found = checksum(project)
         assert found not in seen, number
@@ -48,6 +46,7 @@ def test_all_that_decides_a_result_counts(project: Project, step: int) -> None:
 def test_nothing_else_counts(project: Project) -> None:
     for number in range(901, 914):
         project.edit(str(number), str(number - 100))
+    project.edit("DEFAULT = 117", "DEFAULT = 117; log.propagate = True")
     assert checksum(project) == CHECKSUM
     path = project.folder / "mart/state.py"
     tree = ast.parse(path.read_text())
@@ -76,6 +75,8 @@ def test_nothing_else_counts(project: Project) -> None:
         ({"    def buy": "    @logged\n    def buy", "+ 107": "+ args[0].unused()"}, "907", "807"),
         ({"RATES.update(d=116)": "RATES['d'] = {}\nfor row in RATES['d'].values(): row.fee = 116"}, "116", "216"),
         ({"self.bonus()": "getattr(sys.modules[__name__], who).code"}, "906", "806"),
+        ({"PAGE = 908": "bonus, PAGE = vars_of, 908", "module.gold()": "module.unused()"}, "907", "807"),
+        ({"DEFAULT = 117": "DEFAULT = 117\ndef setup():\n global log\n log = log.getChild('55')\nsetup()"}, "55", "56"),
         ({"self.bonus()": "globals()[who].code"}, "906", "806"),
     ],
 )
@@ -109,6 +110,18 @@ def test_an_installed_program_has_the_checksum_of_its_checkout(tmp_path: Path) -
         with_library = checksum(project)
         project.edit("114", "214")
         assert checksum(project) == with_library
+
+
+@pytest.mark.parametrize("folder", ["shared", "venv/site-packages"])
+def test_an_editable_project_counts_without_its_libraries(
+    project: Project, monkeypatch: pytest.MonkeyPatch, folder: str
+) -> None:
+    monkeypatch.setattr("paxos.machine.deploy.program._editable", lambda: [project.folder.resolve()])
+    Path("mart_taxes.py").unlink()
+    with project_in(project.folder / folder, {"mart_taxes.py": "FEE = 114"}):
+        before = checksum(project)
+        project.edit("114", "214")
+        assert (checksum(project) != before) == (folder == "shared")
 
 
 def test_a_replaced_file_never_gives_its_checksum(project: Project) -> None:
