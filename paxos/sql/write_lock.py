@@ -125,9 +125,10 @@ class WriteLocks:
     def _first(self) -> object:
         """Returns the first connection that is coming for the write lock, or None."""
         now = monotonic()
-        for who in [who for who, place in self._places.items() if place.until < now]:
-            del self._places[who]
-        return next((who for who, place in self._places.items() if place.coming), None)
+        for who, place in self._places.copy().items():  # a finalizer may remove a place at any moment
+            if place.until < now:
+                self._places.pop(who, None)
+        return next((who for who, place in self._places.copy().items() if place.coming), None)
 
     def _show(self) -> None:
         if not self._presence.shown:
@@ -269,10 +270,10 @@ class WriteLocks:
             until = monotonic() + (seconds if place.waited else max(seconds, LONG))
             round_ends = monotonic() + _ROUND if place.overtaken and not place.waited else until
             place.until, place.coming, place.waited, place.lone = until + _COMING, True, True, lone
-            self._tidy_later()
             with contextlib.suppress(NotAvailable):  # the next attempt reports it
                 self._show()
         try:
+            self._tidy_later()
             self._await(who, has_come, until)
             self._await(who, lambda: has_come() or self.write_lock.busy, round_ends)
         finally:
@@ -354,12 +355,19 @@ class WriteLocks:
             return f"the node does not name the holder: {error}"
 
     def _tidy_later(self) -> None:
-        with self._lock:
-            if self._timer is None:
-                timer = threading.Timer(2 * _COMING, self._tidy)
-                timer.name, timer.daemon = "paxos-sql", True
-                timer.start()
-                self._timer = timer
+        """Call it without the lock. A start waits for the new thread, on which a finalizer may call :meth:`end`."""
+        timer = None
+        try:
+            with self._lock:
+                if self._timer is not None:
+                    return
+                timer = self._timer = threading.Timer(2 * _COMING, self._tidy)
+            timer.name, timer.daemon = "paxos-sql", True
+            timer.start()
+        except BaseException:
+            if timer is not None:
+                self._timer = None  # the next wait tries again
+            raise
 
     def _tidy(self) -> None:
         """Ends what waits have left behind. SQLite does not say that it has given up."""
@@ -368,8 +376,8 @@ class WriteLocks:
             self._hide_if_idle()
             if not self._places and monotonic() >= self._waited_at + _SUBSCRIBED:
                 self._unsubscribe()
-            if self._places or self._events is not None:
-                self._tidy_later()
+        if self._places or self._events is not None:
+            self._tidy_later()
 
     def _unsubscribe(self) -> None:
         events, self._events = self._events, None

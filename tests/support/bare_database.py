@@ -149,7 +149,11 @@ class Stage:
                 return sleep(seconds, lambda: self.notified)
 
         def timer(seconds: float, call: Callable[[], None]) -> object:
-            return SimpleNamespace(start=lambda: self.later(seconds, call), cancel=lambda: None)
+            def start() -> None:
+                assert not call.__self__._lock._is_owned(), "a finalizer on the new thread would wait for ever"
+                self.later(seconds, call)
+
+            return SimpleNamespace(start=start, cancel=lambda: None)
 
         fakes = {"Condition": Condition, "Timer": timer}
         patch.setattr(write_lock, "threading", SimpleNamespace(**vars(threading) | fakes))
