@@ -84,6 +84,7 @@ async def test_connections_share_one_call_for_reads_and_one_for_writes(
 ) -> None:
     wires = [await connect() for _ in range(20)]
     await until(lambda: len(kv.clients.connections) == 20)
+    kv.clients.budgets._time_slice = 3600  # otherwise a pause of the process would end it between two connections
     for number, wire in enumerate(wires):
         for connection in kv.clients.connections:
             if connection.session.address == "{}:{}".format(*wire.writer.get_extra_info("sockname")):

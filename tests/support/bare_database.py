@@ -138,15 +138,19 @@ class Stage:
         sleep = self.sleep
 
         class Condition:
-            def __init__(self, lock: object) -> None:
-                self.notified = False
+            def __init__(self, lock: threading.RLock) -> None:
+                self.lock, self.notified = lock, False
 
             def notify_all(self) -> None:
                 self.notified = True
 
             def wait(self, seconds: float) -> bool:
                 self.notified = False
-                return sleep(seconds, lambda: self.notified)
+                self.lock.release()
+                try:
+                    return sleep(seconds, lambda: self.notified)
+                finally:
+                    self.lock.acquire()
 
         def timer(seconds: float, call: Callable[[], None]) -> object:
             def start() -> None:
