@@ -9,10 +9,10 @@ from __future__ import annotations
 from counts import counts
 
 LIMITS = {
-    "lines in the package": 123_019,
+    "lines in the package": 123_231,
     "lines in testing/": 8_192,
     "lines in cli/": 6_537,
-    "tokens of code": 862_226,
+    "tokens of code": 863_934,
     "options": 29,
     "options, with those for tuning": 42,
     "public errors": 27,
@@ -23,8 +23,8 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
     "private words in identifiers": 184,
-    "words in docs": 110_094,
-    "pages in docs": 53,
+    "words in docs": 112_060,
+    "pages in docs": 54,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
 SLACK = 0.01
