@@ -213,8 +213,9 @@ def test_a_slow_group_gets_its_values_when_it_takes_them(tmp_path: Path, monkeyp
         group = slow._calls.group
         calls = [slow.propose(b"stop", timeout=DEADLINE)]
         await stopped(slow)
-        calls += [slow.propose(b"%05d" % i * 1000, timeout=DEADLINE) for i in range(200)]
-        await until(lambda: slow.status().result().commits >= 201, "all values are chosen")
+        for first in range(0, 200, 20):  # in parts, because a loop that wakes late takes all chosen values at once
+            calls.extend(slow.propose(b"%05d" % i * 1000, timeout=DEADLINE) for i in range(first, first + 20))
+            await until(lambda: slow.status().result().commits >= len(calls), "these values are chosen")
         assert isinstance(group.applier, own_thread.ThreadApplier)
         assert sum(isinstance(event, Chosen) for event in group.applier._deferred) < 150
         gate.open.set()
