@@ -23,7 +23,7 @@ LIMITS = {
     "future-like classes, compiled": 3,
     "duplicate file names": 20,
     "private words in identifiers": 184,
-    "words in docs": 112_060,
+    "words in docs": 112_072,
     "pages in docs": 54,
 }
 #: The share by which a count may lie below its limit. More room would let the package grow back unnoticed.
