@@ -67,7 +67,7 @@ class Call:
 
 @dataclass
 class Place:
-    """What a process with callers knows. Each list begins with the node on its own machine."""
+    """The settings of a process with callers. Each list begins with the node on its own machine."""
 
     process: str
     folder: str

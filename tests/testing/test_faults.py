@@ -1,4 +1,4 @@
-"""What the faults of the simulator do. A campaign would also pass with faults that do nothing."""
+"""Each fault of the simulator must have its effect. A campaign would also pass with faults that do nothing."""
 
 from __future__ import annotations
 
