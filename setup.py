@@ -230,7 +230,7 @@ def extensions() -> list[Extension]:
         cache=str(KEPT / "c"),
         quiet=True,
     )
-    link_openssl(next(module for module in built if module.name == "paxos.network._tls"))
+    link_openssl(next(module for module in built if module.name == "paxos.native.network._tls"))
     return built
 
 

@@ -22,7 +22,7 @@ export PAXOS_DEBUG=1 PAXOS_BUILD_KEPT=${PAXOS_BUILD_KEPT:-$top/build/kept}
 [ "${1:-}" != --build-only ] || exit 0
 
 # An interpreter loads the modules only after the runtime of AddressSanitizer. It is empty where the build has none.
-runtime=$(ldd paxos/protocol/_codec.*.so | awk '/libasan/ { print $3 }' | sort -u)
+runtime=$(ldd paxos/native/protocol/_codec.*.so | awk '/libasan/ { print $3 }' | sort -u)
 # PYTHONPATH comes before the editable install, so this tree is imported; test_sourcecode checks that.
 # A report ends the process. pytest captures stderr, so the report goes to a file, which is shown in the end.
 rm -f sanitizer.*

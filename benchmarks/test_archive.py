@@ -26,8 +26,9 @@ from harness.archives import Sequence
 from harness.nodes import LIMIT, STEP, Nodes
 from harness.report import Report
 from harness.store import Store
-from paxos.archive.backlog import INSTANCE_COST, PACK_COST
-from paxos.offline import list_archive, restore
+from paxos.node.archive.backlog import INSTANCE_COST, PACK_COST
+from paxos.offline import list_archive
+from paxos.offline.backups import restore
 from ports import free_port
 
 pytestmark = pytest.mark.long

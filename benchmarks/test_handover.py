@@ -20,7 +20,7 @@ import pytest
 import paxos
 from harness.report import Report
 from paxos.cli.demo import APP, Load
-from paxos.cli.processes import NodeProcess, free_ports, write_settings
+from paxos.cli.demo_processes import NodeProcess, free_ports, write_settings
 
 pytestmark = pytest.mark.long
 

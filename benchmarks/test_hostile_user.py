@@ -25,7 +25,7 @@ from harness.report import Report
 from nodes import DEADLINE, book
 from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
-from paxos.rpc.channels import Added, Request
+from paxos.remote.rpc.events import Added, Request
 
 pytestmark = pytest.mark.long
 

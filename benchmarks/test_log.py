@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from harness.report import Report
-from paxos.log._segments import LogStore
+from paxos.native.log._segments import LogStore
 from spares import wait_for_spares
 
 RECORD_ACCEPT = 6

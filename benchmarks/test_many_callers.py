@@ -12,10 +12,10 @@ import pytest
 
 import paxos
 from harness.report import Report
-from paxos.system import callers
-from paxos.system.machines import Machines
-from paxos.system.records import SYSTEM, Calls, Stamp
-from paxos.system.skip_list import SkipList
+from paxos.group.system import callers
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import SYSTEM, Calls, Stamp
+from paxos.group.system.skip_list import SkipList
 
 MS = 10**6
 TURN = 1000

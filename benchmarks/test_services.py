@@ -18,7 +18,7 @@ from harness import probes, quota, shops
 from harness.nodes import LIMIT, STEP, Nodes
 from harness.report import Report
 from harness.worker import full_name
-from paxos.cli.processes import NodeProcess, write_settings
+from paxos.cli.demo_processes import NodeProcess, write_settings
 
 MACHINES = pytest.mark.parametrize("machine", [shops.WithDicts, pytest.param(shops.WithTables, marks=pytest.mark.long)])
 

@@ -15,7 +15,7 @@ import pytest
 import stranger
 from harness.nodes import NODES, Nodes
 from harness.report import Report
-from paxos.children import environment
+from paxos.group.tasks.children import environment
 from paxos.offline.authority import Authority
 
 pytestmark = pytest.mark.long

@@ -25,7 +25,7 @@ from sphinx.util.docutils import SphinxDirective
 import paxos
 from paxos.alarm import HELP
 from paxos.config import BOUNDS, DEFAULTS
-from paxos.metrics import catalog
+from paxos.remote.metrics import catalog
 
 TOP = Path(__file__).resolve().parent.parent
 logger = logging.getLogger(__name__)
@@ -95,7 +95,7 @@ def add_index(app: Sphinx, error: Exception | None) -> None:
 
 
 class Metrics(SphinxDirective):
-    """Shows a table of :mod:`paxos.metrics.catalog`. The argument is its name."""
+    """Shows a table of :mod:`paxos.remote.metrics.catalog`. The argument is its name."""
 
     required_arguments = 1
 

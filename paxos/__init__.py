@@ -21,24 +21,24 @@ if TYPE_CHECKING:
     from paxos.alarm import Alarm
     from paxos.api.admin import Admin, SyncAdmin
     from paxos.api.client import Client, SyncClient, connect, connect_sync
+    from paxos.api.events import Event, Subscription, SyncSubscription
     from paxos.api.group import Group, SyncGroup
     from paxos.api.node import Node
-    from paxos.api.subscription import Event, Subscription, SyncSubscription
     from paxos.api.sync import SyncNode
-    from paxos.codec.classes import Transient
-    from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
     from paxos.config import Access, Options, Tuning
     from paxos.errors import *
+    from paxos.group.members.member_table import Member, Members
+    from paxos.group.system.outcome import Outcome
+    from paxos.machine.codec.classes import Transient
+    from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
     from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
     from paxos.machine.replicated import Replicated
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.machine.tables.table import Table
-    from paxos.members.member_table import Member, Members
     from paxos.node.founding import init
-    from paxos.release import __version__ as __version__
+    from paxos.node.release import __version__ as __version__
     from paxos.status import BackupInfo, GroupInfo, Leader, NodeStatus
-    from paxos.system.outcome import Outcome
 
 _CORE = os.path.join(__path__[0], "_core")
 if os.path.exists(_CORE + ".pyx") and not any(os.path.exists(_CORE + suffix) for suffix in EXTENSION_SUFFIXES):
@@ -140,20 +140,20 @@ _MODULES = {
     "api.client": ("Client", "SyncClient", "connect", "connect_sync"),
     "api.group": ("Group", "SyncGroup"),
     "api.node": ("Node",),
-    "api.subscription": ("Event", "Subscription", "SyncSubscription"),
+    "api.events": ("Event", "Subscription", "SyncSubscription"),
     "api.sync": ("SyncNode",),
-    "codec.classes": ("Transient",),
-    "codec.ordered_set": ("FrozenOrderedSet", "OrderedSet"),
+    "machine.codec.classes": ("Transient",),
+    "machine.codec.ordered_set": ("FrozenOrderedSet", "OrderedSet"),
     "config": ("Access", "Options", "Tuning"),
     "machine.commands": ("Command", "Query", "command", "query"),
     "machine.context": ("Context",),
     "machine.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
     "machine.tables.table": ("Table",),
-    "members.member_table": ("Member", "Members"),
+    "group.members.member_table": ("Member", "Members"),
     "node.founding": ("init",),
     "status": ("BackupInfo", "GroupInfo", "Leader", "NodeStatus"),
-    "system.outcome": ("Outcome",),
+    "group.system.outcome": ("Outcome",),
 }
 
 if not TYPE_CHECKING:  # if a type checker saw this function, it would accept any misspelt name
@@ -164,7 +164,7 @@ if not TYPE_CHECKING:  # if a type checker saw this function, it would accept an
             found = globals()[name] = getattr(importlib.import_module(f"{__name__}.{module}"), name)
             return found
         if name == "__version__":
-            return importlib.import_module(f"{__name__}.release").__version__
+            return importlib.import_module(f"{__name__}.node.release").__version__
         if name in ("alarm", "config", "errors", "sql", "status"):
             return importlib.import_module(f"{__name__}.{name}")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -63,44 +63,44 @@ from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memset
 
-from paxos.protocol._acceptor cimport acceptor_accept, acceptor_prepare
-from paxos.protocol._membership_changes cimport changes_ask, changes_join
-from paxos.protocol._codec cimport out_clear, out_free, value_check, value_copy, value_of_frame
-from paxos.protocol._election cimport (
+from paxos.native.protocol._acceptor cimport acceptor_accept, acceptor_prepare
+from paxos.native.protocol._membership_changes cimport changes_ask, changes_join
+from paxos.native.protocol._codec cimport out_clear, out_free, value_check, value_copy, value_of_frame
+from paxos.native.protocol._election cimport (
     election_collects, election_extend, election_give_up, election_has_quorum, election_leaps, election_leader_heard,
     election_leader_lost, election_prevote, election_prevote_reply, election_promise, election_promise_value,
     election_relieved, election_start, election_tick, election_transferred, election_won,
 )
-from paxos.protocol._learner cimport (
+from paxos.native.protocol._learner cimport (
     learner_advance, learner_ask, learner_base, learner_heard, learner_install,
     learner_log_truncated, learner_learned, learner_notice, learner_restore,
     learner_restore_base, learner_restore_value, learner_serve, learner_serve_expected, learner_tick, learner_watermark,
     learner_wonder,
 )
-from paxos.protocol._leadership cimport (
+from paxos.native.protocol._leadership cimport (
     leadership_answered, leadership_best, leadership_bound, leadership_fit, leadership_freed, leadership_grant,
     leadership_hand, leadership_now, leadership_leave, leadership_tell,
 )
-from paxos.protocol._links cimport LinkState
-from paxos.protocol._membership cimport (
+from paxos.native.protocol._links cimport LinkState
+from paxos.native.protocol._membership cimport (
     membership_advance, membership_first, membership_has, membership_install, membership_index, membership_self,
     remote_leader, votes,
 )
-from paxos.protocol._proposer cimport (
+from paxos.native.protocol._proposer cimport (
     proposer_accepted, proposer_deadline, proposer_durable, proposer_elected, proposer_forward_again,
     proposer_forward_refused, proposer_forwarded, proposer_heartbeat, proposer_pump, proposer_resend,
     proposer_settle_old, proposer_step_down, proposer_submit, proposer_tick,
 )
-from paxos.protocol._read_index cimport (
+from paxos.native.protocol._read_index cimport (
     read_index_answered, read_index_ask, read_index_asked, read_index_begin, read_index_deadline, read_index_due,
     read_index_elected, read_index_pump, read_index_reply, read_index_step_down,
 )
-from paxos.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sleep_due, sleep_end, sleep_ends
-from paxos.protocol._replica cimport (
+from paxos.native.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sleep_due, sleep_end, sleep_ends
+from paxos.native.protocol._replica cimport (
     Chunk, LITTLE_ROOM, Options, Pending, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, ROOM, Replica, Slot, frame_begin,
     frame_end, in_ring, others, send_reject, set_leader, slack_of_voters, slot_free, slot_take,
 )
-from paxos.protocol._types cimport (
+from paxos.native.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED,
     FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_PREPARE,
     FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY,

@@ -102,7 +102,7 @@ def mirror_niceness(small_logs: None) -> int:
 
     Returns the niceness that mirrors have outside tests.
     """
-    from paxos.checkpoints import mirror
+    from paxos.group.checkpoints import mirror
 
     usual, mirror.NICE = mirror.NICE, 0  # type: ignore[misc]
     return usual
@@ -117,19 +117,19 @@ def ctrl_c() -> None:
 @pytest.fixture
 def large_states(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every state counts as large, so that a mirror makes its checkpoints."""
-    monkeypatch.setattr("paxos.checkpoints.maker.SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr("paxos.group.checkpoints.maker.SMALL_IN_MEMORY", 0)
 
 
 @pytest.fixture
 def all_nodes_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     """A failed node soon stands for election. It would wait 4.5 s for a working node, and the test has none."""
-    monkeypatch.setattr("paxos.group.last_resort.PATIENCE", 0.3)
+    monkeypatch.setattr("paxos.group.life_cycle.last_resort.PATIENCE", 0.3)
 
 
 @pytest.fixture
 def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client waits long for a connection. Otherwise a pause of the process would send it to its next address."""
-    monkeypatch.setattr("paxos.client.link._DIAL", ENDING)
+    monkeypatch.setattr("paxos.remote.client.link._DIAL", ENDING)
 
 
 @contextlib.contextmanager
@@ -205,7 +205,7 @@ def _free_memory() -> None:
 def _forget_temporary_modules() -> None:
     """The files of modules that a test has written are deleted. Later mirrors would take that for a deployment."""
     global _lasting
-    if (same_code := sys.modules.get("paxos.checkpoints.same_code")) is not None:
+    if (same_code := sys.modules.get("paxos.group.checkpoints.same_code")) is not None:
         seen = same_code._seen
         for file in [file for file in islice(reversed(seen), len(seen) - _lasting) if "/pytest-of-" in file]:
             del seen[file]
@@ -271,4 +271,4 @@ def make_engines(tmp_path: Path) -> Iterator[MakeEngines]:
 @pytest.fixture
 def replay_after_close(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets each state count as large. So the nodes of this process make no checkpoint at their close, and replay their logs."""
-    monkeypatch.setattr("paxos.node.last_checkpoints.SMALL", 0)
+    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SMALL", 0)

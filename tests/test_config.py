@@ -13,7 +13,7 @@ import pytest
 
 from paxos import Access, ConfigError, config
 from paxos.config import BOUNDS, DEFAULTS, NodeOptions, Options, Tuning, engine_options
-from paxos.network._engine import Engine
+from paxos.native.network._engine import Engine
 from sources import TOP
 
 
@@ -106,7 +106,7 @@ def test_a_bare_engine_has_the_defaults_of_a_node() -> None:
     """Tests make engines without ``Options``. Such engines must behave like those of users."""
     # Python cannot inspect the __init__ of a compiled class, so the test reads its parameters from the source.
     found = re.search(
-        r"def __init__\((self, directory.*?)\):", (TOP / "paxos/network/_engine.pyx").read_text(), re.DOTALL
+        r"def __init__\((self, directory.*?)\):", (TOP / "paxos/native/network/_engine.pyx").read_text(), re.DOTALL
     )
     assert found is not None
     parameters = {

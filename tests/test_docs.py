@@ -25,7 +25,7 @@ import pytest
 import paxos
 from marks import proofs
 from paxos.cli.app import cli
-from paxos.metrics import catalog
+from paxos.remote.metrics import catalog
 
 TOP = Path(__file__).resolve().parent.parent
 RUN = {"python", "py", "sh", "bash", "shell", "console"}

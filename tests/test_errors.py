@@ -19,10 +19,10 @@ import paxos
 import paxos.recipes
 import paxos.testing
 from nodes import DEADLINE, book
-from paxos.codec.class_codec import ClassCodec
 from paxos.errors import ValueTooLarge
 from paxos.machine import outcomes
-from paxos.rpc.replies import Outcomes, Raised, decode_error, encode
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.remote.rpc.replies import Outcomes, Raised, decode_error, encode
 
 PUBLIC = {
     kind

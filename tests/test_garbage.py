@@ -9,9 +9,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos import cli, garbage
-from paxos.engine._meter import Meter
-from paxos.group.slow import SlowCalls
+from paxos import cli
+from paxos.group.calls.slow import SlowCalls
+from paxos.group.tasks import garbage
+from paxos.native.engine._meter import Meter
 from paxos.recipes import Counter
 from paxos.testing import SimCluster
 

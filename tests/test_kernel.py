@@ -59,7 +59,7 @@ CLUSTER = """
 import os, pathlib, sys
 sys.path[:0] = ["tests/support"]
 from engines import Engines
-from paxos.log._segments import LogStore
+from paxos.native.log._segments import LogStore
 
 with LogStore(sys.argv[1] + "/log", 1, segment_size=1 << 16) as log:
     assert "portable" in log.mode, log.mode
@@ -94,7 +94,7 @@ def test_the_switch_without_psutil_names_the_way_out(tmp_path: Path) -> None:
 CHECKSUMS = """
 import random, sys
 sys.path.insert(0, sys.argv[1])
-from paxos.protocol._codec import CRC_BY, checksum
+from paxos.native.protocol._codec import CRC_BY, checksum
 data = random.Random(1).randbytes(5000)
 print(CRC_BY, [checksum(data[size % 8 : size], size) for size in (*range(70), 5000)])
 """
@@ -115,7 +115,7 @@ def test_checksums_need_no_compiled_google_crc32c(tmp_path: Path, files: tuple[s
 def test_a_compiled_google_crc32c_is_used() -> None:
     import google_crc32c
 
-    from paxos.protocol._codec import CRC_BY
+    from paxos.native.protocol._codec import CRC_BY
 
     assert {"c": "google-crc32c", "python": "tables"}[google_crc32c.implementation] == CRC_BY
 

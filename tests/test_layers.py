@@ -64,7 +64,7 @@ APART = {
 }
 #: Modules for the operating system, time and random numbers, which pure functions do not use.
 IMPURE = {"posix", "os", "time", "socket", "random", "threading"}
-PURE = ("protocol/*", "_core", "log/_log", "log/_recovery")
+PURE = ("protocol/*", "_core", "native/log/_log_format", "native/log/_recovery")
 
 
 def layer(module: str) -> str:
@@ -111,11 +111,11 @@ def test_every_folder_of_the_package_is_a_layer() -> None:
 @pytest.mark.parametrize(
     ("file", "text"),
     [
-        ("log/_store.pyx", "from paxos.engine._state cimport Host"),
-        ("protocol/_codec.pyx", "    import paxos.log._files"),
+        ("native/log/_log_writer.pyx", "from paxos.native.engine._state cimport Host"),
+        ("native/protocol/_codec.pyx", "    import paxos.native.log._python_files"),
         ("group/group.py", "def f():\n    from paxos.node import groups"),
         ("group/group.py", "from ..api.node import Node"),
-        ("server/backups.py", "from paxos.client.link import Link"),
+        ("remote/server/backups.py", "from paxos.remote.client.link import Link"),
         ("testing/cluster.py", "from paxos import kv"),
     ],
 )

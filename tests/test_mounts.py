@@ -9,7 +9,7 @@ import pytest
 
 import paxos
 from nodes import Journal, book
-from paxos.mounts import check_mount
+from paxos.node.mounts import check_mount
 
 
 def test_a_node_without_its_volume_refuses_to_start(tmp_path: Path) -> None:

@@ -66,18 +66,27 @@ UNUSED = {
 
 def test_a_client_loads_no_engine_and_no_server() -> None:
     loaded = loaded_by("import paxos; paxos.Replicated, paxos.connect, paxos.connect_sync")
-    assert below("paxos.engine", loaded) == {"_wakeups"}  # it only wakes tasks
-    assert not {"keys", "group_table", "system_machine"} & below("paxos.system", loaded)
-    assert not {"paxos.protocol", "paxos.log", "paxos.checkpoints", "paxos.node", "paxos.network"} & loaded
-    assert not {"paxos.cluster", "paxos.calls", "paxos.server"} & loaded
+    assert below("paxos.native.engine", loaded) == {"_wakeups"}  # it only wakes tasks
+    assert not {"keys", "group_table", "system_machine"} & below("paxos.group.system", loaded)
+    assert (
+        not {
+            "paxos.native.protocol",
+            "paxos.native.log",
+            "paxos.group.checkpoints",
+            "paxos.node",
+            "paxos.native.network",
+        }
+        & loaded
+    )
+    assert not {"paxos.node.cluster", "paxos.node.calls", "paxos.remote.server"} & loaded
     assert not {"zstandard", "google_crc32c", "multiprocessing", *UNUSED} & loaded
 
 
 @pytest.mark.proof
 def test_a_node_loads_no_client_and_no_server() -> None:
     loaded = loaded_by("import paxos; paxos.Replicated, paxos.Node, paxos.SyncNode")
-    assert not {"paxos.rpc", "paxos.client", "paxos.server"} & loaded
-    assert not {"paxos.api.client", "paxos.metrics", "paxos.offline", "hiredis", *UNUSED} & loaded
+    assert not {"paxos.remote.rpc", "paxos.remote.client", "paxos.remote.server"} & loaded
+    assert not {"paxos.api.client", "paxos.remote.metrics", "paxos.offline", "hiredis", *UNUSED} & loaded
 
 
 SERVED = """
@@ -173,7 +182,7 @@ print("same")
 MIRROR = """
 import asyncio, os, paxos
 from counter import Counter
-from paxos.checkpoints import maker
+from paxos.group.checkpoints import maker
 maker.SMALL_IN_MEMORY = 0
 
 async def main():

@@ -22,12 +22,12 @@ import paxos
 from large_states import SHAPES, Box, Color, Holder, Key, Model, Name, Numbered, Ticket, chain, graph, holding, numbers
 from marks import proofs
 from other_pythons import OTHERS, output_of
+from paxos.group.system.results import Results
 from paxos.machine import samples
 from paxos.machine.deploy.schema import schema_of
 from paxos.machine.deploy.steps import Steps
 from paxos.machine.replicated import convert_state, serve_with, serving, state_in
 from paxos.machine.samples import LARGEST, choose, take
-from paxos.system.results import Results
 from paxos.testing import check_determinism
 
 SIZE = 20_000  # too large for one sample

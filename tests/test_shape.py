@@ -22,18 +22,18 @@ PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_cur
 NO_PARTS = {
     "paxos.machine.deploy.borrowed": {"assignment"},  # a node of a syntax tree
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods
-    "paxos.offline.recover": {"found", "report"},  # the report that it is writing
-    "paxos.server.tls_transport": {"context"},  # of the standard library
+    "paxos.offline.recovery.recover": {"found", "report"},  # the report that it is writing
+    "paxos.remote.server.tls_transport": {"context"},  # of the standard library
     "paxos.sql.write_lock": {"timer"},  # of the standard library
     "paxos.logger": {"record"},  # of the standard library
     "paxos.machine.methods": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
-    "paxos.group.slow": {"self.meter"},  # its native part
-    "paxos.system.results": {"self.tally"},  # its native part
+    "paxos.group.calls.slow": {"self.meter"},  # its native part
+    "paxos.group.system.results": {"self.tally"},  # its native part
     "paxos.machine.replicated": {"emitting", "running.emitting"},  # its native part
-    "paxos.server.publishing": {"news"},  # the message that it is writing
+    "paxos.remote.server.events": {"news"},  # the message that it is writing
     "paxos.machine.samples": {"walk", "self._walk"},  # its native part
-    "paxos.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
+    "paxos.group.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
 }
 
 Modules = Mapping[str, ast.Module]

@@ -41,7 +41,7 @@ def name_of(path: Path) -> str:
 def test_the_checks_see_all_kinds_of_files() -> None:
     found = [name_of(path) for path in files()]
     assert {
-        "paxos/protocol/_types.pxd",
+        "paxos/native/protocol/_types.pxd",
         "setup.py",
         "tests/test_sourcecode.py",
         "tests/support/shim/shim.h",

@@ -11,7 +11,7 @@ import pytest
 import paxos
 from handles import leads, submit
 from nodes import DEADLINE, PATIENT, Journal, book
-from paxos.tasks.completion import NOBODY
+from paxos.group.tasks.completion import NOBODY
 
 
 def test_concurrent_proposals_of_threads_are_applied_once(tmp_path: Path) -> None:
@@ -42,7 +42,7 @@ def test_concurrent_proposals_of_threads_are_applied_once(tmp_path: Path) -> Non
 
 def test_a_result_waits_for_a_caller_that_has_lost_the_gil(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """On free-threaded Python, any access to a dict may give up the GIL. A key with a slow comparison does the same here."""
-    monkeypatch.setattr("paxos.group.proposals.FREE_THREADED", True)
+    monkeypatch.setattr("paxos.group.calls.proposals.FREE_THREADED", True)
     caller, sought = threading.current_thread(), threading.Event()
 
     class Slow(int):

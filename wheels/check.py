@@ -18,7 +18,7 @@ from pathlib import Path
 
 import paxos
 import paxos.sql
-from paxos.network._tls import openssl_version
+from paxos.native.network._tls import openssl_version
 from paxos.recipes import Counter
 
 
@@ -72,7 +72,7 @@ def main(folder: str) -> None:
         secret = os.urandom(32)
         check_cluster(folder, {node_id: {"secret": secret} for node_id in (1, 2)})
         return
-    importlib.import_module("paxos.metrics.page")  # reads the files of the status page
+    importlib.import_module("paxos.remote.metrics.page")  # reads the files of the status page
     command = Path(sys.executable).with_name("paxos")
     subprocess.run([command, "certs", "certs", "--nodes", "1,2"], cwd=folder, check=True)
     check_cluster(folder, {node_id: {"tls": f"{folder}/certs/node-{node_id}"} for node_id in (1, 2)})

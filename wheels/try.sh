@@ -16,10 +16,10 @@ install ""
 env/bin/python "$top/wheels/check.py" --without-extras
 install "[cli]"
 fail() { echo "$*" >&2; exit 1; }
-tls=$(echo env/lib/*/site-packages/paxos/network/_tls.*.so)
+tls=$(echo env/lib/*/site-packages/paxos/native/network/_tls.*.so)
 symbols=$(nm --dynamic "$tls")
 grep -qE ' (SSL|OPENSSL|EVP)_' <<<"$symbols" && fail "$tls imports or exports symbols of OpenSSL"
-symbols=$(nm --dynamic env/lib/*/site-packages/paxos/network/_host.*.so)
+symbols=$(nm --dynamic env/lib/*/site-packages/paxos/native/network/_host.*.so)
 grep -q __stack_chk_fail <<<"$symbols" || fail "the wheel was built without stack protection"
 grep -q printf_chk <<<"$symbols" || fail "the wheel was built without FORTIFY"
 env/bin/python "$top/wheels/check.py"

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import paxos
-from paxos.archive.archive_format import PACKS, Archive, ClusterArchive, Date, Index, Run, Volume
-from paxos.archive.stores import Folder
-from paxos.log._log_tail import values_of_run
-from paxos.offline.archive_catalog import Catalog
+from paxos.native.log._log_tail import values_of_run
+from paxos.node.archive.archive_format import PACKS, Archive, ClusterArchive, Date, Index, Run, Volume
+from paxos.node.archive.stores import Folder
+from paxos.offline.backups.archive_catalog import Catalog
 from paxos.offline.stopped_node import silent
 
 from . import groups

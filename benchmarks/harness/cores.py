@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from paxos.protocol._codec import checksum
+from paxos.native.protocol._codec import checksum
 from proof._bare_core import Core, check_frame
 
 # The compiled functions that the benchmarks time come from here as well, so that one place names them.

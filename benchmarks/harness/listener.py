@@ -12,7 +12,7 @@ import threading
 import time
 from typing import Final
 
-from paxos.protocol._codec import checksum
+from paxos.native.protocol._codec import checksum
 
 #: Header of a frame, and the part of a HELLO before the two starts that it names.
 HEAD: Final = struct.Struct("<IIIBBHIIQQQQII")

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from paxos.cli.processes import NodeProcess, write_settings
+from paxos.cli.demo_processes import NodeProcess, write_settings
 from ports import free_ports
 
 from .nodes import NODES, STEP

@@ -23,7 +23,7 @@ from harness.store import Store
 from harness.worker import client_settings, request, settings
 from paxos.cli.bench import STEP, BenchFailed, Worker, find_leader
 from paxos.cli.bench_load import LoadOptions
-from paxos.cli.processes import free_ports
+from paxos.cli.demo_processes import free_ports
 
 from .loads import Load
 from .programs import redis_program

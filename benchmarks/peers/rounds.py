@@ -16,7 +16,7 @@ from rich.progress import Progress
 
 from harness.floor import measure_floor
 from paxos.cli.bench import BenchFailed
-from paxos.cli.processes import cancel_on_sigterm
+from paxos.cli.demo_processes import cancel_on_sigterm
 
 from .clusters import NODES
 from .loads import LOADS, LONG

@@ -11,9 +11,9 @@ from typing import BinaryIO
 from paxos.api.backend import GroupCalls, NodeCalls
 from paxos.api.waiting import Waiter, blocking, blocking_iterator, changes, unchanged
 from paxos.errors import ConfigError, NotAvailable
-from paxos.members.member_table import ChangeKind, Members, MembershipChange
+from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
+from paxos.group.tasks.callbacks import checked_callback
 from paxos.status import BackupInfo, GroupInfo, Leader
-from paxos.tasks.callbacks import checked_callback
 
 
 class _Admin:

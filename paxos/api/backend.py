@@ -1,6 +1,6 @@
 """The protocols of the backends. The public classes use them for a node in this process, and for one in another process.
 
-:mod:`paxos.calls.local` and :mod:`paxos.client.remote` implement these protocols. Each method begins a call, and never waits,
+:mod:`paxos.node.calls.local` and :mod:`paxos.remote.client.remote` implement these protocols. Each method begins a call, and never waits,
 unless ``done`` is that of a thread which would wait next.
 ``done`` later gets the result or the error. A method may also raise an error that is certain at once. The meaning of a
 method is that of the public method with its name. Timeouts are in seconds.
@@ -12,12 +12,12 @@ import io
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Protocol
 
+from paxos.group.events.feeds import Feed
+from paxos.group.members.member_table import Members, MembershipChange
+from paxos.group.tasks.callbacks import NextChange
+from paxos.group.tasks.completion import Completion
 from paxos.machine.commands import Command
-from paxos.members.member_table import Members, MembershipChange
 from paxos.status import Leader
-from paxos.tasks.callbacks import NextChange
-from paxos.tasks.completion import Completion
-from paxos.tasks.feeds import Feed
 
 
 class GroupCalls(Protocol):

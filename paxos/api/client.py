@@ -15,15 +15,15 @@ from typing import Any, Self
 from paxos.api.group import FirstGroup, SyncFirstGroup
 from paxos.api.opening import Opening
 from paxos.api.waiting import LoopWaiter, ThreadAnswer
-from paxos.client import writes
-from paxos.client.link import Call, Link
-from paxos.client.link_thread import LinkThread
-from paxos.client.remote import RemoteNode
 from paxos.errors import NodeClosed
-from paxos.rpc.addresses import give_up
-from paxos.rpc.cluster_identity import ClusterIdentity
-from paxos.rpc.login import File, Login
-from paxos.tasks.completion import Completion, complete_with
+from paxos.group.tasks.completion import Completion, complete_with
+from paxos.remote.client import writes
+from paxos.remote.client.link import Call, Link
+from paxos.remote.client.link_thread import LinkThread
+from paxos.remote.client.remote import RemoteNode
+from paxos.remote.rpc.addresses import give_up
+from paxos.remote.rpc.cluster_identity import ClusterIdentity
+from paxos.remote.rpc.login import File, Login
 
 
 class _InLoop:

@@ -7,17 +7,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Protocol, Self
 
-from paxos.calls.local import ELSEWHERE, LocalNode
 from paxos.config import Options
-from paxos.network._engine import Engine
+from paxos.group.system.shared_folders import shared_folders
+from paxos.native.network._engine import Engine
+from paxos.node.calls.local import ELSEWHERE, LocalNode
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.stopping import STOPS, Stop
-from paxos.system.shared_folders import shared_folders
 
 if TYPE_CHECKING:
-    from paxos.metrics.server import MetricsServer
-    from paxos.server.endpoint import Endpoint
-    from paxos.server.server import Server
+    from paxos.remote.metrics.server import MetricsServer
+    from paxos.remote.server.endpoint import Endpoint
+    from paxos.remote.server.server import Server
 
 
 @contextmanager
@@ -26,7 +26,7 @@ def metrics_server(node_id: int, options: Options) -> Iterator[MetricsServer | N
     if options.metrics is None:
         yield None
         return
-    from paxos.metrics.server import MetricsServer  # other nodes need not load prometheus_client
+    from paxos.remote.metrics.server import MetricsServer  # other nodes need not load prometheus_client
 
     server = MetricsServer(options.metrics, node_id)
     try:
@@ -45,9 +45,9 @@ class Endpoints:
         #: The text of the alarm, if other machines need no proof of identity.
         self.danger: str | None = None
         if options.serve is not None or options.share:  # other nodes need not load the server
-            import paxos.server.server  # noqa: F401  (an import may fail, so it comes before the node takes anything)
+            import paxos.remote.server.server  # noqa: F401  (an import may fail, so it comes before the node takes anything)
         if options.serve is not None:
-            from paxos.server.endpoint import Endpoint, ServeGate
+            from paxos.remote.server.endpoint import Endpoint, ServeGate
 
             self.open.append(Endpoint(options.serve, gate := ServeGate(options.access), options.insecure))
             self.danger = gate.danger
@@ -55,7 +55,7 @@ class Endpoints:
     def add_shared(self) -> None:
         """Call this when the node is open, because it makes their folders."""
         for name, folder in self._shared.items():
-            from paxos.server.endpoint import Endpoint, ShareGate
+            from paxos.remote.server.endpoint import Endpoint, ShareGate
 
             self.open.append(Endpoint(f"unix:{folder.socket}", ShareGate(name), False, folder.gid))
 

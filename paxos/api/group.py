@@ -8,17 +8,17 @@ from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypeVar, cast
 
 from paxos.api.admin import Admin, SyncAdmin
 from paxos.api.backend import GroupCalls, NodeCalls
-from paxos.api.subscription import Subscription, SyncSubscription
+from paxos.api.events import Subscription, SyncSubscription
 from paxos.api.waiting import ThreadWaiter, Waiter, blocking, blocking_iterator, changes, then_blocking, unchanged
 from paxos.errors import NotAvailable
+from paxos.group.members.member_table import Members
+from paxos.group.system.outcome import Outcome
+from paxos.group.tasks._pending import Pending, pending
+from paxos.group.tasks.callbacks import checked_callback
 from paxos.machine.commands import Command, Query
 from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import Consistency
-from paxos.members.member_table import Members
 from paxos.status import GroupInfo, Leader, NodeStatus
-from paxos.system.outcome import Outcome
-from paxos.tasks._pending import Pending, pending
-from paxos.tasks.callbacks import checked_callback
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -14,22 +14,22 @@ from paxos.api.common import AnyNode, Endpoints, Process, metrics_server
 from paxos.api.group import FirstGroup
 from paxos.api.opening import opening
 from paxos.api.waiting import LoopWaiter
-from paxos.calls.local import Applying, LocalNode
-from paxos.cluster.kinds import Kinds
 from paxos.config import NodeOptions, Options
+from paxos.group.tasks.greenlets import refuse_greenlets
 from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.network._engine import Engine
+from paxos.native.network._engine import Engine
+from paxos.node.calls.local import Applying, LocalNode
+from paxos.node.checkpoints.last_checkpoints import SETTLE_STEP
+from paxos.node.cluster.kinds import Kinds
 from paxos.node.joining import Sockets
-from paxos.node.last_checkpoints import SETTLE_STEP
 from paxos.node.open_node import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
-from paxos.tasks.greenlets import refuse_greenlets
 
 if TYPE_CHECKING:
-    from paxos.server.endpoint import Endpoint
-    from paxos.server.server import Server
+    from paxos.remote.server.endpoint import Endpoint
+    from paxos.remote.server.server import Server
 
 
 async def _may_open(
@@ -65,7 +65,7 @@ def end_killed(node: Node) -> None:
 
 def server_of(node: Node, endpoints: list[Endpoint]) -> Server:
     """Returns a server for the clients of a node."""
-    from paxos.server.server import Server  # Endpoints has loaded it
+    from paxos.remote.server.server import Server  # Endpoints has loaded it
 
     return Server(endpoints, node._local, here=True)
 

@@ -13,19 +13,19 @@ from typing import Final, Self, Unpack
 
 from paxos.api.common import AnyNode, Endpoints, metrics_server
 from paxos.api.group import SyncFirstGroup
-from paxos.calls.local import Applying, LocalNode
-from paxos.cluster.kinds import Kinds
 from paxos.config import NodeOptions, Options
+from paxos.group.tasks.completion import FOREVER
+from paxos.group.tasks.greenlets import refuse_greenlets
+from paxos.group.tasks.loop_thread import LoopThread
 from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.network._engine import Engine
-from paxos.node.last_checkpoints import SETTLE, SETTLE_STEP
+from paxos.native.network._engine import Engine
+from paxos.node.calls.local import Applying, LocalNode
+from paxos.node.checkpoints.last_checkpoints import SETTLE, SETTLE_STEP
+from paxos.node.cluster.kinds import Kinds
 from paxos.node.open_node import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
-from paxos.tasks.completion import FOREVER
-from paxos.tasks.greenlets import refuse_greenlets
-from paxos.tasks.loop_thread import LoopThread
 
 #: The exit of the process waits this many seconds for a method of a state machine.
 _AT_EXIT: Final = 5.0
@@ -93,7 +93,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
                 node.close()
                 raise
             if endpoints.open:
-                from paxos.server.server import Server  # Endpoints has loaded it
+                from paxos.remote.server.server import Server  # Endpoints has loaded it
 
                 node._server = Server(endpoints.open, node._local, here=False)
                 node._serving = LoopThread(f"paxos-serve-{node_id}")

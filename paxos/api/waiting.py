@@ -21,10 +21,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Itera
 from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
+from paxos.group.tasks._pending import FutureMaker
+from paxos.group.tasks.callbacks import ENDED, NextChange
+from paxos.group.tasks.completion import complete, nanoseconds
 from paxos.status import BackupInfo
-from paxos.tasks._pending import FutureMaker
-from paxos.tasks.callbacks import ENDED, NextChange
-from paxos.tasks.completion import complete, nanoseconds
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -86,7 +86,7 @@ class LoopWaiter:
         return self._loop.time()
 
     async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
-        from paxos.checkpoints.backup_file import save_apart  # most clients need not load the formats of files
+        from paxos.group.backups.backup_file import save_apart  # most clients need not load the formats of files
 
         return await save_apart(open_(), to)
 
@@ -181,7 +181,7 @@ class ThreadWaiter:
     now = staticmethod(time.monotonic)
 
     async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
-        from paxos.checkpoints.backup_file import save_backup  # most clients need not load the formats of files
+        from paxos.group.backups.backup_file import save_backup  # most clients need not load the formats of files
 
         self._refuse_own_thread()
         with open_() as stream:

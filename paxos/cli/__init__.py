@@ -17,7 +17,7 @@ import importlib
 import sys
 from collections.abc import Sequence
 
-from paxos.garbage import freeze_if_slow
+from paxos.group.tasks.garbage import freeze_if_slow
 
 __all__ = ["main"]
 

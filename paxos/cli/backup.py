@@ -15,15 +15,16 @@ from typing import Any, Final
 import click
 
 from paxos import BackupInfo, PaxosError
-from paxos.cli.archive_listing import list_
+from paxos.cli.backup_list import list_
+from paxos.cli.backup_restore_group import bring_back, group_options
 from paxos.cli.config_option import app_of, setting
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.inspect_sources import cluster_id_option, running_cluster
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
-from paxos.cli.restore_group import bring_back, group_options
 from paxos.cli.target import Target, at_option
 from paxos.errors import group_title, kind_title
-from paxos.offline import id_of, restore, save_backup
+from paxos.offline import id_of, save_backup
+from paxos.offline.backups import restore
 from paxos.offline.moments import Moment, time_text
 
 #: Without ``--json``, the commands name at most this number of missing groups.

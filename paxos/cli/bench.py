@@ -17,11 +17,11 @@ from rich.console import Console
 from rich.table import Table
 
 import paxos
-from paxos.children import RUN_MODULE, environment
 from paxos.cli.bench_load import LoadOptions
+from paxos.cli.demo_processes import cancel_on_sigterm, free_ports
 from paxos.cli.params import json_option, window_option
-from paxos.cli.processes import cancel_on_sigterm, free_ports
 from paxos.config import DEFAULTS
+from paxos.group.tasks.children import RUN_MODULE, environment
 
 #: Time limit for each step, in seconds. A step that contains the warm-up or the measurement gets more time.
 STEP: Final = 20.0

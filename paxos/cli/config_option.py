@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from paxos import ConfigError
-from paxos.cli import node_settings
+from paxos.cli import run_settings
 
 
 def config_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -45,7 +45,7 @@ def given_again() -> list[str]:
     return [word for flag, value in pairs if value for word in (flag, str(value))]
 
 
-def settings(*only: str) -> node_settings.Settings:
+def settings(*only: str) -> run_settings.Settings:
     """Returns the settings from the file, the environment and the flags. Raises UsageError.
 
     With ``only``, all other keys keep their defaults. So a ``{node_id}`` in their values needs no id.
@@ -54,9 +54,9 @@ def settings(*only: str) -> node_settings.Settings:
     flags = {} if meta["node_id"] is None else {"node_id": meta["node_id"]}
     try:
         if "given" not in meta:  # the file may be a pipe
-            meta["given"] = node_settings.read(meta["config"], flags | dict(map(node_settings.split_pair, meta["set"])))
+            meta["given"] = run_settings.read(meta["config"], flags | dict(map(run_settings.split_pair, meta["set"])))
         given = {key: each for key, each in meta["given"].items() if not only or key in (*only, "node_id")}
-        return node_settings.parse(meta["config"], given)
+        return run_settings.parse(meta["config"], given)
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
 

@@ -24,8 +24,8 @@ from rich.table import Table
 
 import paxos
 from paxos.cli.demo_app import Shop
+from paxos.cli.demo_processes import NodeProcess, cancel_on_sigterm, write_settings
 from paxos.cli.params import json_option
-from paxos.cli.processes import NodeProcess, cancel_on_sigterm, write_settings
 
 T = TypeVar("T")
 

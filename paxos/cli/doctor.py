@@ -12,11 +12,11 @@ from typing import Final
 import click
 
 import paxos
+from paxos.cli.demo_processes import free_ports
 from paxos.cli.files import exit_on_sigterm, showing_progress
-from paxos.cli.node_settings import Settings, settings_options
 from paxos.cli.params import json_option
-from paxos.cli.processes import free_ports
-from paxos.cli.redis_port import FEW_CLIENTS, client_limit
+from paxos.cli.run_redis_port import FEW_CLIENTS, client_limit
+from paxos.cli.run_settings import Settings, settings_options
 from paxos.config import parse_address, reachable_from
 from paxos.offline.doctor import Doctor, Finding, passed_on
 

@@ -14,10 +14,10 @@ from typing import Any, Final
 import click
 
 from paxos import ConfigError, StateMachine, StateMachineFailed
-from paxos.cli import log_listing, rehearse
+from paxos.cli import inspect_log, inspect_rehearse
 from paxos.cli.app_option import app_option, revision_option
-from paxos.cli.archive_listing import try_restore, verify_archive
 from paxos.cli.backup import print_backup
+from paxos.cli.backup_list import try_restore, verify_archive
 from paxos.cli.config_option import app_of, config_options, data_directory, revision_of, setting
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.inspect_sources import (
@@ -52,7 +52,7 @@ from paxos.offline.rehearsal import OtherResults, Rehearsal, replayed
 SHOWN: Final = 300
 
 
-@click.group("inspect", cls=Commands, commands=[log_listing.command, rehearse.command])
+@click.group("inspect", cls=Commands, commands=[inspect_log.command, inspect_rehearse.command])
 def command() -> None:
     """Show and check the data of a node or of a backup. These commands change nothing."""
 

@@ -60,7 +60,7 @@ def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def group_at(places: dict[str, Any], words: list[str], progress: Progress) -> Iterator[GroupSource]:
     """Yields a group at the one place that the user has named. ``places`` has the values of the options, by their names.
 
-    ``words`` ask a running node for an excerpt; see :mod:`paxos.server.backups`. The second one is the name of the group.
+    ``words`` ask a running node for an excerpt; see :mod:`paxos.remote.server.backups`. The second one is the name of the group.
     """
     _check_one(places)
     path, group = places["path"], words[1]

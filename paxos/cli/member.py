@@ -14,9 +14,9 @@ import click
 
 from paxos import ConfigError, Members, PaxosError
 from paxos.cli.config_option import settings
-from paxos.cli.node_settings import REDIS
 from paxos.cli.output import columns, member_cells
 from paxos.cli.params import check_address, json_option, node_id, parse_nodes, parsed
+from paxos.cli.run_settings import REDIS
 from paxos.cli.target import Operator, Target, at_option
 
 #: Seconds between two questions what a change waits for.

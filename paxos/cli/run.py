@@ -14,15 +14,15 @@ from typing import Any, Final
 import click
 
 import paxos.sql
-from paxos.children import open_standard_streams
-from paxos.cli import redis_port
+from paxos.cli import run_redis_port
 from paxos.cli.app_option import load_app
-from paxos.cli.node_settings import REDIS, SQL, Settings, settings_options
 from paxos.cli.run_process import Say, keep_running, opened, raise_file_limit, run, until
+from paxos.cli.run_settings import REDIS, SQL, Settings, settings_options
 from paxos.config import all_loopback
-from paxos.garbage import unfreeze
+from paxos.group.tasks.children import open_standard_streams
+from paxos.group.tasks.garbage import unfreeze
 from paxos.kv import KvStateMachine
-from paxos.server.endpoint import make_folder_above
+from paxos.remote.server.endpoint import make_folder_above
 
 logger = logging.getLogger("paxos")
 
@@ -56,7 +56,7 @@ async def serve(settings: Settings, machines: dict[str, Any], say: Say, stop: as
         again = asyncio.Event()
         async with contextlib.AsyncExitStack() as stack:
             # Listen first. If the port is in use, the error must come before any change in the data directory.
-            port = await until([stop], redis_port.open_port(settings, settings.redis)) if settings.redis else None
+            port = await until([stop], run_redis_port.open_port(settings, settings.redis)) if settings.redis else None
             if port:
                 stack.enter_context(port.socket)
             if stop.is_set():

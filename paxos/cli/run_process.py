@@ -13,10 +13,10 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any, Final, TypeAlias, TypeVar
 
 import paxos
-from paxos.cli.node_settings import Settings
 from paxos.cli.output import Output
+from paxos.cli.run_settings import Settings
 from paxos.errors import WAS_REMOVED
-from paxos.server.verb_handlers import problems_of
+from paxos.remote.server.verb_handlers import problems_of
 
 logger = logging.getLogger("paxos")
 

@@ -9,9 +9,9 @@ from typing import Any
 import click
 
 from paxos.cli import sql_exec, sql_files, sql_shell
-from paxos.cli.node_settings import SQL
 from paxos.cli.output import columns
 from paxos.cli.params import json_option
+from paxos.cli.run_settings import SQL
 from paxos.cli.target import Operator, Target, at_option
 from paxos.errors import NotAvailable, Refused
 

@@ -18,8 +18,8 @@ from paxos.cli.app_option import app_option
 from paxos.cli.config_option import app_of, revision_of
 from paxos.cli.files import exit_on_sigterm, showing_progress
 from paxos.cli.inspect_sources import advising_on_code, archive_options, group_before, node_options
-from paxos.cli.node_settings import SQL
 from paxos.cli.params import before_option
+from paxos.cli.run_settings import SQL
 from paxos.cli.sql_shell import connected, interruptible, reads_option, timeout_option
 from paxos.cli.target import RequestFailed, Target, at_option
 from paxos.kernel import sync_data

@@ -1,4 +1,4 @@
-"""``paxos status``: shows a running cluster on one screen. :mod:`paxos.node.overview` describes the data."""
+"""``paxos status``: shows a running cluster on one screen. :mod:`paxos.node.status.overview` describes the data."""
 
 from __future__ import annotations
 

@@ -21,17 +21,17 @@ import click
 from paxos import AccessDenied, Client, ConfigError, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.cli.config_option import config_options, has_config, setting, settings
 from paxos.cli.params import parsed
-from paxos.client import link
-from paxos.client.admin_calls import ask
-from paxos.client.fetched_backup import FetchedBackup
-from paxos.client.link_thread import LinkThread
 from paxos.config import AUTHORITIES, CATCH_UP, CERTIFICATE, address_text, parse_address, reachable_from
-from paxos.rpc.addresses import parse_endpoint
-from paxos.rpc.cluster_identity import ClusterIdentity
-from paxos.rpc.login import Login
-from paxos.rpc.missing_rights import obstacle_to_socket
-from paxos.rpc.verbs import VERBS
-from paxos.server.acl_file import read_password
+from paxos.remote.client import link
+from paxos.remote.client.admin_calls import ask
+from paxos.remote.client.backups import FetchedBackup
+from paxos.remote.client.link_thread import LinkThread
+from paxos.remote.rpc.addresses import parse_endpoint
+from paxos.remote.rpc.cluster_identity import ClusterIdentity
+from paxos.remote.rpc.login import Login
+from paxos.remote.rpc.missing_rights import obstacle_to_socket
+from paxos.remote.rpc.verbs import VERBS
+from paxos.remote.server.acl_file import read_password
 
 _T = TypeVar("_T")
 

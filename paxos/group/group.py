@@ -1,6 +1,6 @@
 """One Paxos group on one node. The group hands the events of the engine to its parts.
 
-Most chosen values never come here: they take the fast path in ``engine/_receiver.pyx``.
+Most chosen values never come here: they take the fast path in ``native/engine/_receiver.pyx``.
 """
 
 from __future__ import annotations
@@ -12,10 +12,36 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from paxos.alarm import Alarms
-from paxos.checkpoints.manager import CheckpointManager
-from paxos.checkpoints.manifest import Manifest
-from paxos.engine._node_engine import GroupEngine
-from paxos.engine.engine_events import (
+from paxos.errors import Diverged, OutcomeUnknown, PaxosError
+from paxos.group.applying.applier import Applier
+from paxos.group.applying.fetcher import Fetcher
+from paxos.group.applying.recovery import Recovery
+from paxos.group.calls.proposals import Proposals
+from paxos.group.calls.reads import Reads
+from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checks.checksum_vote import Checks
+from paxos.group.checks.divergence import Divergence
+from paxos.group.checks.failed_call_vote import Verdicts
+from paxos.group.checks.skip_vote import Skipping
+from paxos.group.events.publisher import Publisher
+from paxos.group.life_cycle.last_resort import LastResort
+from paxos.group.life_cycle.state import Change, GroupState, dropped, node_closed
+from paxos.group.members.current_members import KnownMembers
+from paxos.group.members.known_leader import Leader, Leadership
+from paxos.group.system.agreed import Agreed
+from paxos.group.system.answers import Runs
+from paxos.group.system.records import SKIPS, Tombstone
+from paxos.group.tasks.background import Guard
+from paxos.group.tasks.completion import Completion, complete, complete_with
+from paxos.group.tasks.garbage import unfreeze
+from paxos.group.tasks.messages import WITHOUT_STATE
+from paxos.group.tasks.peers import Peers
+from paxos.group.tasks.runner import Future, Signal, Tasks
+from paxos.logger import logger
+from paxos.machine.statemachine import start_hook
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine.engine_events import (
     AppliedAhead,
     ChainAnswer,
     ChainsDiffer,
@@ -31,32 +57,6 @@ from paxos.engine.engine_events import (
     PeerMessage,
     ReadAnswer,
 )
-from paxos.errors import Diverged, OutcomeUnknown, PaxosError
-from paxos.garbage import unfreeze
-from paxos.group.applier import Applier
-from paxos.group.checks import Checks
-from paxos.group.divergence import Divergence
-from paxos.group.fetcher import Fetcher
-from paxos.group.last_resort import LastResort
-from paxos.group.proposals import Proposals
-from paxos.group.publisher import Publisher
-from paxos.group.reads import Reads
-from paxos.group.recovery import Recovery
-from paxos.group.skip_vote import Skipping
-from paxos.group.state import Change, GroupState, dropped, node_closed
-from paxos.group.verdicts import Verdicts
-from paxos.logger import logger
-from paxos.machine.statemachine import start_hook
-from paxos.members.current_members import KnownMembers
-from paxos.members.known_leader import Leader, Leadership
-from paxos.system.agreed import Agreed
-from paxos.system.answers import Runs
-from paxos.system.records import SKIPS, Tombstone
-from paxos.tasks.background import Guard
-from paxos.tasks.completion import Completion, complete, complete_with
-from paxos.tasks.messages import WITHOUT_STATE
-from paxos.tasks.peers import Peers
-from paxos.tasks.runner import Future, Signal, Tasks
 
 #: A checkpoint of a new group waits this many ns for the first instance.
 FIRST_STATE = 5 * 10**9

@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from functools import partial
 
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
+from paxos.group.checks.voters import electorate
 from paxos.group.group import Group
-from paxos.group.voters import electorate
-from paxos.members.known_leader import LEASE_MAX, Leader, Leadership, ask
-from paxos.system.records import EMPTY
-from paxos.tasks.completion import NOBODY, Completion
+from paxos.group.members.known_leader import LEASE_MAX, Leader, Leadership, ask
+from paxos.group.system.records import EMPTY
+from paxos.group.tasks.completion import NOBODY, Completion
 
 
 def hand_over(group: Group, node_id: int, completion: Completion) -> Leader:

@@ -6,8 +6,8 @@ from typing import Final
 
 from paxos.kv.command_table import RIGHTS
 from paxos.kv.lacking import LACKING, LACKING_SUBCOMMANDS
-from paxos.server.access import Gate
-from paxos.server.users import Port, Right
+from paxos.remote.server.access import Gate
+from paxos.remote.server.users import Port, Right
 
 _PORT: Final = Port(
     rights={name: Right(row.categories, bool(row.last_key), bool(row.subcommands)) for name, row in RIGHTS.items()},

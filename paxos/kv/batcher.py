@@ -23,7 +23,7 @@ from paxos.errors import ValueTooLarge
 from paxos.kv import values as v
 from paxos.kv.resp_replies import ErrorReply, Unsure
 from paxos.kv.transactions import Transaction
-from paxos.server.permits import error_without_data
+from paxos.remote.server.permits import error_without_data
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import Group

@@ -10,8 +10,8 @@ from paxos.kv.batcher import Batcher
 from paxos.kv.info import Usage
 from paxos.kv.resp_replies import ErrorReply, Local, Reply
 from paxos.kv.values import OP_SCAN
-from paxos.server.access import Gate
-from paxos.server.users import User, digest_of
+from paxos.remote.server.access import Gate
+from paxos.remote.server.users import User, digest_of
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import Node

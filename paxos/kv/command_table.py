@@ -30,7 +30,7 @@ from paxos.kv.machine import NOT_AN_INTEGER, parse_int64
 from paxos.kv.patterns import MAX_PATTERN
 from paxos.kv.resp_replies import OK, PONG, ErrorReply, Local, Map, Reply, Status
 from paxos.kv.transactions import NEVER, Transaction
-from paxos.server.users import CATEGORIES, DEFAULT, NOBODY
+from paxos.remote.server.users import CATEGORIES, DEFAULT, NOBODY
 
 Words: TypeAlias = list[bytes]
 Entry: TypeAlias = bytes | Local | Work | Transaction

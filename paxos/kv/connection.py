@@ -5,7 +5,7 @@ one batch under way. Commands that arrive meanwhile form the next batch. So the 
 effect in the order in which they were sent, and a busy connection makes larger batches.
 
 Requests of clients need memory, and so do answers that they have not taken. The server counts these bytes; see
-:mod:`paxos.server.budgets`.
+:mod:`paxos.remote.server.budgets`.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from paxos.kv.command_table import Entry, dispatch
 from paxos.kv.resp_replies import ErrorReply, Local, Reply, encode, size_of
 from paxos.kv.transactions import Transaction
 from paxos.kv.values import OP_SCAN
-from paxos.rpc.tls_contexts import reason_of
-from paxos.server._resp_parser import ProtocolError, RequestReader
-from paxos.server.budgets import BYTE, MANY, SMALL, Account, Budgets
-from paxos.server.permits import error_without_data
-from paxos.server.tls_transport import Certificates, Handshakes, Tunnel
-from paxos.server.users import NOBODY
+from paxos.remote.rpc.tls_contexts import reason_of
+from paxos.remote.server._resp_parser import ProtocolError, RequestReader
+from paxos.remote.server.budgets import BYTE, MANY, SMALL, Account, Budgets
+from paxos.remote.server.permits import error_without_data
+from paxos.remote.server.tls_transport import Certificates, Handshakes, Tunnel
+from paxos.remote.server.users import NOBODY
 
 logger = logging.getLogger("paxos")
 

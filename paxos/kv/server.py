@@ -24,10 +24,10 @@ from paxos.kv.connection import Clients, Connection
 from paxos.kv.info import Usage, info_text
 from paxos.kv.resp_replies import OK, Reply
 from paxos.kv.values import OP_MEMORY, encode_bare
-from paxos.server.budgets import budgets_of
-from paxos.server.listener import Listener
-from paxos.server.permits import status_without_data
-from paxos.server.users import User
+from paxos.remote.server.budgets import budgets_of
+from paxos.remote.server.listener import Listener
+from paxos.remote.server.permits import status_without_data
+from paxos.remote.server.users import User
 
 if TYPE_CHECKING:  # a process that only makes snapshots of the state machine needs no nodes
     from paxos import Group, Node

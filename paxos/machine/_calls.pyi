@@ -4,10 +4,10 @@ from typing import Any, Generic, TypeVar, final
 
 from typing_extensions import disjoint_base
 
-from paxos.codec._shapes import Shape
-from paxos.codec._values import Codec
-from paxos.codec.class_codec import ClassCodec
-from paxos.codec.errors import Malformed, Unstorable
+from paxos.machine.codec._shapes import Shape
+from paxos.machine.codec._values import Codec
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.errors import Malformed, Unstorable
 from paxos.machine.methods import Method
 from paxos.machine.tables._transaction import Transaction
 

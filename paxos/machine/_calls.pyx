@@ -6,8 +6,8 @@ from cpython.object cimport PyObject, PyObject_TypeCheck, PyTypeObject
 from cpython.sequence cimport PySequence_Fast_ITEMS
 from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp
-from paxos.codec._objects cimport Access, access_of
-from paxos.codec._shapes cimport first_misfit
+from paxos.machine.codec._objects cimport Access, access_of
+from paxos.machine.codec._shapes cimport first_misfit
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.machine.tables._transaction cimport Transaction
 
@@ -15,10 +15,10 @@ from collections import defaultdict
 from types import GenericAlias
 
 from paxos.alarm import ends_process
-from paxos.codec.errors import Malformed, Unavailable, Unstorable
+from paxos.machine.codec.errors import Malformed, Unavailable, Unstorable
 from paxos.errors import DamagedState
 from paxos.machine import outcomes as _outcomes
-from paxos.machine.undeclared import fails_call, is_declared
+from paxos.machine.failed_calls import fails_call, is_declared
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)

@@ -8,8 +8,8 @@ from libc.string cimport memcmp, memcpy, memset
 
 from hashlib import blake2b
 
-from paxos.codec import _canonical
-from paxos.codec.errors import Malformed
+from paxos.machine.codec import _canonical
+from paxos.machine.codec.errors import Malformed
 
 cdef enum:
     DIGEST = 16

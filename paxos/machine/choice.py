@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from paxos.codec.caching import cached
-from paxos.codec.classes import type_name
 from paxos.errors import ConfigError
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import type_name
 from paxos.machine.commands import Command, Query, classes_of, wrong_machine
 from paxos.machine.statemachine import StateMachine
 

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar, overload
 
-from paxos.codec.classes import type_name
-from paxos.codec.errors import Malformed, Unavailable
 from paxos.errors import InvalidValue
 from paxos.machine._calls import ANSWERING, EncodedCall, MethodOrMaker, Query
+from paxos.machine.codec.classes import type_name
+from paxos.machine.codec.errors import Malformed, Unavailable
 from paxos.machine.declarations import rules_of
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.statemachine import NoMachine, StateMachine, command_check, unwrapped

@@ -9,13 +9,13 @@ from typing import Any, Final, get_args
 
 import typing_extensions
 
-from paxos.codec._shapes import Shape
-from paxos.codec.annotations import Annotations, Place
-from paxos.codec.caching import cached
-from paxos.codec.class_codec import ClassCodec, TolerantCodec
-from paxos.codec.classes import describe, is_foreign, is_immutable, type_name
-from paxos.codec.errors import Unstorable
-from paxos.hints import annotations_of, choices_of
+from paxos.machine.codec._shapes import Shape
+from paxos.machine.codec.annotations import Annotations, Place
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.class_codec import ClassCodec, TolerantCodec
+from paxos.machine.codec.classes import describe, is_foreign, is_immutable, type_name
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.hints import annotations_of, choices_of
 from paxos.machine.deploy.steps import check_methods
 from paxos.machine.inspection import UNVERSIONED, known_versions, of_library
 from paxos.machine.methods import Calls, Declaration, Method, Signature

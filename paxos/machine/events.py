@@ -9,11 +9,11 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
-from paxos.codec.classes import type_name
-from paxos.codec.errors import Unstorable
-from paxos.codec.texts import brief, path_to
 from paxos.errors import VersionRefused
 from paxos.machine import outcomes
+from paxos.machine.codec.classes import type_name
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.texts import brief, path_to
 from paxos.machine.commands import classes_of, with_copies
 from paxos.machine.declarations import Rules, own_events, rules_of, subclasses
 from paxos.machine.statemachine import StateMachine

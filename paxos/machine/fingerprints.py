@@ -11,12 +11,12 @@ from typing import Final
 
 import msgspec
 
-from paxos.codec.caching import cached
-from paxos.codec.class_codec import ClassCodec, read_layout
-from paxos.codec.classes import FIELDS_SET, describe, type_name
-from paxos.codec.errors import Malformed, Unknown
-from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine._fingerprints import digests
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.class_codec import ClassCodec, read_layout
+from paxos.machine.codec.classes import FIELDS_SET, describe, type_name
+from paxos.machine.codec.errors import Malformed, Unknown
+from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.declarations import rules_of
 
 _CACHED: Final = 256  # heads, and layouts

@@ -8,8 +8,8 @@ from __future__ import annotations
 import inspect
 from typing import Final
 
-from paxos.codec.classes import is_foreign
-from paxos.hints import annotated_names
+from paxos.machine.codec.classes import is_foreign
+from paxos.machine.codec.hints import annotated_names
 from paxos.machine.deploy.steps import is_step
 from paxos.machine.methods import Declaration
 from paxos.machine.statemachine import StateMachine

@@ -15,16 +15,16 @@ from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
 
 from msgspec import Struct
 
-from paxos.codec._shapes import Misfit, Shape, first_misfit
-from paxos.codec.annotations import Annotations, Place
-from paxos.codec.class_codec import ClassCodec
-from paxos.codec.classes import is_immutable
-from paxos.codec.errors import Malformed, Undeclared, Unknown, Unstorable
-from paxos.codec.texts import brief, path_text, path_to
 from paxos.errors import Applied, InvalidValue
-from paxos.hints import annotations_of, is_unpacked, signature_of
 from paxos.machine import outcomes
 from paxos.machine._calls import Decoder, Plan, Query, usual_maker, usual_reader
+from paxos.machine.codec._shapes import Misfit, Shape, first_misfit
+from paxos.machine.codec.annotations import Annotations, Place
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.classes import is_immutable
+from paxos.machine.codec.errors import Malformed, Undeclared, Unknown, Unstorable
+from paxos.machine.codec.hints import annotations_of, is_unpacked, signature_of
+from paxos.machine.codec.texts import brief, path_text, path_to
 from paxos.machine.tables._transaction import TRANSACTIONS
 
 _NO_DEFAULT: Final = inspect.Parameter.empty

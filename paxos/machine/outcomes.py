@@ -14,13 +14,13 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, S
 from types import MappingProxyType
 from typing import Any, Final
 
-from paxos.codec._values import SUMMED
-from paxos.codec.caching import cached
-from paxos.codec.class_codec import ClassCodec
-from paxos.codec.classes import slots_in, type_name
-from paxos.codec.errors import Malformed, Unavailable, Unknown, Unstorable
-from paxos.codec.texts import path_to
 from paxos.errors import Applied, CommandFailed, EventRefused, VersionRefused, error_text
+from paxos.machine.codec._values import SUMMED
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.classes import slots_in, type_name
+from paxos.machine.codec.errors import Malformed, Unavailable, Unknown, Unstorable
+from paxos.machine.codec.texts import path_to
 from paxos.machine.deploy.imported import FROZEN, is_standard, original
 from paxos.machine.tables.table import Table
 

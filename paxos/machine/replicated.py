@@ -14,17 +14,17 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
-from paxos.codec._checksum import Walk
-from paxos.codec._objects import attributes
-from paxos.codec.caching import cached
-from paxos.codec.classes import describe
-from paxos.codec.errors import Malformed, Unavailable, Unknown
-from paxos.codec.texts import brief
 from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused
-from paxos.hints import annotated_names, signature_of
 from paxos.logger import logger, replay_filter
 from paxos.machine import outcomes
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
+from paxos.machine.codec._checksum import Walk
+from paxos.machine.codec._objects import attributes
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import describe
+from paxos.machine.codec.errors import Malformed, Unavailable, Unknown
+from paxos.machine.codec.hints import annotated_names, signature_of
+from paxos.machine.codec.texts import brief
 from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach
 from paxos.machine.declarations import Rules, rules_of

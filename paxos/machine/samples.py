@@ -17,10 +17,18 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from paxos.codec._checksum import NO_DEFAULT, UNKNOWN_DEFAULT, Checksum, TooLarge, Walk, attribute_tables, base_of
-from paxos.codec.class_codec import ClassCodec
-from paxos.codec.errors import Malformed, Unavailable, Unstorable
 from paxos.machine._checksums import checksum_of
+from paxos.machine.codec._checksum import (
+    NO_DEFAULT,
+    UNKNOWN_DEFAULT,
+    Checksum,
+    TooLarge,
+    Walk,
+    attribute_tables,
+    base_of,
+)
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.errors import Malformed, Unavailable, Unstorable
 from paxos.machine.replicated import Replicated, checksum_of_tables, serving, state_in
 from paxos.machine.statemachine import StateMachine, has_marks
 

@@ -11,11 +11,11 @@ import zlib
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from paxos.codec._objects import attributes
-from paxos.codec.annotations import MODEL_BASES, Annotations, Place
-from paxos.codec.caching import cached
-from paxos.codec.class_codec import ClassCodec
-from paxos.codec.classes import (
+from paxos.machine.codec._objects import attributes
+from paxos.machine.codec.annotations import MODEL_BASES, Annotations, Place
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.classes import (
     FIELDS_SET,
     class_constants,
     describe,
@@ -25,10 +25,10 @@ from paxos.codec.classes import (
     own_classes,
     type_name,
 )
-from paxos.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
-from paxos.codec.leaves import LEAVES
-from paxos.codec.texts import exact, holder_of, path_to
-from paxos.hints import is_type, parsed, resolved
+from paxos.machine.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
+from paxos.machine.codec.hints import is_type, parsed, resolved
+from paxos.machine.codec.leaves import LEAVES
+from paxos.machine.codec.texts import exact, holder_of, path_to
 from paxos.machine.declarations import Rules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.machine.tables.stored import tables_in

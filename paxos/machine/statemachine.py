@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol
 from weakref import WeakSet
 
 from paxos.errors import ConfigError
-from paxos.hints import annotated_names, signature_of
+from paxos.machine.codec.hints import annotated_names, signature_of
 from paxos.machine.context import Context, context_of, read_without_node
 from paxos.machine.inspection import known_versions, of_library
 
@@ -266,7 +266,7 @@ class StateMachine:
         """Gets a timer of the node, and a way to propose what only this node sees. Use both on the applying thread."""
 
     def _paxos_limits(self) -> Sequence[tuple[str, int, int]]:
-        """Returns the limits that only this state machine knows; see :mod:`paxos.node.limits`."""
+        """Returns the limits that only this state machine knows; see :mod:`paxos.node.status.limits`."""
         return ()
 
     def _paxos_stop(self, proposing: bool, late: bool) -> bool:

@@ -8,63 +8,63 @@ from functools import partial
 from operator import call
 
 from paxos.alarm import Alarms
-from paxos.archive.archiver import Archiver
-from paxos.archive.backlog import Backlog
-from paxos.archive.checkpoint_uploads import CheckpointUploads
-from paxos.archive.store_requests import Requests
-from paxos.archive.uploaders import Uploaders
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.policy import StoredSizes
-from paxos.checkpoints.scrub import Scrub
-from paxos.cluster.balancing import Balancer
-from paxos.cluster.cluster import Cluster
-from paxos.cluster.deploy.versions import Versions
-from paxos.cluster.dropped_files import DroppedFiles
-from paxos.cluster.groups import Groups, TableChanges
-from paxos.cluster.kinds import Kinds
-from paxos.cluster.leader_scores import Scores
 from paxos.config import Options
-from paxos.group.applier import Applier
-from paxos.group.checks import Checks
-from paxos.group.divergence import Divergence
-from paxos.group.fetcher import Fetcher
+from paxos.group.applying.applier import Applier
+from paxos.group.applying.fetcher import Fetcher
+from paxos.group.applying.own_thread import StoringApplier, ThreadApplier
+from paxos.group.applying.recovery import Recovery
+from paxos.group.applying.repair import Reader, Repair, state_scrubs
+from paxos.group.calls.large_values import Budget
+from paxos.group.calls.proposals import Proposals
+from paxos.group.calls.reads import Reads
+from paxos.group.calls.slow import SlowCalls
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.policy import StoredSizes
+from paxos.group.checkpoints.scrub import Scrub
+from paxos.group.checks.checksum_vote import Checks
+from paxos.group.checks.divergence import Divergence
+from paxos.group.checks.failed_call_vote import Verdicts
+from paxos.group.checks.skip_vote import Skipping
+from paxos.group.events.publisher import Publisher
 from paxos.group.group import Group
-from paxos.group.large_values import Budget
-from paxos.group.last_resort import LastResort
-from paxos.group.own_thread import StoringApplier, ThreadApplier
-from paxos.group.proposals import Proposals
-from paxos.group.publisher import Publisher
-from paxos.group.reads import Reads
-from paxos.group.recovery import Recovery
-from paxos.group.repair import Reader, Repair, state_scrubs
-from paxos.group.skip_vote import Skipping
-from paxos.group.slow import SlowCalls
-from paxos.group.state import GroupState
-from paxos.group.verdicts import Verdicts
+from paxos.group.life_cycle.last_resort import LastResort
+from paxos.group.life_cycle.state import GroupState
+from paxos.group.members.current_members import KnownMembers
+from paxos.group.members.known_leader import Leadership
+from paxos.group.system.agreed import FIRST
+from paxos.group.system.folders import Folders
+from paxos.group.system.group_table import GroupRow, GroupTable
+from paxos.group.system.machines import Machines
+from paxos.group.system.marks import MarkedMachines
+from paxos.group.system.results import Results
+from paxos.group.system.skip_list import SkipList
+from paxos.group.tasks.background import Guard, Shared
+from paxos.group.tasks.peers import Peers
+from paxos.group.tasks.runner import Tasks
 from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
-from paxos.members.current_members import KnownMembers
-from paxos.members.known_leader import Leadership
+from paxos.node.archive.archiver import Archiver
+from paxos.node.archive.backlog import Backlog
+from paxos.node.archive.checkpoint_uploads import CheckpointUploads
+from paxos.node.archive.store_requests import Requests
+from paxos.node.archive.uploaders import Uploaders
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
-from paxos.node.checkpoint_scheduler import CheckpointScheduler
-from paxos.node.comparisons import Comparisons
+from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
+from paxos.node.checkpoints.last_checkpoints import Closing
+from paxos.node.checkpoints.log_budget import LogBudget
+from paxos.node.checks.comparisons import Comparisons
+from paxos.node.checks.shutdown_checksums import ShutdownChecksums
+from paxos.node.cluster.balancing import Balancer
+from paxos.node.cluster.cluster import Cluster
+from paxos.node.cluster.deploy.versions import Versions
+from paxos.node.cluster.dropped_files import DroppedFiles
+from paxos.node.cluster.groups import Groups, TableChanges
+from paxos.node.cluster.kinds import Kinds
+from paxos.node.cluster.leader_scores import Scores
 from paxos.node.hangs import Hangs
-from paxos.node.last_checkpoints import Closing
-from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
-from paxos.node.shutdown_checksums import ShutdownChecksums
-from paxos.node.survey import Survey
+from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep
-from paxos.system.agreed import FIRST
-from paxos.system.folders import Folders
-from paxos.system.group_table import GroupRow, GroupTable
-from paxos.system.machines import Machines
-from paxos.system.marks import MarkedMachines
-from paxos.system.results import Results
-from paxos.system.skip_list import SkipList
-from paxos.tasks.background import Guard, Shared
-from paxos.tasks.peers import Peers
-from paxos.tasks.runner import Tasks
 
 
 def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms) -> NodeRuntime:

@@ -11,10 +11,10 @@ from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.errors import ConfigError
+from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
-from paxos.network._engine import Engine
-from paxos.network.credentials import Credentials, Expiry, Sources
-from paxos.tasks.runner import Tasks
+from paxos.native.network._engine import Engine
+from paxos.native.network.credentials import Credentials, Expiry, Sources
 
 _DAY: Final = 86_400
 #: Seconds between two reads of the files.

@@ -16,11 +16,11 @@ import msgspec
 from paxos.alarm import text_of_peer
 from paxos.config import Options, address_text, parse_cluster
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown
-from paxos.network._join_request import ask
-from paxos.network.credentials import Sources
+from paxos.group.tasks.completion import nanoseconds
+from paxos.native.network._join_request import ask
+from paxos.native.network.credentials import Sources
+from paxos.native.protocol.signatures import new_signature
 from paxos.node.joining import ANSWER_WITHIN, CONNECT_WITHIN, why_closed
-from paxos.signatures import new_signature
-from paxos.tasks.completion import nanoseconds
 
 EMPTY, FORMING, FORMED, LOST = range(4)
 #: Seconds between two rounds of questions.

@@ -14,10 +14,10 @@ from functools import partial
 from types import FrameType
 from typing import Final
 
-from paxos.cluster.groups import Groups
-from paxos.engine._node_engine import NodeEngine
 from paxos.group.group import Group
-from paxos.tasks.background import Background
+from paxos.group.tasks.background import Background
+from paxos.native.engine._node_engine import NodeEngine
+from paxos.node.cluster.groups import Groups
 
 #: The regular work of a healthy node may pause for this many seconds.
 USUAL_PAUSE: Final = 1.5

@@ -1,6 +1,6 @@
 """The option ``join``: before its engine opens, a node asks any member for a place and for the addresses of the others.
 
-The member adds the node as ``add`` would, see :mod:`paxos.members.join_requests`.
+The member adds the node as ``add`` would, see :mod:`paxos.group.members.join_requests`.
 The node then starts like any added node (rule 63).
 """
 
@@ -20,15 +20,15 @@ import msgspec
 
 from paxos.alarm import text_of_peer
 from paxos.config import Options, address_text, parse_address, reachable_from
-from paxos.engine.known_members import copy_in, newest, owner_of, signature_of
 from paxos.errors import ChangeRefused, ConfigError, StorageError, WrongDirectory
+from paxos.group.members.member_table import Table, member_address
+from paxos.group.tasks.messages import JoinAnswer, decode
 from paxos.kernel import sync_all
-from paxos.log._data_dir import DataDir, sync_directory
 from paxos.logger import logger
-from paxos.members.member_table import Table, member_address
-from paxos.network._join_request import ask
-from paxos.network.credentials import Credentials, Sources
-from paxos.tasks.messages import JoinAnswer, decode
+from paxos.native.engine.known_members import copy_in, newest, owner_of, signature_of
+from paxos.native.log._data_dir import DataDir, sync_directory
+from paxos.native.network._join_request import ask
+from paxos.native.network.credentials import Credentials, Sources
 
 #: Seconds for a connection, and then for the answer. A member closes the connection after 5 s.
 CONNECT_WITHIN: Final = 2.0

@@ -12,15 +12,6 @@ from pathlib import Path
 from typing import Final
 
 from paxos.alarm import Alarm, Alarms
-from paxos.archive.archive_format import Archive
-from paxos.archive.stores import RequestThreads
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.maker import AppliedState, Maker
-from paxos.checkpoints.mirror import refuse_in_child
-from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.checkpoints.same_code import loaded_code
-from paxos.children import open_standard_streams
-from paxos.cluster.kinds import Kinds
 from paxos.config import (
     BOUNDS,
     ArchiveUrl,
@@ -33,20 +24,29 @@ from paxos.config import (
     parse_cluster,
     unprotected,
 )
-from paxos.engine._node_engine import GroupEngine
 from paxos.errors import ConfigError
-from paxos.group.own_thread import WorkerThreads
+from paxos.group.applying.own_thread import WorkerThreads
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.maker import AppliedState, Maker
+from paxos.group.checkpoints.mirror import refuse_in_child
+from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.checkpoints.same_code import loaded_code
+from paxos.group.system.shared_folders import prepare_shared, shared_folders
+from paxos.group.tasks.background import Background, Threads
+from paxos.group.tasks.children import open_standard_streams
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.mounts import check_mount, has_log, misplaced, warn_of_volume
-from paxos.network._engine import Engine
-from paxos.network.credentials import Sources
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.network._engine import Engine
+from paxos.native.network.credentials import Sources
+from paxos.node.archive.archive_format import Archive
+from paxos.node.archive.stores import RequestThreads
 from paxos.node.assemble import assemble
 from paxos.node.certificate_expiry_and_renewal import NodeCertificates
+from paxos.node.cluster.kinds import Kinds
 from paxos.node.joining import Sockets, has_place, joined_addresses, refuse_half_moved
+from paxos.node.mounts import check_mount, has_log, misplaced, warn_of_volume
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
-from paxos.system.shared_folders import prepare_shared, shared_folders
-from paxos.tasks.background import Background, Threads
 
 #: Size of the segment that the largest value of any node needs, in bytes.
 LARGEST_FILE: Final = int(BOUNDS["max_value"].most) + (128 << 10)

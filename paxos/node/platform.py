@@ -7,18 +7,18 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from paxos.archive.archive_format import Archive
-from paxos.archive.store_requests import RunApart
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.maker import AppliedState, Maker
-from paxos.checkpoints.manager import CheckpointManager
-from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.checkpoints.scrub import PAUSE
-from paxos.cluster.seeding import STRIDE
-from paxos.engine._node_engine import GroupEngine, NodeEngine
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.maker import AppliedState, Maker
+from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.checkpoints.scrub import PAUSE
+from paxos.group.system.shared_folders import SharedFolder
+from paxos.group.tasks.background import Background, NodeBackground, Workers
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.system.shared_folders import SharedFolder
-from paxos.tasks.background import Background, NodeBackground, Workers
+from paxos.native.engine._node_engine import GroupEngine, NodeEngine
+from paxos.node.archive.archive_format import Archive
+from paxos.node.archive.store_requests import RunApart
+from paxos.node.cluster.restore_group import STRIDE
 
 
 class NewMaker(Protocol):
@@ -55,7 +55,7 @@ class Platform:
     free_space: Callable[[], int] = lambda: 0
     """Returns the free bytes on the volume of the data directory."""
     obstacles: Callable[[], dict[int, int]] = dict
-    """Returns why nodes that answer have no connection; see :mod:`paxos.network.obstacles`."""
+    """Returns why nodes that answer have no connection; see :mod:`paxos.native.network.obstacles`."""
     shared: Mapping[str, SharedFolder] = field(default_factory=dict)
     """The folders of the option ``share``, by the name of the group."""
     salt: bytes = b""
@@ -74,6 +74,6 @@ class Platform:
     seed_stride: int = STRIDE
     """The judge needs memory for each instance below a seed."""
     whole_after: int | None = None
-    """Fewer bytes between two marks with the system state; see :mod:`paxos.system.marks`."""
+    """Fewer bytes between two marks with the system state; see :mod:`paxos.group.system.marks`."""
     parts: tuple[int, int] | None = None
-    """Smaller sizes for large values; see :class:`paxos.group.large_values.Budget`."""
+    """Smaller sizes for large values; see :class:`paxos.group.calls.large_values.Budget`."""

@@ -13,31 +13,31 @@ from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary, ref
 
-from paxos.archive.archiver import Archiver
-from paxos.checkpoints.scrub import Scrub
-from paxos.cluster.balancing import Balancer
-from paxos.cluster.cluster import Cluster
-from paxos.cluster.groups import SLICE, Groups
-from paxos.cluster.lookups import Lookups
-from paxos.engine.engine_events import Event, ReadAnswer
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, error_repr
-from paxos.group.applier import LEFT_BEHIND
+from paxos.group.applying.applier import LEFT_BEHIND
+from paxos.group.calls.slow import SlowCalls
+from paxos.group.checkpoints.scrub import Scrub
 from paxos.group.group import Group
-from paxos.group.slow import SlowCalls
-from paxos.group.state import node_closed
-from paxos.node.checkpoint_scheduler import CheckpointScheduler
-from paxos.node.comparisons import Comparisons
+from paxos.group.life_cycle.state import node_closed
+from paxos.group.tasks.runner import Tasks
+from paxos.native.engine.engine_events import Event, ReadAnswer
+from paxos.node.archive.archiver import Archiver
+from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
+from paxos.node.checkpoints.last_checkpoints import Closing
+from paxos.node.checkpoints.log_budget import LogBudget
+from paxos.node.checks.comparisons import Comparisons
+from paxos.node.checks.shutdown_checksums import ShutdownChecksums
+from paxos.node.cluster.balancing import Balancer
+from paxos.node.cluster.cluster import Cluster
+from paxos.node.cluster.groups import SLICE, Groups
+from paxos.node.cluster.lookups import Lookups
 from paxos.node.hangs import Hangs
-from paxos.node.last_checkpoints import Closing
-from paxos.node.limits import Limits
-from paxos.node.log_budget import LogBudget
 from paxos.node.platform import Platform
-from paxos.node.shutdown_checksums import ShutdownChecksums
-from paxos.node.state_machine_figures import Reports
-from paxos.node.survey import Survey
+from paxos.node.status.limits import Limits
+from paxos.node.status.state_machine_figures import Reports
+from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep
 from paxos.status import NodeStatus
-from paxos.tasks.runner import Tasks
 
 #: The largest number of values that a single group applies before the event loop can run other tasks.
 VALUES_OF_ONE: Final = 2048

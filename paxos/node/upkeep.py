@@ -8,9 +8,9 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-from paxos.engine._node_engine import NodeEngine
 from paxos.group.group import Group
-from paxos.tasks.background import Background
+from paxos.group.tasks.background import Background
+from paxos.native.engine._node_engine import NodeEngine
 
 #: A node begins upkeep for this many ns in a second. The checks that the other nodes begin cost it up to as much again.
 BUDGET: Final = 10_000_000

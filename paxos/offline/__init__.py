@@ -2,22 +2,22 @@
 cluster that has lost its majority. They never change these directories. They also check and restore backups,
 and show the state and the history of a group."""
 
-from paxos.checkpoints.backup_file import new_file, save_backup
-from paxos.offline.archive_catalog import ArchivedGroup, ArchiveInfo, Period, is_archive, list_archive
-from paxos.offline.archive_reader import group_in_archive
-from paxos.offline.backup_reader import fetched_group, group_in_backup
+from paxos.group.backups.backup_file import new_file, save_backup
+from paxos.native.protocol.signatures import id_of
+from paxos.offline.backups.archive_catalog import ArchivedGroup, ArchiveInfo, Period, is_archive, list_archive
+from paxos.offline.backups.archive_reader import group_in_archive
+from paxos.offline.backups.backup_reader import fetched_group, group_in_backup
+from paxos.offline.backups.restore import restore, verify_backup
+from paxos.offline.backups.restore_group import RestoredGroup, restore_group
 from paxos.offline.history import Entry, history
 from paxos.offline.json_data import DEEPEST, part_of, state_of, to_json
 from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, value_checksum
-from paxos.offline.newcluster import NewCluster, check_place, make_cluster
-from paxos.offline.recover import Recovery
-from paxos.offline.recoverable_values import Electorate, Found, LostGroup, Member, RecoveryReport, Source
+from paxos.offline.recovery.new_cluster import NewCluster, check_place, make_cluster
+from paxos.offline.recovery.recover import Recovery
+from paxos.offline.recovery.recoverable_values import Electorate, Found, LostGroup, Member, RecoveryReport, Source
 from paxos.offline.replay import GroupSource, Replica, StoredGroup, machines_of, replica
-from paxos.offline.restore import restore, verify_backup
-from paxos.offline.seed import RestoredGroup, restore_group
 from paxos.offline.stopped_node import Place, Segment, StoppedNode, System, Write
 from paxos.offline.verify import Checked, Finding, Report, newest_checkpoint, verify
-from paxos.signatures import id_of
 
 __all__ = [
     "DEEPEST",

@@ -21,23 +21,23 @@ from typing import Final, Literal, NamedTuple
 
 from paxos.alarm import text_of_peer
 from paxos.api.node import Node
-from paxos.archive.archive_format import ClusterArchive
-from paxos.archive.stores import Folder
-from paxos.checkpoints.policy import CheckpointPolicy
 from paxos.config import KEY, Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
 from paxos.errors import WHY_LITTLE_ROOM, ConfigError, PaxosError, StorageError
+from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.system.folders import SET_ASIDE
+from paxos.group.system.shared_folders import shared_folders
 from paxos.kernel import clock_is_synchronized
-from paxos.log._segments import LogStore
 from paxos.machine.statemachine import StateMachine
-from paxos.mounts import check_mount, file_system, has_log
-from paxos.network._join_request import ask
-from paxos.network.credentials import CLIENTS, Sources, read_for_clients
+from paxos.native.log._segments import LogStore
+from paxos.native.network._join_request import ask
+from paxos.native.network.credentials import CLIENTS, Sources, read_for_clients
+from paxos.node.archive.archive_format import ClusterArchive
+from paxos.node.archive.stores import Folder
 from paxos.node.certificate_expiry_and_renewal import expires_soon
+from paxos.node.mounts import check_mount, file_system, has_log
 from paxos.node.open_node import archive_beside
-from paxos.node.room_to_grow import largest_states
-from paxos.offline.survivors import QUARANTINE
-from paxos.system.folders import SET_ASIDE
-from paxos.system.shared_folders import shared_folders
+from paxos.node.status.room_to_grow import largest_states
+from paxos.offline.recovery.survivors import QUARANTINE
 
 #: Seconds of each measurement, unless it has its samples earlier. So a node on the same disk hardly notices it.
 SECONDS = 1.0

@@ -5,21 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
-from paxos.codec.class_codec import ClassCodec
-from paxos.codec.errors import Malformed, Unavailable
 from paxos.errors import InvalidValue
-from paxos.machine.commands import Command
-from paxos.machine.methods import parsed_head
-from paxos.machine.statemachine import RESERVED, StateMachine, StateMachineFactory
-from paxos.offline.log_records import value_checksum
-from paxos.offline.moments import Moment, has_reached
-from paxos.offline.replay import GroupSource, machines_of
-from paxos.system.agreed import wall_of
-from paxos.system.answers import Runs
-from paxos.system.callers import NODES, WINDOW
-from paxos.system.deploy.schemas import code_of
-from paxos.system.parts import PartTable
-from paxos.system.records import (
+from paxos.group.system.agreed import wall_of
+from paxos.group.system.answers import Runs
+from paxos.group.system.callers import NODES, WINDOW
+from paxos.group.system.deploy.schemas import code_of
+from paxos.group.system.parts import PartTable
+from paxos.group.system.records import (
     BATCHES,
     CALLS,
     SYSTEM,
@@ -31,7 +23,15 @@ from paxos.system.records import (
     ValuePart,
     decode,
 )
-from paxos.system.skip_list import ValueId
+from paxos.group.system.skip_list import ValueId
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.errors import Malformed, Unavailable
+from paxos.machine.commands import Command
+from paxos.machine.methods import parsed_head
+from paxos.machine.statemachine import RESERVED, StateMachine, StateMachineFactory
+from paxos.offline.log_records import value_checksum
+from paxos.offline.moments import Moment, has_reached
+from paxos.offline.replay import GroupSource, machines_of
 
 #: Returns the name and the arguments of a value for a state machine that takes bytes. None: they are not known.
 Describe = Callable[[StateMachine, bytes], tuple[str, dict[str, object]] | None]

@@ -14,11 +14,11 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, TypeAlias
 
-from paxos.codec._objects import attributes
-from paxos.codec.classes import describe
-from paxos.codec.errors import Unstorable
-from paxos.codec.leaves import leaf_of
 from paxos.errors import ConfigError, listed
+from paxos.machine.codec._objects import attributes
+from paxos.machine.codec.classes import describe
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.declarations import rules_of
 from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import StateMachine

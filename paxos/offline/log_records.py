@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxos.members.member_table import ALPHA, CHANGE, HEAD, ROLES, ROW
-from paxos.protocol._codec import checksum
+from paxos.group.members.member_table import ALPHA, CHANGE, HEAD, ROLES, ROW
+from paxos.native.protocol._codec import checksum
 
 #: The name of each type of record, by its number.
 TYPES: Final = {
@@ -264,7 +264,7 @@ def membership_fields(data: bytes) -> dict[str, Any]:
     }  # fmt: skip
 
 
-# -- encoding, for the logs of a new cluster (see newcluster.py)
+# -- encoding, for the logs of a new cluster (see new_cluster.py)
 
 
 def ballot_bytes(round_: int, node: int = 0) -> bytes:

@@ -6,11 +6,11 @@ from datetime import UTC, datetime, timedelta
 from os import PathLike
 from typing import Final
 
-from paxos.checkpoints.snapshot import position_of
 from paxos.errors import ConfigError, StorageError, group_title
+from paxos.group.checkpoints.snapshot import position_of
+from paxos.group.system.agreed import wall_of
+from paxos.group.system.epochs import epoch_at
 from paxos.offline.replay import GroupSource
-from paxos.system.agreed import wall_of
-from paxos.system.epochs import epoch_at
 
 #: An instance, or a time with a zone. The state before a time ends before the first instance whose timestamp has reached it.
 #: That timestamp does not count if a later one is below the time again: the clocks were ahead, and ``reset_time`` has followed.

@@ -10,16 +10,16 @@ from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 
-from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
-from paxos.checkpoints.snapshot import has_checkpoints
 from paxos.errors import DamagedState, PaxosError, StateMachineFailed, StorageError, UnknownVersion
+from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.snapshot import has_checkpoints
+from paxos.group.system.answers import Runs
+from paxos.group.system.deploy.schemas import code_of
+from paxos.group.system.records import BATCHES, CALLS, SYSTEM, Check, JoinParts, Samples, decode
+from paxos.group.system.results import OtherResults
 from paxos.machine.deploy.nondeterminism import refusal_of
 from paxos.machine.statemachine import RESERVED, StateMachineFactory
 from paxos.offline.replay import GroupSource, Replica, machines_of, raised_at, replica, scratch_files
-from paxos.system.answers import Runs
-from paxos.system.deploy.schemas import code_of
-from paxos.system.records import BATCHES, CALLS, SYSTEM, Check, JoinParts, Samples, decode
-from paxos.system.results import OtherResults
 
 __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
 

@@ -11,10 +11,6 @@ from collections.abc import Collection, Container, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 
-from paxos.calls.excerpt import earliest_state
-from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
-from paxos.checkpoints.chosen import ChosenLog, usable_checkpoints
-from paxos.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
 from paxos.errors import (
     ConfigError,
     DamagedLog,
@@ -25,8 +21,18 @@ from paxos.errors import (
     error_repr,
     group_title,
 )
-from paxos.log._data_dir import DataDir
-from paxos.log._files import Files
+from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
+from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
+from paxos.group.system.agreed import FIRST
+from paxos.group.system.answers import Runs
+from paxos.group.system.deploy.schemas import Schemas, with_leave
+from paxos.group.system.group_table import GroupRow, GroupTable
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import SKIPS, SYSTEM, Check, Tombstone, decode
+from paxos.group.system.results import Results
+from paxos.group.system.skip_list import SkipList
+from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import (
     NoMachine,
@@ -35,16 +41,10 @@ from paxos.machine.statemachine import (
     has_marks,
     make_machines,
 )
+from paxos.native.log._data_dir import DataDir
+from paxos.native.log._python_files import Files
+from paxos.node.backups.excerpt import earliest_state
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
-from paxos.system.agreed import FIRST
-from paxos.system.answers import Runs
-from paxos.system.deploy.schemas import Schemas, with_leave
-from paxos.system.group_table import GroupRow, GroupTable
-from paxos.system.machines import Machines
-from paxos.system.records import SKIPS, SYSTEM, Check, Tombstone, decode
-from paxos.system.results import Results
-from paxos.system.skip_list import SkipList
-from paxos.system.system_machine import SystemMachine
 
 
 class OwnStorage(ConfigError):

@@ -12,16 +12,16 @@ from typing import Any, Final, Self
 
 from typing_extensions import Buffer
 
-from paxos.engine._replay import Replay
 from paxos.errors import ConfigError
-from paxos.log._data_dir import DataDir, StoppedDataDir
-from paxos.log._files import Files
-from paxos.log._recovery import Recovered, recover
-from paxos.node.shutdown_checksums import stored_checksums
+from paxos.group.system.group_table import files_of_group
+from paxos.group.system.records import Check
+from paxos.native.engine._replay import Replay
+from paxos.native.log._data_dir import DataDir, StoppedDataDir
+from paxos.native.log._python_files import Files
+from paxos.native.log._recovery import Recovered, recover
+from paxos.native.protocol._codec import checksum
+from paxos.node.checks.shutdown_checksums import stored_checksums
 from paxos.offline.log_records import Record, formation_fields, incarnation_text, membership_fields
-from paxos.protocol._codec import checksum
-from paxos.system.group_table import files_of_group
-from paxos.system.records import Check
 
 #: Function that shows progress. Its arguments are the name of the present step, how much of this step is done, and the
 #: total (for example in bytes or in records).

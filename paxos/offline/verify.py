@@ -9,22 +9,22 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from paxos.checkpoints.checkpoint import SUSPECT, CheckpointStore
-from paxos.checkpoints.files import DATA, MANIFEST, PieceFile, file_name, found, parse_name
-from paxos.checkpoints.manifest import Manifest
-from paxos.checkpoints.unapplied import FILE, reach, unapplied_in
-from paxos.engine.known_members import COPY, Others, others_of
 from paxos.errors import DamagedCheckpoint, DamagedLog
-from paxos.log._data_dir import DataDir, segment_number
-from paxos.log._files import Files
-from paxos.log._recovery import recover
+from paxos.group.checkpoints.checkpoint import SUSPECT, CheckpointStore
+from paxos.group.checkpoints.files import DATA, MANIFEST, PieceFile, file_name, found, parse_name
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checkpoints.unapplied import FILE, reach, unapplied_in
+from paxos.group.system.deploy.schemas import FILE as SCHEMAS
+from paxos.group.system.folders import SET_ASIDE
+from paxos.group.system.group_table import group_of_file
+from paxos.native.engine.known_members import COPY, Others, others_of
+from paxos.native.log._data_dir import DataDir, segment_number
+from paxos.native.log._python_files import Files
+from paxos.native.log._recovery import recover
 from paxos.offline.log_records import Record
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
-from paxos.system.deploy.schemas import FILE as SCHEMAS
-from paxos.system.folders import SET_ASIDE
-from paxos.system.group_table import group_of_file
 
-#: Rows of the table in log/_recovery.pyx that mean no damage if recovery gets a single segment. They only show that the
+#: Rows of the table in native/log/_recovery.pyx that mean no damage if recovery gets a single segment. They only show that the
 #: rest of the log is missing.
 ENDED, OLDEST_MISSING = 7, 5
 _OFFSET: Final = re.compile(r"^(?P<name>\S+?)(?:, offset (?P<offset>\d+))?: (?P<why>.*)", re.DOTALL)

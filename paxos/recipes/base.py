@@ -11,7 +11,7 @@ from typing import Any, Final, Self
 from typing_extensions import override
 
 from paxos import ConfigError, InvalidValue, Replicated, query
-from paxos.hints import annotated_names, choices_of
+from paxos.machine.codec.hints import annotated_names, choices_of
 
 #: Private names that several bases of a class may have.
 _SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_set_up", "_upgrade_items"})
@@ -33,7 +33,7 @@ class Recipe(Replicated):
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         _check_names(cls)
-        # These go on while the timer of the whole class pauses after an exception; see system/timers.py.
+        # These go on while the timer of the whole class pauses after an exception; see group/system/timers.py.
         cls._paxos_timers = tuple(_recipes(cls, "wake_at"))  # type: ignore[attr-defined]
         if len(cls.__bases__) > 1 or {"wake_at", "wake"} & vars(cls).keys():
             _share_timer(cls)

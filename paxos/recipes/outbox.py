@@ -34,7 +34,7 @@ from paxos import (
     VersionRefused,
     command,
 )
-from paxos.hints import choices_of
+from paxos.machine.codec.hints import choices_of
 from paxos.recipes.base import named_classes
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
 from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady

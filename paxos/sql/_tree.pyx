@@ -6,7 +6,7 @@ Level 0 has the pages. A change copies the path to the root, so no slot of an ea
 import os
 from time import thread_time
 
-from paxos._kernel import find_lock
+from paxos.native._kernel import find_lock
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.errno cimport EINTR, ENOMEM, errno
@@ -16,8 +16,8 @@ from libc.string cimport memchr, memcpy, memset
 from posix.fcntl cimport F_RDLCK, F_UNLCK
 from posix.unistd cimport pread, pwrite
 
-from paxos._kernel cimport lock_range
-from paxos.protocol._codec cimport crc32c
+from paxos.native._kernel cimport lock_range
+from paxos.native.protocol._codec cimport crc32c
 
 cdef extern from *:
     """

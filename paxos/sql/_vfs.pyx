@@ -28,8 +28,8 @@ from posix.strings cimport strcasecmp
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 from posix.unistd cimport pread, usleep
 
-from paxos._kernel cimport boottime
-from paxos.protocol._codec cimport crc32c
+from paxos.native._kernel cimport boottime
+from paxos.native.protocol._codec cimport crc32c
 from paxos.sql._sqlite cimport (
     BUSY, CANTOPEN, CORRUPT, FCNTL_COMMIT_PHASETWO, FCNTL_MMAP_SIZE, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC, FULL,
     IOCAP_POWERSAFE_OVERWRITE, IOERR, IOERR_SHORT_READ, LOCK_NONE, LOCK_RESERVED, LOCK_SHARED, MUTEX_STATIC_MAIN,

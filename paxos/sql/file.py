@@ -20,7 +20,7 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 from paxos.errors import AccessDenied, NotAvailable, PaxosError, UnknownGroup
 from paxos.kernel import clock_name
-from paxos.rpc.missing_rights import obstacle_to_socket
+from paxos.remote.rpc.missing_rights import obstacle_to_socket
 from paxos.sql._tree import Trees
 from paxos.sql._vfs import Gate, Pages, describe
 from paxos.sql.commit_chain import Chain

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from paxos.rpc.addresses import parse_endpoint
+from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.sql.connection import uri
 
 if TYPE_CHECKING:

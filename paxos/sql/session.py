@@ -22,7 +22,7 @@ import msgspec
 import paxos
 from paxos.errors import WHY_LITTLE_ROOM, ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
 from paxos.kernel import boot_name, has_greenlets
-from paxos.rpc.missing_rights import SHARE, missing_right
+from paxos.remote.rpc.missing_rights import SHARE, missing_right
 from paxos.sql.commit_chain import Chain
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted, reason

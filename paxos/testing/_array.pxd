@@ -2,7 +2,7 @@
 """Arrays of the simulator. An array has room for 16 items, or for the next power of two."""
 from libc.stdint cimport uint8_t
 from libc.string cimport memset
-from paxos.protocol._types cimport xrealloc
+from paxos.native.protocol._types cimport xrealloc
 
 cdef inline void *array_reach(void *items, size_t *count, size_t index, size_t each) noexcept nogil:
     """Makes an array long enough for the item at ``index``, and returns the array. New items contain zeros.

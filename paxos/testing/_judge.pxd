@@ -5,8 +5,8 @@ Each group has its own judge. Unless a function says otherwise, its argument `j`
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
-from paxos.engine._state cimport Host
-from paxos.protocol._types cimport Ballot, Frame, Value
+from paxos.native.engine._state cimport Host
+from paxos.native.protocol._types cimport Ballot, Frame, Value
 
 cdef enum:
     RETAINED = 4                        # number of acceptances that the judge remembers for each instance and node

@@ -41,13 +41,13 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset
 
-from paxos.protocol._codec cimport crc32c
-from paxos.log._log cimport LOG_END, RECORD_HEAD, log_aligned
-from paxos.protocol._membership cimport membership_read
-from paxos.engine._state cimport Group, group_of
-from paxos.protocol._formation cimport STATE_FORMED
-from paxos.protocol._replica cimport Replica, Slot, slot_of
-from paxos.protocol._types cimport (
+from paxos.native.protocol._codec cimport crc32c
+from paxos.native.log._log_format cimport LOG_END, RECORD_HEAD, log_aligned
+from paxos.native.protocol._membership cimport membership_read
+from paxos.native.engine._state cimport Group, group_of
+from paxos.native.protocol._formation cimport STATE_FORMED
+from paxos.native.protocol._replica cimport Replica, Slot, slot_of
+from paxos.native.protocol._types cimport (
     ALPHA, Accept, Accepted, BLOCK, Ballot, Change, Dropped, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORMED,
     FRAME_HEARTBEAT, FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PROMISE,
     FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_WELCOME, Form, Frame, Heartbeat, Hello, MEMBER_VOTER, Leadership,
@@ -690,7 +690,7 @@ cdef void lost(Judge *j, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexc
 
 cdef void judge_installed(Judge *j, uint32_t index, uint64_t instance, uint32_t chain) noexcept nogil:
     if j.group and instance > j.chosen_count and chain == 0x5EED5EED:
-        # The first node installs a seed (rule 73). The numbers are those of cluster/seeding.py.
+        # The first node installs a seed (rule 73). The numbers are those of node/cluster/restore_group.py.
         j.chosen = <Chosen *>array_reach(j.chosen, &j.chosen_count, instance - 1, sizeof(Chosen))
         j.chosen[instance - 1].chain = chain
         j.chosen[instance - 1].reign.version = instance

@@ -1,7 +1,7 @@
 # cython: language_level=3
 """The simulated world and its nodes as Python objects."""
 from libc.stdint cimport uint64_t
-from paxos.engine._node_engine cimport NodeEngine
+from paxos.native.engine._node_engine cimport NodeEngine
 from paxos.testing._world cimport SimNode, World as CWorld
 
 cdef class World:

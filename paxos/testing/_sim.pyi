@@ -6,7 +6,7 @@ All calls must come from one thread. ``close()`` frees the world.
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import final
 
-from paxos.engine._node_engine import NodeEngine
+from paxos.native.engine._node_engine import NodeEngine
 from paxos.testing._simdisk import SimDataDir
 
 __test__: dict[str, str]

@@ -5,18 +5,18 @@ from libc.stdint cimport UINT32_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uin
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
-from paxos.protocol._codec cimport crc32c
-from paxos.engine._queues cimport queues_free, queues_init, queues_stop
-from paxos.engine._init_request cimport INIT_ANSWER, init_asked
-from paxos.engine._old_copies cimport copies_answer, copies_hello
-from paxos.protocol._formation cimport Formation, HELLO_FRAME, REFUSE_NONE, STATE_FORMED, formation_answered
-from paxos.engine._node_engine cimport NodeEngine
-from paxos.protocol._membership cimport membership_alone, membership_index, votes
-from paxos.protocol._replica cimport Replica
-from paxos.log._store cimport store_length
-from paxos.engine._state cimport Host
-from paxos.protocol._starts cimport starts_find
-from paxos.protocol._types cimport FRAME_MAGIC, Forward, Frame, Hello, NOWHERE, Start, WIRE_VERSION, bit, xzalloc
+from paxos.native.protocol._codec cimport crc32c
+from paxos.native.engine._queues cimport queues_free, queues_init, queues_stop
+from paxos.native.engine._init_request cimport INIT_ANSWER, init_asked
+from paxos.native.engine._old_copies cimport copies_answer, copies_hello
+from paxos.native.protocol._formation cimport Formation, HELLO_FRAME, REFUSE_NONE, STATE_FORMED, formation_answered
+from paxos.native.engine._node_engine cimport NodeEngine
+from paxos.native.protocol._membership cimport membership_alone, membership_index, votes
+from paxos.native.protocol._replica cimport Replica
+from paxos.native.log._log_writer cimport store_length
+from paxos.native.engine._state cimport Host
+from paxos.native.protocol._starts cimport starts_find
+from paxos.native.protocol._types cimport FRAME_MAGIC, Forward, Frame, Hello, NOWHERE, Start, WIRE_VERSION, bit, xzalloc
 from paxos.testing._judge cimport Ledger, judge_acknowledged, judge_lost, judge_of
 from paxos.testing._random cimport random_between, random_next
 from paxos.testing._simdisk cimport (

@@ -1,8 +1,8 @@
 # cython: language_level=3
 """A disk in memory that can lose unsynced data, and the data directory on this disk."""
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from paxos.log._disk cimport Disk
-from paxos.log._data_dir cimport DataDir
+from paxos.native.log._disk cimport Disk
+from paxos.native.log._data_dir cimport DataDir
 
 cdef enum:
     SECTOR = 512                    # a disk writes each sector completely or not at all

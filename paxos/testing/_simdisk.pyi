@@ -2,7 +2,7 @@
 
 from typing_extensions import disjoint_base
 
-from paxos.log._data_dir import DataDir
+from paxos.native.log._data_dir import DataDir
 
 __test__: dict[str, str]
 

@@ -17,9 +17,9 @@ from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset, strcmp, strncpy
 
-from paxos.log._disk cimport DISK_CREATE, DISK_DIRECT, DISK_NEW, Disk
-from paxos.log._files cimport files_on
-from paxos.protocol._types cimport xalloc, xrealloc, xzalloc
+from paxos.native.log._disk cimport DISK_CREATE, DISK_DIRECT, DISK_NEW, Disk
+from paxos.native.log._python_files cimport files_on
+from paxos.native.protocol._types cimport xalloc, xrealloc, xzalloc
 from paxos.testing._array cimport array_reach
 from paxos.testing._random cimport random_between, random_chance, random_next
 

@@ -1,9 +1,9 @@
 # cython: language_level=3
 """One direction of a simulated link, with the connection that it carries. Times are those of the world, in ns."""
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from paxos.network._outqueue cimport OutQueue
-from paxos.network._pieces cimport Transfer
-from paxos.protocol._types cimport Frame
+from paxos.native.network._outqueue cimport OutQueue
+from paxos.native.network._pieces cimport Transfer
+from paxos.native.protocol._types cimport Frame
 
 cdef struct Wire:
     int64_t delay                   # half of the round trip

@@ -4,18 +4,18 @@
 A lost packet delays its frame and all frames behind it. The model has no congestion control, and no headers of packets.
 """
 from libc.string cimport memcpy
-from paxos.network._outqueue cimport out_consume, out_deadline, out_drop, out_fill, out_iovecs, out_open, out_ready
-from paxos.network._pieces cimport TRANSFER_WHOLE, piece_lane, transfer_free, transfer_take
-from paxos.network._sockets cimport iovec
-from paxos.protocol._links cimport LinkState
-from paxos.protocol._types cimport xalloc
+from paxos.native.network._outqueue cimport out_consume, out_deadline, out_drop, out_fill, out_iovecs, out_open, out_ready
+from paxos.native.network._pieces cimport TRANSFER_WHOLE, piece_lane, transfer_free, transfer_take
+from paxos.native.network._sockets cimport iovec
+from paxos.native.protocol._links cimport LinkState
+from paxos.native.protocol._types cimport xalloc
 from paxos.testing._random cimport random_chance
 
 cdef enum:
     SECOND = 1000000000
     PACKET = 1448                   # bytes
     RETRANSMIT = 200000000          # Linux sends a lost packet again after a round trip and so many ns
-    UNSENT = 131072                 # these two are the options of real sockets; see network/_conn
+    UNSENT = 131072                 # these two are the options of real sockets; see native/network/_conn
     UNACKNOWLEDGED = 5
 
 

@@ -4,7 +4,7 @@
 The whole world runs in one thread. Every random choice follows from one seed.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from paxos.engine._state cimport Host
+from paxos.native.engine._state cimport Host
 from paxos.testing._judge cimport Judge
 from paxos.testing._simdisk cimport SimDisk
 from paxos.testing._wires cimport Wire

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Runs the rounds of real nodes (paxos.engine._round) with simulated events.
+"""Runs the rounds of real nodes (paxos.native.engine._round) with simulated events.
 
 A node does one round at a time. In a round, the node handles the frames that have arrived and the timers that are due.
 If the round has logged records, the node then writes them to its simulated disk. Like a real node, it handles no frames
@@ -15,27 +15,27 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, strtoull
 from libc.string cimport memcpy, memset, strstr
 
-from paxos.protocol._codec cimport FRAME_OK, crc32c, frame_check
-from paxos.engine._queues cimport GroupQueue, Status, queues_group, queues_sleep, queues_wanted
-from paxos.protocol._formation cimport (
+from paxos.native.protocol._codec cimport FRAME_OK, crc32c, frame_check
+from paxos.native.engine._queues cimport GroupQueue, Status, queues_group, queues_sleep, queues_wanted
+from paxos.native.protocol._formation cimport (
     HELLO_FRAME, HELLO_NEWER, MEMBERS_FRAME, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_OLD_COPY, formation_answered,
     formation_hello, formation_members,
 )
-from paxos.engine._busy cimport busy_wake
-from paxos.engine._member_gossip cimport members_told
-from paxos.engine._old_copies cimport copies_answer
-from paxos.network._outqueue cimport OutQueue, out_drop, out_heard, out_init, out_push, out_reset
-from paxos.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE
-from paxos.protocol._membership cimport membership_has, membership_index
-from paxos.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, Replica
-from paxos.protocol._sleep cimport sleep_end
-from paxos.engine._round cimport (
+from paxos.native.engine._busy cimport busy_wake
+from paxos.native.engine._member_gossip cimport members_told
+from paxos.native.engine._old_copies cimport copies_answer
+from paxos.native.network._outqueue cimport OutQueue, out_drop, out_heard, out_init, out_push, out_reset
+from paxos.native.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE
+from paxos.native.protocol._membership cimport membership_has, membership_index
+from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, Replica
+from paxos.native.protocol._sleep cimport sleep_end
+from paxos.native.engine._round cimport (
     ROUND_NO_GROUP, ROUND_TAKEN, round_begin, round_deadline, round_end, round_frame, round_hello, round_peer,
     round_start, round_steps, round_write, round_writes,
 )
-from paxos.log._segment_pool cimport POOL_RETRY, SegmentPool, pool_full, pool_make, pool_wanted
-from paxos.engine._state cimport Group, Host, group_of
-from paxos.protocol._types cimport (
+from paxos.native.log._segment_pool cimport POOL_RETRY, SegmentPool, pool_full, pool_make, pool_wanted
+from paxos.native.engine._state cimport Group, Host, group_of
+from paxos.native.protocol._types cimport (
     EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, Effect, FRAME_HELLO, FRAME_MAGIC,
     FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_TRANSFER, Frame, Hello,
     Membership, NOWHERE, Prepare, PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,

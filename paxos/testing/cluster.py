@@ -19,19 +19,18 @@ from typing import Any, Final, TypeAlias, cast
 from weakref import WeakValueDictionary
 
 from paxos.alarm import Alarm, Alarms
-from paxos.archive.archive_format import Archive
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.maker import AppliedState
-from paxos.checkpoints.manager import CheckpointManager
-from paxos.checkpoints.manifest import Manifest
-from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.cluster.groups import Groups
-from paxos.cluster.kinds import Kinds
 from paxos.config import MAX_MEMBERS, ArchiveUrl, Options, Tuning
-from paxos.engine._node_engine import GroupEngine
-from paxos.engine.engine_status import EngineStatus
 from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.maker import AppliedState
+from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.group import Group
+from paxos.group.members.known_leader import Leader
+from paxos.group.system.group_table import GroupRow
+from paxos.group.tasks.background import Background
+from paxos.group.tasks.completion import Completion
 from paxos.machine.outcomes import compared
 from paxos.machine.replicated import begin_snapshot, storing
 from paxos.machine.statemachine import (
@@ -43,13 +42,14 @@ from paxos.machine.statemachine import (
     StateMachineFactory,
     has_snapshot,
 )
-from paxos.members.known_leader import Leader
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine.engine_status import EngineStatus
+from paxos.node.archive.archive_format import Archive
 from paxos.node.assemble import assemble
+from paxos.node.cluster.groups import Groups
+from paxos.node.cluster.kinds import Kinds
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
-from paxos.system.group_table import GroupRow
-from paxos.tasks.background import Background
-from paxos.tasks.completion import Completion
 from paxos.testing._sim import SimEngine, Violation, World
 from paxos.testing.half_done import HalfDone
 from paxos.testing.simarchive import REQUEST_TAKES, SimStore

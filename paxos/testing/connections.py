@@ -19,8 +19,8 @@ from typing import Any, Final, cast
 from paxos.api.client import Client, connect
 from paxos.api.node import Node, server_of
 from paxos.errors import PaxosError
-from paxos.server.endpoint import Endpoint, ServeGate
-from paxos.server.server import Server
+from paxos.remote.server.endpoint import Endpoint, ServeGate
+from paxos.remote.server.server import Server
 from paxos.testing.cluster import Violation
 from paxos.testing.loop import SimLoop
 from paxos.testing.simlinks import Link

@@ -6,7 +6,7 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from paxos.protocol._codec import checksum
+from paxos.native.protocol._codec import checksum
 from paxos.testing._simdisk import SimDataDir
 
 #: The size of a segment's header.

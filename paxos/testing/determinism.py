@@ -23,8 +23,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
-from paxos.children import RUN_MODULE, environment
 from paxos.errors import ConfigError, StateMachineFailed, error_parts
+from paxos.group.tasks.children import RUN_MODULE, environment
 from paxos.machine.commands import Command
 from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import StateMachine, has_marks, has_snapshot

@@ -6,9 +6,9 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, TypeAlias
 
-from paxos.codec._checksum import Walk
-from paxos.codec._objects import attributes
-from paxos.codec.classes import FIELDS_SET, describe
+from paxos.machine.codec._checksum import Walk
+from paxos.machine.codec._objects import attributes
+from paxos.machine.codec.classes import FIELDS_SET, describe
 from paxos.machine.commands import Command
 from paxos.machine.outcomes import is_exception
 from paxos.machine.replicated import Replicated, serving

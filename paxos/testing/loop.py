@@ -19,7 +19,7 @@ from concurrent.futures import Executor
 from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
 
 from paxos.errors import PaxosError
-from paxos.tasks.completion import complete_with
+from paxos.group.tasks.completion import complete_with
 from paxos.testing._sim import World
 
 T = TypeVar("T")

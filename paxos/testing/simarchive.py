@@ -14,7 +14,7 @@ REQUEST_TAKES: Final = (0.1, 0.02, 0.1, 0.3, 0.002)
 
 
 class SimStore:
-    """The way of one node to the ``objects``; see :class:`paxos.archive.stores.Store`."""
+    """The way of one node to the ``objects``; see :class:`paxos.node.archive.stores.Store`."""
 
     place, parallel = "simulated", 1
 

@@ -9,15 +9,15 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
 
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.maker import AppliedState, Made, Maker
-from paxos.checkpoints.manifest import Manifest
-from paxos.checkpoints.snapshot import Cut, Writing
 from paxos.config import Options
-from paxos.engine._node_engine import GroupEngine
 from paxos.errors import CheckpointFailed
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.maker import AppliedState, Made, Maker
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checkpoints.snapshot import Cut, Writing
+from paxos.group.tasks.background import Background
 from paxos.machine.statemachine import has_marks
-from paxos.tasks.background import Background
+from paxos.native.engine._node_engine import GroupEngine
 from paxos.testing._sim import SimEngine, World
 
 SECOND: Final = 1_000_000_000

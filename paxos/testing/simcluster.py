@@ -23,9 +23,6 @@ from unittest.mock import patch
 from paxos.alarm import Alarm
 from paxos.api.client import Client
 from paxos.api.node import Node, end_killed
-from paxos.archive.archive_format import Archive
-from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.cluster.kinds import Kinds
 from paxos.config import NodeOptions, Options, Tuning, engine_options
 from paxos.errors import (
     ConfigError,
@@ -40,11 +37,14 @@ from paxos.errors import (
     UnknownGroup,
     error_repr,
 )
+from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.machine.commands import Command
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.machine.inspection import known_versions
 from paxos.machine.replicated import Replicated, serving, wake
 from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines
+from paxos.node.archive.archive_format import Archive
+from paxos.node.cluster.kinds import Kinds
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machines, Replica, Violation, quiet
 from paxos.testing.connections import Connections
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw
@@ -368,7 +368,7 @@ class SimCluster:
         state = random.getstate()
         random.setstate(self._global_random)
         try:
-            with quiet(), patch("paxos.system.timers.wake", self._wake):  # a node wakes the bare state machine
+            with quiet(), patch("paxos.group.system.timers.wake", self._wake):  # a node wakes the bare state machine
                 yield
         finally:
             self._global_random = random.getstate()

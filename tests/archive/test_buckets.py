@@ -20,10 +20,11 @@ import paxos
 from archives import Notes, notes_in
 from buckets import HIDDEN, Proxy, s3_server
 from nodes import Cluster, archived, book, run, until
-from paxos.archive import stores
-from paxos.archive.stores import Bucket
 from paxos.errors import ConfigError, StorageError
-from paxos.offline import list_archive, restore
+from paxos.node.archive import stores
+from paxos.node.archive.stores import Bucket
+from paxos.offline import list_archive
+from paxos.offline.backups import restore
 from process_cluster import DEADLINE
 from worker import Worker
 

@@ -14,10 +14,10 @@ from campaign.callback import Callback
 from campaign.runner import Outcome, Plan, run
 from campaign.workload import Registers
 from marks import nightly, proofs
-from paxos.archive.archiver import Archiver
+from paxos.group.system.records import Tombstone
+from paxos.node.archive.archiver import Archiver
 from paxos.offline import group_in_archive
-from paxos.offline.seed import GroupRestore
-from paxos.system.records import Tombstone
+from paxos.offline.backups.restore_group import GroupRestore
 
 
 @pytest.mark.parametrize(

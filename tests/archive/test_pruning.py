@@ -6,7 +6,7 @@ import pytest
 
 import paxos
 from archives import Archiving, notes_in, scene
-from paxos.offline.archive_catalog import Catalog
+from paxos.offline.backups.archive_catalog import Catalog
 from paxos.offline.stopped_node import silent
 
 WINDOW = 28

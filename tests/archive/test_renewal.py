@@ -7,10 +7,11 @@ from pathlib import Path
 import pytest
 
 from archives import Archiving, notes_in, scene
-from paxos.archive.archive_format import Run, Saved
-from paxos.archive.backlog import Coverage
-from paxos.group.checks import Checks
-from paxos.offline import list_archive, restore
+from paxos.group.checks.checksum_vote import Checks
+from paxos.node.archive.archive_format import Run, Saved
+from paxos.node.archive.backlog import Coverage
+from paxos.offline import list_archive
+from paxos.offline.backups import restore
 
 WINDOW, DAY = 28, 86400
 

@@ -14,15 +14,16 @@ import pytest
 
 from archives import Notes, notes_in
 from nodes import Cluster, archived
-from paxos.archive import archive_format
-from paxos.archive.archive_format import GONE, Archive, ClusterArchive, Date, Index, Notice, Run, Volume
-from paxos.archive.pruning import prune
-from paxos.archive.stores import Folder
-from paxos.checkpoints import backup_file
-from paxos.checkpoints.backup_format import Framer
 from paxos.config import ArchiveUrl
 from paxos.errors import ConfigError, DamagedBackup, StorageError
-from paxos.offline import list_archive, restore
+from paxos.group.backups import backup_file
+from paxos.group.backups.backup_format import Framer
+from paxos.node.archive import archive_format
+from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive, Date, Index, Notice, Run, Volume
+from paxos.node.archive.pruning import prune
+from paxos.node.archive.stores import Folder
+from paxos.offline import list_archive
+from paxos.offline.backups import restore
 
 ID = "0123456789abcdef"
 

@@ -13,14 +13,15 @@ from typing_extensions import override
 import paxos
 from archives import Archiving, Notes, notes_in, scene
 from campaign.brought_back import call
-from paxos.archive import checkpoint_uploads
-from paxos.archive.archive_format import ClusterArchive, Date, Saved
 from paxos.errors import StorageError
-from paxos.offline import StoppedNode, StoredGroup, group_in_archive, restore
+from paxos.group.system.deploy.schemas import Schemas
+from paxos.node.archive import checkpoint_uploads
+from paxos.node.archive.archive_format import ClusterArchive, Date, Saved
+from paxos.offline import StoppedNode, StoredGroup, group_in_archive
+from paxos.offline.backups import restore
+from paxos.offline.backups.restore_group import GroupRestore
 from paxos.offline.moments import cut, time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
-from paxos.offline.seed import GroupRestore
-from paxos.system.deploy.schemas import Schemas
 
 
 def objects_of(sim: Archiving) -> ClusterArchive:

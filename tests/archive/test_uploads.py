@@ -12,13 +12,14 @@ from typing_extensions import override
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
-from paxos.archive import archiver, checkpoint_uploads
-from paxos.archive.archive_format import Archive, Span
-from paxos.archive.uploaders import Uploaders
-from paxos.group.checks import Checks
+from paxos.group.checks.checksum_vote import Checks
+from paxos.group.system.results import Results
 from paxos.machine import samples
-from paxos.offline import list_archive, restore
-from paxos.system.results import Results
+from paxos.node.archive import archiver, checkpoint_uploads
+from paxos.node.archive.archive_format import Archive, Span
+from paxos.node.archive.uploaders import Uploaders
+from paxos.offline import list_archive
+from paxos.offline.backups import restore
 from paxos.testing.simarchive import SimStore
 
 SMALL_LOG = {"log_budget": 1 << 20, "tuning": paxos.Tuning(segment_bytes=1 << 16)}
@@ -422,7 +423,7 @@ async def test_a_state_that_has_no_more_samples_is_uploaded(sim: Archiving, monk
 async def test_a_group_whose_max_value_has_no_room_for_checks_is_uploaded(
     sim: Archiving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.group.checks.OVERHEAD", 1 << 30)
+    monkeypatch.setattr("paxos.group.checks.checksum_vote.OVERHEAD", 1 << 30)
     assert await _write_until_a_checkpoint(sim)
 
 

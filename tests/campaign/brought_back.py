@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from campaign.ledgers import AnyLedger
 from paxos import Client, NotAvailable, PaxosError, UnknownGroup
-from paxos.client.admin_calls import ask
-from paxos.client.link import Target
 from paxos.offline import GroupSource
-from paxos.offline.backup_reader import _Copy
-from paxos.offline.seed import GroupRestore
+from paxos.offline.backups.backup_reader import _Copy
+from paxos.offline.backups.restore_group import GroupRestore
 from paxos.offline.stopped_node import silent
-from paxos.rpc.verbs import VERBS
+from paxos.remote.client.admin_calls import ask
+from paxos.remote.client.link import Target
+from paxos.remote.rpc.verbs import VERBS
 from paxos.testing import SimCluster
 from paxos.testing.cluster import Violation
 

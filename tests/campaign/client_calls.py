@@ -23,10 +23,10 @@ from campaign.callers import FIRST, MAX_VALUE, PART, Caller, Callers, CallersClu
 from campaign.member_changes import ASKED_FOR
 from paxos import Tuning
 from paxos.errors import Applied, Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused
+from paxos.group.system.answers import MAX_RESULT
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
-from paxos.system.answers import MAX_RESULT
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
@@ -206,7 +206,7 @@ def judge(notes: Notes, entries: Sequence[int]) -> None:
 
 def few_places(few: bool) -> AbstractContextManager[object]:
     """Gives all groups tiny tables of callers, so that one attempt of a batch is refused and another one is applied."""
-    return patch.multiple("paxos.system.callers", MOST_CALLERS=5, MOST_BATCHES=6) if few else nullcontext()
+    return patch.multiple("paxos.group.system.callers", MOST_CALLERS=5, MOST_BATCHES=6) if few else nullcontext()
 
 
 class ClientsCluster(CallersCluster):

@@ -14,12 +14,12 @@ from typing import Any
 
 from campaign.callback import Callback
 from campaign.workload import Client, Workload
-from paxos.calls.keyed import abandon, execute
 from paxos.errors import Fenced, KeyReused, PaxosError, ResultNotKept
 from paxos.group.group import Group
-from paxos.system.outcome import Outcome, required_key
-from paxos.system.records import SYSTEM
-from paxos.system.system_machine import SystemMachine
+from paxos.group.system.outcome import Outcome, required_key
+from paxos.group.system.records import SYSTEM
+from paxos.group.system.system_machine import SystemMachine
+from paxos.node.calls.keyed import abandon, execute
 from paxos.testing.cluster import MS, Replica, Violation
 
 __all__ = ["KeyClient", "judge_tables"]

@@ -11,7 +11,7 @@ from typing_extensions import override
 
 from campaign.poisoned_values import Poisoned
 from campaign.stumbling_calls import Stumble
-from paxos.codec.classes import Transient
+from paxos.machine.codec.classes import Transient
 from paxos.machine.commands import command, query
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.machine.replicated import Replicated

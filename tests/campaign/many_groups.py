@@ -22,7 +22,7 @@ from campaign.workload import LARGEST_BURST, Probe, Workload
 from paxos.config import Tuning
 from paxos.errors import PaxosError, Refused
 from paxos.group.group import Group
-from paxos.system.group_table import GroupRow
+from paxos.group.system.group_table import GroupRow
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
 from paxos.testing.faults import Faults
 

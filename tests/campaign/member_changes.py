@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from campaign.callback import Callback
 from paxos.errors import PaxosError
-from paxos.members.member_table import (
+from paxos.group.members.member_table import (
     HEAD,
     LEARNER,
     LEAVING,

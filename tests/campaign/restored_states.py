@@ -12,11 +12,11 @@ from campaign.poisoned_values import Poisoned
 from campaign.sql_writers import SimDatabase
 from campaign.workload import Registers
 from paxos.errors import StateMachineFailed
+from paxos.group.system.machines import Machines
 from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import StateMachine
-from paxos.offline.archive_reader import ArchiveSource
+from paxos.offline.backups.archive_reader import ArchiveSource
 from paxos.offline.replay import replica
-from paxos.system.machines import Machines
 from paxos.testing.cluster import Cluster, Violation
 
 __all__ = ["RestoredRegisters", "judge_state", "length_of"]

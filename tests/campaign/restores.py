@@ -27,11 +27,11 @@ from campaign.deployments import Version
 from campaign.ledgers import AnyLedger, Entry
 from campaign.procedures import SlowOperator
 from campaign.service import FIRST, Answers, Service, ServiceCluster
-from paxos.calls.backup_stream import BackupStream
 from paxos.errors import PaxosError, RecoveryRefused
+from paxos.node.backups.backup_stream import BackupStream
 from paxos.offline import group_in_archive, list_archive
+from paxos.offline.backups.restore import restore
 from paxos.offline.moments import Moment
-from paxos.offline.restore import restore
 from paxos.testing.cluster import SECOND, Disk, Replica, Violation
 from paxos.testing.faults import GROUPS
 

@@ -51,13 +51,13 @@ from campaign.traffic import Meter, judge_burst
 from campaign.workload import Probe, Registers, Workload, machine_for
 from paxos import Tuning
 from paxos.alarm import Alarm
-from paxos.checkpoints.manager import MAKE_AGAIN
-from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.checkpoints.progress import HANGS
 from paxos.config import Options
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
+from paxos.group.checkpoints.manager import MAKE_AGAIN
+from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.checkpoints.progress import HANGS
 from paxos.group.leader_calls import hand_over
-from paxos.log._recovery import recover
+from paxos.native.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation, quiet
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw, fewest
 from paxos.testing.simlinks import Links

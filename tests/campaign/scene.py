@@ -10,7 +10,7 @@ from campaign.callers import SERVED_WITHIN, Caller, Callers
 from campaign.sites import round_trips
 from paxos.api.group import Group
 from paxos.errors import DiskFull, EventsLost, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, UnknownGroup
-from paxos.tasks.cursors import parse_cursor
+from paxos.group.events.cursors import parse_cursor
 from paxos.testing.cluster import Violation
 
 __all__ = ["KIND", "NEVER", "NOTICED_WITHIN", "PASSING", "Scene"]

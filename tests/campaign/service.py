@@ -56,9 +56,9 @@ from paxos.errors import (
     UnknownVersion,
     VersionRefused,
 )
+from paxos.group.system.outcome import Outcome
 from paxos.machine.commands import Query
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.system.outcome import Outcome
 from paxos.testing.cluster import EPOCH, SECOND, Disk, Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simcluster import SimCluster

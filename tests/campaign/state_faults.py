@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from paxos.system.folders import SET_ASIDE
-from paxos.system.marks import NEVER_COMPARED, REPAIRS
+from paxos.group.system.folders import SET_ASIDE
+from paxos.group.system.marks import NEVER_COMPARED, REPAIRS
 from paxos.testing.cluster import Replica, Violation
 from paxos.testing.faults import GROUPS
 from paxos.testing.simcluster import SimCluster

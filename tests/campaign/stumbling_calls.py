@@ -13,8 +13,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from paxos.codec.classes import Transient
 from paxos.errors import CommandFailed, Diverged, OutcomeUnknown, PaxosError, Refused, UnknownGroup
+from paxos.machine.codec.classes import Transient
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
 from paxos.testing.cluster import Violation

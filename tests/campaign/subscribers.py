@@ -14,13 +14,13 @@ from typing import Final, NamedTuple
 
 from campaign.callers import SERVED_WITHIN, Caller, Callers
 from campaign.scene import NOTICED_WITHIN, Scene
+from paxos.api.events import Event, Subscription
 from paxos.api.group import Group
-from paxos.api.subscription import Event, Subscription
 from paxos.errors import EventRefused, EventsLost, NotAvailable
+from paxos.group.events.cursors import parse_cursor
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
-from paxos.rpc.channels import HOLD
-from paxos.tasks.cursors import parse_cursor
+from paxos.remote.rpc.events import HOLD
 from paxos.testing.cluster import Violation
 
 __all__ = ["REFUSED", "Herald", "Item", "Reading", "Subscribers", "judge_reading"]

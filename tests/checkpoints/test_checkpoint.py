@@ -19,13 +19,13 @@ from msgspec.structs import replace
 from proof._memory_disk import MemoryDisk
 
 from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, check, kinds, noise, read, words, write
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.files import PieceFile, StreamReader
-from paxos.checkpoints.manifest import UNCOMPRESSED, ZSTD, Entry, Manifest, pieces_of
-from paxos.checkpoints.progress import Copy
 from paxos.errors import DamagedCheckpoint, StorageError
-from paxos.log._data_dir import DataDir
-from paxos.protocol._codec import checksum
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.files import PieceFile, StreamReader
+from paxos.group.checkpoints.manifest import UNCOMPRESSED, ZSTD, Entry, Manifest, pieces_of
+from paxos.group.checkpoints.progress import Copy
+from paxos.native.log._data_dir import DataDir
+from paxos.native.protocol._codec import checksum
 
 
 @pytest.fixture

@@ -12,9 +12,9 @@ from proof._memory_disk import MemoryDisk
 
 from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, Content, check, kinds, noise, write
 from marks import proofs
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.manifest import Manifest
 from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.manifest import Manifest
 
 OLD, NEW = 5, 9
 

@@ -22,14 +22,14 @@ import paxos
 from disk_machines import Table
 from failing import BUDGET, LARGE, Failing, Sum
 from nodes import DEADLINE, Cluster, book, merged, run, until
-from paxos.checkpoints import manager, progress, retention
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
-from paxos.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
-from paxos.checkpoints.snapshot import TABLE_FILE
 from paxos.cli import main
-from paxos.cluster import dropped_files
 from paxos.errors import CheckpointFailed
+from paxos.group.checkpoints import manager, progress, retention
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
+from paxos.group.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
+from paxos.group.checkpoints.snapshot import TABLE_FILE
+from paxos.node.cluster import dropped_files
 from paxos.testing import SimCluster
 from paxos.testing.simbackground import hang_while
 from process_cluster import wait_until
@@ -187,7 +187,7 @@ def test_a_requested_checkpoint_has_all_values_although_another_is_under_way(
 def test_a_repeated_checkpoint_comes_after_those_of_waiting_groups(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.node.checkpoint_scheduler.AT_ONCE", 1)
+    monkeypatch.setattr("paxos.node.checkpoints.checkpoint_scheduler.AT_ONCE", 1)
     gates = {"a": Gate(), "b": Gate()}
 
     async def story(c: Cluster) -> None:
@@ -414,7 +414,7 @@ def test_the_command_for_backups_hears_of_the_progress(tmp_path: Path, monkeypat
         gate.open.set()
         assert await command == 0
 
-    monkeypatch.setattr("paxos.server.backups.TELL_EVERY", 0.01)
+    monkeypatch.setattr("paxos.remote.server.backups.TELL_EVERY", 0.01)
     monkeypatch.setattr("paxos.cli.backup.showing_progress", bars)
     monkeypatch.setattr("paxos.cli.backup.exit_on_sigterm", contextlib.nullcontext)  # only the main thread has signals
     play(tmp_path, story, Endless, serve=at)

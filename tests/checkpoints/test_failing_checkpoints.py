@@ -14,9 +14,9 @@ import mirror_machines as machines
 import paxos
 from nodes import DEADLINE, SMALL, Cluster, book, run, until
 from paxos.alarm import Alarms
-from paxos.checkpoints import manager
-from paxos.checkpoints.progress import HANGS, Failures, Progress
 from paxos.errors import CheckpointFailed
+from paxos.group.checkpoints import manager
+from paxos.group.checkpoints.progress import HANGS, Failures, Progress
 
 
 class Unwilling(machines.Journal):

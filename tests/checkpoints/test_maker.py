@@ -18,9 +18,9 @@ import pytest
 from typing_extensions import override
 
 import paxos
-from paxos.checkpoints import maker as maker_module
-from paxos.checkpoints.maker import SMALL_IN_MEMORY, Maker
-from paxos.checkpoints.snapshot import Held
+from paxos.group.checkpoints import maker as maker_module
+from paxos.group.checkpoints.maker import SMALL_IN_MEMORY, Maker
+from paxos.group.checkpoints.snapshot import Held
 from ports import free_ports
 from support.failing import Sum
 

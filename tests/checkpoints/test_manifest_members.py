@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from calls import Call, leader_of
 from campaign.workload import Registers
-from paxos.checkpoints.manifest import Manifest
-from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.members.member_table import Table, true_from
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.members.member_table import Table, true_from
 from paxos.testing.cluster import Cluster
 
 

@@ -27,19 +27,19 @@ import paxos
 from descriptors import no_free_descriptors, use_up
 from marks import proofs
 from nodes import Cluster, cluster, until
-from paxos.checkpoints import chosen, mirror
-from paxos.checkpoints.checkpoint import CheckpointStore, Manifest
-from paxos.checkpoints.mirror import Mirror, MirrorJob, obstacle
-from paxos.checkpoints.snapshot import Cut, Writing, has_checkpoints, restore_machines
 from paxos.errors import CheckpointFailed, ConfigError, StorageError
+from paxos.group.checkpoints import chosen, mirror
+from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.mirror import Mirror, MirrorJob, obstacle
+from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints, restore_machines
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import SYSTEM
+from paxos.group.system.skip_list import SkipList
 from paxos.kernel import PORTABLE
-from paxos.log._data_dir import DataDir, segment_number
-from paxos.log._logreader import LogReader
 from paxos.machine.statemachine import make_machines
-from paxos.system.group_table import GroupTable
-from paxos.system.machines import Machines
-from paxos.system.records import SYSTEM
-from paxos.system.skip_list import SkipList
+from paxos.native.log._data_dir import DataDir, segment_number
+from paxos.native.log._logreader import LogReader
 from ports import free_port
 
 DEADLINE = 60.0
@@ -184,8 +184,8 @@ def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path, part: sl
 @pytest.mark.proof
 def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a mirror, a checkpoint of a large group would stop all groups of the node."""
-    monkeypatch.setattr("paxos.checkpoints.maker.SMALL_IN_MEMORY", 0)
-    monkeypatch.setattr("paxos.checkpoints.manager.STALLS", math.inf)  # also on a slow machine
+    monkeypatch.setattr("paxos.group.checkpoints.maker.SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr("paxos.group.checkpoints.manager.STALLS", math.inf)  # also on a slow machine
     jobs: list[int] = []
     running: list[int] = []
 
@@ -202,7 +202,7 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
             finally:
                 running.clear()
 
-    monkeypatch.setattr("paxos.checkpoints.maker.Mirror", Noted)
+    monkeypatch.setattr("paxos.group.checkpoints.maker.Mirror", Noted)
 
     async def story() -> None:
         kinds: Any = {"journal": machines.Journal}
@@ -224,7 +224,7 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
                 assert copy[0].values == [b"%d" % number for number in range(20)]
             folder.close()
             await groups[1].propose(b"more")
-            monkeypatch.setattr("paxos.checkpoints.maker.SMALL_IN_MEMORY", 1 << 20)
+            monkeypatch.setattr("paxos.group.checkpoints.maker.SMALL_IN_MEMORY", 1 << 20)
             await groups[1].propose_many([b""] * 2000)
             await groups[1].admin.checkpoint()
             assert jobs == [1, 2, 0], "its state is small, although it had many values"
@@ -241,8 +241,8 @@ def test_a_mirror_that_has_stalled_continues_although_its_log_is_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node has copied the values of the group meanwhile, and another group has had its own mirror."""
-    monkeypatch.setattr("paxos.checkpoints.manager.STALLS", 0.5)
-    monkeypatch.setattr("paxos.checkpoints.manager.HANGS", 10 * DEADLINE)
+    monkeypatch.setattr("paxos.group.checkpoints.manager.STALLS", 0.5)
+    monkeypatch.setattr("paxos.group.checkpoints.manager.HANGS", 10 * DEADLINE)
     os.mkfifo(pipe := tmp_path / "pipe")
     kinds: Any = {"paused": functools.partial(machines.Paused, str(pipe), os.getpid()), "journal": machines.Journal}
     values = [bytes([number]) * 60_000 for number in range(6)]
@@ -293,7 +293,7 @@ def test_a_mirror_reads_the_values_that_were_copied_out_of_the_log(
             checkpoints.unapplied.begin(0)
             await until(lambda: group.status().result().first_instance, "the log has given up the value")
             await group.propose(b"logged")
-            monkeypatch.delattr("paxos.checkpoints.maker.Maker._make_here")
+            monkeypatch.delattr("paxos.group.checkpoints.maker.Maker._make_here")
             monkeypatch.setattr(Mirror, "run", lambda self: mirror._make_checkpoint(self._job))
             monkeypatch.setattr(chosen, "LogReader", reader := Mock(wraps=LogReader))
             first_instance = (await group.status()).first_instance
@@ -508,7 +508,7 @@ def test_cancelling_ends_the_child_process_and_leaves_nothing(
     tmp_path: Path, where: str, monkeypatch: pytest.MonkeyPatch, mirror_niceness: int
 ) -> None:
     """The child ends at once, at any moment of its work. A mirror that is cancelled before it runs starts no child."""
-    monkeypatch.setattr("paxos.checkpoints.mirror.NICE", mirror_niceness)
+    monkeypatch.setattr("paxos.group.checkpoints.mirror.NICE", mirror_niceness)
     file = tmp_path / "stuck"
     factory = {5: machines.Journal, 0: functools.partial(machines.Stuck, str(file), os.getpid(), where)}
 
@@ -648,7 +648,7 @@ def test_a_script_that_ends_or_hangs_on_import_fails_the_checkpoint(
         ("import time; time.sleep(3600)", "within 1 s.*if __name__"),
     ]:
         if "sleep" in text:  # on a busy machine, the other scripts may need longer
-            monkeypatch.setattr("paxos.checkpoints.mirror.BEGIN_LIMIT", 1.0)
+            monkeypatch.setattr("paxos.group.checkpoints.mirror.BEGIN_LIMIT", 1.0)
         file.write_text(text)
         with pytest.raises(CheckpointFailed, match=message):
             make_checkpoint(MirrorJob(str(tmp_path / "data"), 1, "0" * 32, cut, main.__dict__["Mine"]))

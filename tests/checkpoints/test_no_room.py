@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from failing import LARGE, Failing, Sum
-from paxos.checkpoints.unapplied import Unapplied
+from paxos.group.checkpoints.unapplied import Unapplied
 
 
 def no_room(*_: object, **__: object) -> None:

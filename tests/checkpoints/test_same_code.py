@@ -24,7 +24,7 @@ SERVICE = """
 import os, shutil, sys, paxos
 sys.path.insert(0, os.path.abspath("current"))
 from rules import Bank
-from paxos.checkpoints import maker
+from paxos.group.checkpoints import maker
 maker.SMALL_IN_MEMORY = 0
 {before}
 options = dict(node_id=1, cluster={cluster}, state_machine=Bank)

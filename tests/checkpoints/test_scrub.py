@@ -19,12 +19,12 @@ from campaign.workload import Registers, Workload
 from nodes import DEADLINE, flip, run, until
 from nodes import Cluster as RealCluster
 from paxos.alarm import Alarms
-from paxos.checkpoints.manifest import Manifest
-from paxos.checkpoints.scrub import Scrub
 from paxos.errors import DamagedCheckpoint, DamagedLog
-from paxos.log._recovery import recover
-from paxos.log._scrub import SegmentScrub
-from paxos.log._segments import LogStore
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checkpoints.scrub import Scrub
+from paxos.native.log._recovery import recover
+from paxos.native.log._scrub import SegmentScrub
+from paxos.native.log._segments import LogStore
 from paxos.testing._simdisk import SimDataDir
 from paxos.testing.cluster import Cluster, Replica
 from recycled import SIZE, Recycled

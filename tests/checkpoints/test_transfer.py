@@ -13,11 +13,10 @@ import pytest
 from msgspec.structs import replace
 from msgspec.structs import replace as changed
 
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.manifest import MAX_MANIFEST, PIECE, UNCOMPRESSED, Entry, Manifest
-from paxos.checkpoints.transfer import Fetch, Server
-from paxos.log._data_dir import DataDir
-from paxos.tasks.messages import (
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.manifest import MAX_MANIFEST, PIECE, UNCOMPRESSED, Entry, Manifest
+from paxos.group.checkpoints.transfer import Fetch, Server
+from paxos.group.tasks.messages import (
     AskManifestPart,
     AskOffer,
     AskPiece,
@@ -28,8 +27,9 @@ from paxos.tasks.messages import (
     decode,
     encode,
 )
-from paxos.tasks.peers import Peers
-from paxos.tasks.runner import Task
+from paxos.group.tasks.peers import Peers
+from paxos.group.tasks.runner import Task
+from paxos.native.log._data_dir import DataDir
 from virtual_time import SECOND, VirtualTime
 
 SIGNATURE = bytes(range(16))
@@ -349,7 +349,7 @@ def ask_part(net: Net) -> None:
 @pytest.fixture
 def parts(monkeypatch: pytest.MonkeyPatch) -> int:
     """Makes parts 16 bytes long. Returns the number of parts of the manifest that ``make`` writes."""
-    monkeypatch.setattr("paxos.checkpoints.transfer.PART", 16)
+    monkeypatch.setattr("paxos.group.checkpoints.transfer.PART", 16)
     return 7
 
 

@@ -13,10 +13,10 @@ import pytest
 
 from nodes import flip
 from paxos.alarm import Alarms
-from paxos.checkpoints.unapplied import Unapplied
 from paxos.errors import DamagedCheckpoint
-from paxos.log._data_dir import DataDir
-from paxos.log._files import Files
+from paxos.group.checkpoints.unapplied import Unapplied
+from paxos.native.log._data_dir import DataDir
+from paxos.native.log._python_files import Files
 from stub_engine import StubEngine
 
 VALUES = [(instance, instance * 7, [(0, [b"a" * instance, b""]), (3, [b"b"])]) for instance in range(4, 9)]
@@ -71,7 +71,7 @@ def kept(engine: Any, files: Files, damage: Callable[[], object] = lambda: None)
 
 
 def test_values_are_read_in_pieces(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.checkpoints.unapplied.PIECE", 60)
+    monkeypatch.setattr("paxos.group.checkpoints.unapplied.PIECE", 60)
     unapplied = kept(Engine(), files)
     pieces = [unapplied.values(first) for first in (4, 6, 8, 9, 5)]
     assert pieces == [VALUES[:2], VALUES[2:4], VALUES[4:], [], VALUES[1:3]]

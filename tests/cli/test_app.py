@@ -12,7 +12,7 @@ import paxos
 from commands import complaint, printed, shows
 from paxos.cli import main
 from paxos.cli.params import parse_cluster
-from paxos.server.listener import listen
+from paxos.remote.server.listener import listen
 
 GOOD = ["run", "--node-id", "1", "--cluster", "1=127.0.0.1:1", "--path", "nowhere"]
 

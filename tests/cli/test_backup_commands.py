@@ -24,10 +24,10 @@ from commands import complaint, printed, session, shows
 from mirror_machines import Bare, Journal
 from nodes import DEADLINE, book, story, until
 from paxos.cli import main
-from paxos.client.link import Call, Link, Target
 from paxos.kv import KvServer, KvStateMachine
-from paxos.offline import restore
-from paxos.server.backups import BackupSender
+from paxos.offline.backups import restore
+from paxos.remote.client.link import Call, Link, Target
+from paxos.remote.server.backups import BackupSender
 
 PAXOS = [sys.executable, "-m", "paxos"]
 DATA = {f"key {number}": os.urandom(50_000) for number in range(30)}
@@ -188,8 +188,8 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, number: signal.Sig
 
 @story
 async def test_a_stalled_client_loses_its_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.server.backups.IDLE", 0.0)
-    monkeypatch.setattr("paxos.server.backups.TELL_EVERY", DEADLINE)
+    monkeypatch.setattr("paxos.remote.server.backups.IDLE", 0.0)
+    monkeypatch.setattr("paxos.remote.server.backups.TELL_EVERY", DEADLINE)
     async with large_node(tmp_path) as (node, link):
         for _ in range(2):
             # The time that the node needs for a reply does not count.

@@ -14,8 +14,8 @@ from banks import Bank
 from kv_certificates import certificate
 from nodes import DEADLINE
 from paxos.cli import main
-from paxos.cli.node_settings import load
 from paxos.cli.run import import_machines
+from paxos.cli.run_settings import load
 from paxos.recipes import Dict
 from ports import free_port
 

@@ -22,7 +22,7 @@ from kv_fakes import FakeStatus
 from paxos.cli import demo, main
 from paxos.cli.bench import BenchFailed, summarise
 from paxos.cli.bench_load import TIMED, LoadOptions, percentile, run_load
-from paxos.cli.processes import free_ports
+from paxos.cli.demo_processes import free_ports
 
 
 def test_percentiles_are_taken_from_ordered_values() -> None:

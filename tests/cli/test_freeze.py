@@ -292,7 +292,9 @@ def test_pruning_keeps_what_the_cluster_and_a_backup_need(
 ) -> None:
     addresses = book(2)
     prune = "--prune", "--at", addresses[2]
-    monkeypatch.setattr("paxos.cluster.deploy.deployment.CHECKPOINTS", 0)  # the test decides when the checkpoint comes
+    monkeypatch.setattr(
+        "paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0
+    )  # the test decides when the checkpoint comes
 
     def opened(shop: type[paxos.Replicated]) -> paxos.SyncNode:
         return paxos.SyncNode.open(

@@ -26,16 +26,16 @@ import redis.asyncio
 
 import paxos
 from nodes import DEADLINE, book, cluster, until
-from paxos.calls import excerpt
-from paxos.checkpoints.chosen import ChosenLog
 from paxos.cli import main
 from paxos.cli.files import exit_on_sigterm
+from paxos.group.checkpoints.chosen import ChosenLog
+from paxos.group.system.records import CALLS, SYSTEM, AbandonKey, Calls, JoinParts, KeyedCalls, ValuePart
 from paxos.kv import KvServer, KvStateMachine
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
+from paxos.node.backups import excerpt
 from paxos.offline import StoppedNode, StoredGroup, to_json
 from paxos.offline.history import _Values
 from paxos.recipes import Counter, Dict
-from paxos.system.records import CALLS, SYSTEM, AbandonKey, Calls, JoinParts, KeyedCalls, ValuePart
 from releases import follows
 
 NOISE = "what the code of a user prints must not get into the JSON"

@@ -18,7 +18,7 @@ from paxos.cli.app import cli
 from paxos.kv import KvServer
 from paxos.offline.authority import Authority
 from paxos.recipes import Dict
-from paxos.server import tls_transport
+from paxos.remote.server import tls_transport
 from ports import free_ports
 
 TLS = "--tls-ca node/tls.crt --tls-cert client/tls.crt --tls-key client/tls.key"

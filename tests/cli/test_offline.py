@@ -28,10 +28,10 @@ from paxos.cli import main
 from paxos.errors import DamagedLog
 from paxos.kv import KvStateMachine
 from paxos.kv import values as v
-from paxos.log._segments import LogStore
+from paxos.native.log._segments import LogStore
 from paxos.offline import Record, StoppedNode
 from paxos.offline.log_records import ballot_bytes
-from paxos.offline.newcluster import PROMISE
+from paxos.offline.recovery.new_cluster import PROMISE
 
 
 async def _live(path: Path) -> None:

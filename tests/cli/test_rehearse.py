@@ -25,7 +25,7 @@ from disk_machines import OnDisk
 from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
-from paxos.node import shutdown_checksums
+from paxos.node.checks import shutdown_checksums
 from process_cluster import wait_until
 from releases import follows
 

@@ -26,12 +26,12 @@ from marks import proofs
 from nodes import book, cluster, story, until
 from paxos.cli import demo_app, main
 from paxos.cli.demo_app import Shop
-from paxos.cli.node_settings import load
-from paxos.cli.redis_port import _set_lease
 from paxos.cli.run import serve
+from paxos.cli.run_redis_port import _set_lease
+from paxos.cli.run_settings import load
 from paxos.kv import OK, KvServer, KvStateMachine
 from paxos.kv.values import OP_GET, encode_exec, encode_key, encode_set
-from paxos.server.users import NOBODY
+from paxos.remote.server.users import NOBODY
 from ports import free_ports
 from support.failing import Bug, Sum
 
@@ -265,7 +265,7 @@ def test_the_redis_port_outlives_its_group_and_a_database_that_cannot_be_made(
                 assert await asyncio.to_thread(keys.mget, ["old", "new"]) == [None, b"2"]
                 await until_in_thread(lambda: keys.info("memory")["maxmemory"])
 
-    monkeypatch.setattr("paxos.cli.redis_port.WATCH_PERIOD", 0.01)
+    monkeypatch.setattr("paxos.cli.run_redis_port.WATCH_PERIOD", 0.01)
     asyncio.run(body())
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import paxos
-from paxos.cli.node_settings import KEYS, Settings, load
+from paxos.cli.run_settings import KEYS, Settings, load
 from sources import TOP
 
 

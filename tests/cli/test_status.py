@@ -19,8 +19,8 @@ import paxos
 from commands import printed, session
 from nodes import DEADLINE, book
 from paxos.cli import main, status
-from paxos.node import overview
-from paxos.server import verb_handlers
+from paxos.node.status import overview
+from paxos.remote.server import verb_handlers
 from process_cluster import wait_until
 
 AT = "status", "--at", "unix:socket"

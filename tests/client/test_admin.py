@@ -20,12 +20,12 @@ import paxos
 from backups import SMALL
 from fake_node import Answer, Fake, hang_up
 from nodes import DEADLINE, book, story, until
-from paxos.client import admin_calls
 from paxos.recipes import Counter
-from paxos.rpc import verbs
-from paxos.rpc.cluster_identity import Identity
-from paxos.rpc.replies import encode
-from paxos.rpc.rights import ANY_USER
+from paxos.remote.client import admin_calls
+from paxos.remote.rpc import verbs
+from paxos.remote.rpc.cluster_identity import Identity
+from paxos.remote.rpc.replies import encode
+from paxos.remote.rpc.rights import ANY_USER
 from sources import TOP
 
 pytestmark = pytest.mark.usefixtures("patient_clients")
@@ -136,8 +136,8 @@ async def test_a_group_that_is_made_after_a_move_works_there(tmp_path: Path) -> 
 async def test_a_checkpoint_may_take_any_time_but_needs_a_node_soon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.client.remote.FIND_GROUP", 0.01)
-    monkeypatch.setattr("paxos.client.link.GRACE", 0.0)
+    monkeypatch.setattr("paxos.remote.client.remote.FIND_GROUP", 0.01)
+    monkeypatch.setattr("paxos.remote.client.link.GRACE", 0.0)
     async with Fake(tmp_path / "1", lambda words: None) as node:
         client = await paxos.connect(node.address)
         making = asyncio.ensure_future(client.admin.checkpoint())
@@ -185,7 +185,7 @@ def test_watches_follow_the_client_and_never_go_back(tmp_path: Path, monkeypatch
 @story
 async def test_a_watch_leaves_a_node_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admin_calls, "_REACH", 0.05)
-    monkeypatch.setattr("paxos.client.link.GRACE", 0.0)
+    monkeypatch.setattr("paxos.remote.client.link.GRACE", 0.0)
     monkeypatch.setitem(verbs.VERBS, "NEXTLEADER", replace(verbs.VERBS["NEXTLEADER"], hold=0.0))
     async with (
         Fake(tmp_path / "1", lambda words: None) as one,
@@ -235,7 +235,7 @@ def test_a_watch_outlasts_its_node_and_its_errors_but_not_its_client(
 def test_a_node_answers_a_watch_without_news_and_refuses_forged_arguments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.server.verb_handlers.HOLD", 0.01)
+    monkeypatch.setattr("paxos.remote.server.verb_handlers.HOLD", 0.01)
     with opened(tmp_path) as node, socket.socket(socket.AF_UNIX) as sock:
         node.create_group("a", kind="counter", timeout=DEADLINE)
         sock.settimeout(DEADLINE)

@@ -19,13 +19,13 @@ import pytest
 import paxos
 from fake_node import Fake, told
 from nodes import DEADLINE, book, story, until
-from paxos.client import link
-from paxos.client import write_attempts as executing
 from paxos.errors import ValueTooLarge
-from paxos.rpc.cluster_identity import Identity
-from paxos.rpc.replies import NAME, encode
-from paxos.server import server
-from paxos.tasks.completion import ThreadFuture
+from paxos.group.tasks.completion import ThreadFuture
+from paxos.remote.client import link
+from paxos.remote.client import write_attempts as executing
+from paxos.remote.rpc.cluster_identity import Identity
+from paxos.remote.rpc.replies import NAME, encode
+from paxos.remote.server import server
 from paxos.testing import SimCluster
 
 pytestmark = pytest.mark.usefixtures("patient_clients")
@@ -320,7 +320,7 @@ def test_a_write_between_two_attempts_keeps_its_client_busy_and_its_doubt(
             with pytest.raises(paxos.OutcomeUnknown, match="this client was closed"):
                 await call
 
-    monkeypatch.setattr("paxos.tasks.retry.FIRST_PAUSE", 10 * DEADLINE)
+    monkeypatch.setattr("paxos.group.tasks.retry.FIRST_PAUSE", 10 * DEADLINE)
     asyncio.run(body())
 
 

@@ -16,9 +16,10 @@ from backups import SMALL
 from fake_node import Fake, done, hang_up, told
 from handles import submit
 from nodes import DEADLINE, book, until
-from paxos.offline import Recovery, make_cluster, restore
+from paxos.offline import Recovery, make_cluster
+from paxos.offline.backups import restore
 from paxos.recipes import Counter
-from paxos.rpc.cluster_identity import Identity
+from paxos.remote.rpc.cluster_identity import Identity
 
 pytestmark = pytest.mark.usefixtures("patient_clients")
 

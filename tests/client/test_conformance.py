@@ -20,7 +20,7 @@ import pytest
 import paxos
 from marks import proofs
 from nodes import DEADLINE, PATIENT, SMALL, book, until
-from paxos.checkpoints.backup_file import save_backup
+from paxos.group.backups.backup_file import save_backup
 
 END = "the end of the iteration"
 

@@ -18,10 +18,10 @@ import paxos
 from fake_node import Fake, told
 from kv_certificates import certificate
 from nodes import DEADLINE, book
-from paxos.client import direct, write_attempts
+from paxos.group.tasks.loop_thread import LoopThread
 from paxos.recipes import Counter
-from paxos.rpc.replies import NAME, encode
-from paxos.tasks.loop_thread import LoopThread
+from paxos.remote.client import direct, write_attempts
+from paxos.remote.rpc.replies import NAME, encode
 from ports import free_port
 
 CLOSED = encode(paxos.NodeClosed("closed"))

@@ -12,13 +12,13 @@ import msgspec
 import pytest
 
 import paxos
-from paxos.client.fetched_backup import FetchedBackup
-from paxos.client.link import Call, Link, Target
-from paxos.client.link_thread import LinkThread
-from paxos.client.remote import RemoteNode
 from paxos.errors import AccessDenied, Applied, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError
-from paxos.rpc.cluster_identity import Identity
-from paxos.tasks.callbacks import ENDED
+from paxos.group.tasks.callbacks import ENDED
+from paxos.remote.client.backups import FetchedBackup
+from paxos.remote.client.link import Call, Link, Target
+from paxos.remote.client.link_thread import LinkThread
+from paxos.remote.client.remote import RemoteNode
+from paxos.remote.rpc.cluster_identity import Identity
 from scripted_nodes import DOWN, FIRST, RESTORED, Net, outcome
 
 
@@ -73,7 +73,7 @@ def test_each_step_of_a_login_gets_a_second_at_each_connection(net: Net) -> None
 def test_the_time_for_tls_follows_the_distance(
     net: Net, monkeypatch: pytest.MonkeyPatch, round_trip: float, left_at: int
 ) -> None:
-    monkeypatch.setattr("paxos.rpc.login.Login.context", Mock())
+    monkeypatch.setattr("paxos.remote.rpc.login.Login.context", Mock())
     begin(net.connect("ab"))
     net.nodes["a"], net.handshake = None, round_trip
     assert [sent.socket.node for sent in net.requests(5)] == ["b"]
@@ -310,7 +310,7 @@ def test_a_link_is_idle_when_only_watches_and_cancelled_calls_are_left(net: Net)
 
 def test_threads_wake_the_loop_once_and_again_after_an_interruption(monkeypatch: pytest.MonkeyPatch) -> None:
     link = Mock(closed=False)
-    monkeypatch.setattr("paxos.client.link_thread.LoopThread", lambda _: Mock(run=lambda _: link))
+    monkeypatch.setattr("paxos.remote.client.link_thread.LoopThread", lambda _: Mock(run=lambda _: link))
     thread, wake = LinkThread(None), link.loop.call_soon_threadsafe
     wake.side_effect = [KeyboardInterrupt, RuntimeError, None, None, RuntimeError, KeyboardInterrupt]
     for error in (KeyboardInterrupt, RuntimeError):

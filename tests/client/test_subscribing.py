@@ -10,12 +10,12 @@ import pytest
 
 import paxos
 from emitting import Board
-from paxos.client import subscribing
-from paxos.client.link import Target
 from paxos.errors import NodeClosed, NotAvailable
-from paxos.rpc.channels import Added, FeedNews, News, Request, read_request
-from paxos.tasks.cursors import cursor_text, origin_of
-from paxos.tasks.feeds import ROOM, Feed
+from paxos.group.events.cursors import cursor_text, origin_of
+from paxos.group.events.feeds import ROOM, Feed
+from paxos.remote.client import events as subscribing
+from paxos.remote.client.link import Target
+from paxos.remote.rpc.events import Added, FeedNews, News, Request, read_request
 from scripted_nodes import RESTORED, Net, Sent
 
 ORIGIN = origin_of("g", 1)

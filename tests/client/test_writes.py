@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.client import remote, writes
-from paxos.client.link import Target
-from paxos.client.remote import RemoteGroup, RemoteNode
 from paxos.errors import Applied, InvalidValue, NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge
-from paxos.rpc.replies import NAME, Limits, Raised
+from paxos.remote.client import remote, writes
+from paxos.remote.client.link import Target
+from paxos.remote.client.remote import RemoteGroup, RemoteNode
+from paxos.remote.rpc.replies import NAME, Limits, Raised
 from scripted_nodes import RESTORED, Net, Sent, outcome
 
 SECOND = 10**9

@@ -8,9 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos.cluster import balancing
+from paxos.group.tasks.messages import Appointed, SpareMe
+from paxos.node.cluster import balancing
 from paxos.status import Leader
-from paxos.tasks.messages import Appointed, SpareMe
 
 S, VOTERS = 10**9, (1, 3, 4, 5)
 BETTER = {VOTERS: [(0.001, 3), (0.002, 4)]}

@@ -14,11 +14,11 @@ import pytest
 import paxos
 from banks import Bank
 from nodes import DEADLINE, book
-from paxos.client.write_attempts import Attempts
-from paxos.rpc.replies import NAME
-from paxos.system import callers
-from paxos.system.answers import FULL, Answer, Verdict
-from paxos.system.callers import NODES, CallerTable, client_name
+from paxos.group.system import callers
+from paxos.group.system.answers import FULL, Answer, Verdict
+from paxos.group.system.callers import NODES, CallerTable, client_name
+from paxos.remote.client.write_attempts import Attempts
+from paxos.remote.rpc.replies import NAME
 from paxos.testing import SimCluster, simulate
 from ports import free_port
 

@@ -20,13 +20,13 @@ from fake_node import Fake, told
 from marks import first_seeds, proofs
 from nodes import Cluster, Journal, book, run, until
 from paxos.errors import ValueTooLarge
-from paxos.group.caller_numbers import Numbers
-from paxos.rpc.replies import encode
-from paxos.system import callers
-from paxos.system.answers import Answer, Verdict
-from paxos.system.machines import Machines
-from paxos.system.records import CALLS, SYSTEM, Calls, Stamp
-from paxos.system.skip_list import SkipList
+from paxos.group.calls.caller_numbers import Numbers
+from paxos.group.system import callers
+from paxos.group.system.answers import Answer, Verdict
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import CALLS, SYSTEM, Calls, Stamp
+from paxos.group.system.skip_list import SkipList
+from paxos.remote.rpc.replies import encode
 from paxos.testing import SimCluster, simulate
 
 SECOND = 10**9
@@ -226,7 +226,7 @@ async def test_a_first_attempt_has_the_same_record_on_both_paths(world: SimClust
         applier.calls = spy = MagicMock(wraps=table)
         for fast in (True, False):  # both at the same simulated time
             proposals.batch_limit, proposals.collector.alone = limit if fast else -1, False
-            with patch("paxos.calls.execute.Calls", wraps=Calls) as made_in_python:
+            with patch("paxos.node.calls.execute.Calls", wraps=Calls) as made_in_python:
                 for value in values:
                     calls.append(asyncio.get_running_loop().create_future())
                     node._calls.execute(calls[-1], value, None, timeout, None)

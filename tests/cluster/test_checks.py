@@ -21,14 +21,14 @@ from leftovers import Leftovers, value
 from marks import proofs
 from mirror_machines import Rounding
 from nodes import DEADLINE, Cluster, book
-from paxos.checkpoints import maker
+from paxos.group.checkpoints import maker
+from paxos.group.system.records import SYSTEM, Check, CheckAgain, Checksums
+from paxos.group.system.results import NO_SAMPLE, Results
+from paxos.group.tasks.messages import LatestChecksums
+from paxos.group.tasks.runner import Future
 from paxos.node.upkeep import Upkeep
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.log_records import batch_value
-from paxos.system.records import SYSTEM, Check, CheckAgain, Checksums
-from paxos.system.results import NO_SAMPLE, Results
-from paxos.tasks.messages import LatestChecksums
-from paxos.tasks.runner import Future
 
 
 class Fee(Sum):

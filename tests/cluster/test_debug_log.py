@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from engines import Engines
-from paxos.engine.engine_events import LogLine
+from paxos.native.engine.engine_events import LogLine
 from process_cluster import MakeCluster, Node, wait_until
 from raw_peer import connect, frame, hello, incarnation, signature
 

@@ -23,10 +23,10 @@ from failing import Failing, Sum, copied, fill
 from marks import proofs
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import admin
-from paxos.cluster.deploy import deployment
-from paxos.cluster.deploy.versions import Versions
 from paxos.machine.deploy import schema
 from paxos.machine.replicated import state_in
+from paxos.node.cluster.deploy import deployment
+from paxos.node.cluster.deploy.versions import Versions
 from paxos.testing import SimCluster
 from releases import follows
 
@@ -504,7 +504,7 @@ def test_a_rollback_waits_for_the_file_by_which_open_judges_the_previous_build(r
         await bank.at(1).execute(old.deposit(7))
         await bank.deploy(release(0, IN_CENTS + IN_EUROS, (old,)), 1)
         await bank.at(1).admin.upgrade()
-        full = mock.patch("paxos.system.deploy.schemas.Schemas.write", side_effect=OSError("no space"))
+        full = mock.patch("paxos.group.system.deploy.schemas.Schemas.write", side_effect=OSError("no space"))
         with full, pytest.raises(paxos.OutcomeUnknown, match="a write has failed"):
             await bank.at(1).admin.rollback(timeout=3)
         await bank.at(1).admin.rollback()
@@ -735,7 +735,7 @@ def test_a_group_that_waits_for_its_code_holds_no_log(release: Release, monkeypa
         await sim.at(1, "a").execute(old.deposit(7))
         await sim.at(1, "a").admin.checkpoint()
         with monkeypatch.context() as patch:  # the node ends before its last checkpoint of the group
-            patch.setattr("paxos.cluster.groups.Groups.free_moved", lambda self: None)
+            patch.setattr("paxos.node.cluster.groups.Groups.free_moved", lambda self: None)
             await sim.node(2).admin.set_voters("a", [2, 3])
             await sim.crash(1)
         for node in (2, 3):
@@ -921,7 +921,7 @@ def test_corrected_code_begins_at_the_instance_that_has_failed(
     if killed:
         with pytest.raises(paxos.ConfigError, match=r"freeze .* --from .*paxos admin skip"):
             accept(path)
-        with mock.patch("paxos.node.last_checkpoints.Closing.make_checkpoints"), opened(path, new, kind):
+        with mock.patch("paxos.node.checkpoints.last_checkpoints.Closing.make_checkpoints"), opened(path, new, kind):
             asyncio.run(
                 until(lambda: b'"replayable":true' in (path / "checkpoints/schemas").read_bytes(), "the copy stops")
             )
@@ -963,7 +963,7 @@ def test_an_old_stop_lets_no_code_stand_in_for_a_later_version(
     monkeypatch.setattr(
         deployment.Deployment, "tend", lambda self: None
     )  # no checkpoint comes, and no stop is forgotten
-    monkeypatch.setattr("paxos.node.last_checkpoints._needs_checkpoint", lambda group: False)
+    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints._needs_checkpoint", lambda group: False)
     first, path = release(0, STOPS), tmp_path / "node"
     second = release(1, STOPS.replace("False", "self.total > 1000"), (first,))
     for code, name in (first, "a"), (second, "b"):
@@ -1035,7 +1035,7 @@ def test_a_corrected_conversion_replaces_one_that_has_stopped_a_group(
         bank.execute(old.deposit(7), timeout=DEADLINE)
         node.create_group("b", kind="bank", timeout=DEADLINE).execute(old.deposit(8), timeout=DEADLINE)
     with monkeypatch.context() as patch, opened(tmp_path / "node", faulty, "bank") as (node, bank):
-        patch.setattr("paxos.cluster.deploy.trials.Trials.run", no_trial)
+        patch.setattr("paxos.node.cluster.deploy.trials.Trials.run", no_trial)
         node.admin.upgrade(timeout=DEADLINE)
         assert node.group("b").execute(old.deposit(0), timeout=DEADLINE) == 800
         with pytest.raises(paxos.PaxosError, match="ZeroDivisionError"):

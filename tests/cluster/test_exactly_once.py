@@ -12,11 +12,11 @@ import pytest
 import mirror_machines
 import paxos
 from nodes import DEADLINE, book, cluster, leader_of, until
-from paxos.calls.keyed import HEAD
 from paxos.errors import ValueTooLarge
+from paxos.group.system.answers import Verdict
+from paxos.group.system.records import SYSTEM, KeyLimit
 from paxos.machine.statemachine import RESERVED
-from paxos.system.answers import Verdict
-from paxos.system.records import SYSTEM, KeyLimit
+from paxos.node.calls.keyed import HEAD
 from paxos.testing import SimCluster
 
 

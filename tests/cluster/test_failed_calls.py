@@ -24,13 +24,13 @@ from failing import Failing
 from marks import proofs
 from mirror_machines import Prices
 from nodes import Cluster
-from paxos.checkpoints import maker
-from paxos.group.verdicts import Verdicts
+from paxos.group.checkpoints import maker
+from paxos.group.checks.failed_call_vote import Verdicts
+from paxos.group.system.failed_calls import as_verdict, comparisons_in
+from paxos.group.system.records import SYSTEM, Failure, Verdict
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
-from paxos.offline import newcluster
+from paxos.offline.recovery import new_cluster
 from paxos.recipes import Dict
-from paxos.system.failed_calls import as_verdict, comparisons_in
-from paxos.system.records import SYSTEM, Failure, Verdict
 from paxos.testing import SimCluster, Violation
 
 
@@ -136,7 +136,7 @@ class Banks(Failing):
         for node in nodes:
             for group in self.cluster.replicas[node - 1].groups.running.values():
                 handlers: Any = group.peers._handlers
-                for kind in paxos.tasks.messages.AskFailures, paxos.tasks.messages.Failures:
+                for kind in paxos.group.tasks.messages.AskFailures, paxos.group.tasks.messages.Failures:
                     old, new = (kind, kind.__name__) if deaf else (kind.__name__, kind)
                     handlers[new] = handlers.pop(old)
 
@@ -397,7 +397,7 @@ def test_only_the_first_verdict_on_an_instance_counts() -> None:
 def test_a_recovery_drops_a_verdict_that_may_be_about_other_values() -> None:
     data = Verdict(5, 9, [Failure(5, 1, "Bank.transfer")]).encode()
     value: Any = SimpleNamespace(overwritten=lambda change: change(SYSTEM, data))
-    kept: Any = newcluster._unchecked(value)
+    kept: Any = new_cluster._unchecked(value)
     assert len(kept) == len(data)
     assert [as_verdict(each, 0) for each in comparisons_in([(SYSTEM, [kept])])] == [None]
 

@@ -13,7 +13,7 @@ import paxos
 from banks import Bank, FeeBank
 from marks import proofs
 from paxos.config import DEFAULTS, NodeOptions
-from paxos.node.overview import take_overview
+from paxos.node.status.overview import take_overview
 from paxos.recipes import Effect, Lock, Outbox, run_on_leader, run_outbox
 from paxos.testing import Link, SimCluster
 from support.failing import POISON, Fussy

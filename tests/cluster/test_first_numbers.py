@@ -13,8 +13,8 @@ from engines import HOUR, Engines
 from frames import membership, row
 from leftovers import BASE, Leftovers, add_system_state
 from nodes import DEADLINE, Cluster, run
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.engine.engine_events import Chosen
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.native.engine.engine_events import Chosen
 
 
 def begin(path: Path, instance: int) -> None:

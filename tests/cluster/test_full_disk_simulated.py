@@ -12,8 +12,8 @@ from proof._waiting_records import GroupWriter
 from calls import Call, leader_of
 from campaign.workload import Registers
 from paxos.errors import DiskFull, OutcomeUnknown, StorageError
-from paxos.log._segments import LogStore
-from paxos.tasks.completion import Completion
+from paxos.group.tasks.completion import Completion
+from paxos.native.log._segments import LogStore
 from paxos.testing.cluster import SECOND, Cluster, Replica
 from simulated_disk import ACCEPT, fill, work
 

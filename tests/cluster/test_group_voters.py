@@ -12,9 +12,9 @@ import pytest
 
 import paxos
 from paxos.config import NodeOptions
-from paxos.node.figures import take_snapshot
-from paxos.system.parts import PartTable
-from paxos.system.records import JoinParts
+from paxos.group.system.parts import PartTable
+from paxos.group.system.records import JoinParts
+from paxos.node.status.figures import take_snapshot
 from paxos.testing import SimCluster
 from user_machines import Account
 

@@ -16,10 +16,11 @@ import paxos
 from failing import Sum
 from mirror_machines import Journal
 from nodes import DEADLINE, Cluster, book, run, until
-from paxos.calls import backup_stream
 from paxos.cli import main
 from paxos.errors import RecoveryRefused
-from paxos.offline import Recovery, restore, value_checksum
+from paxos.node.backups import backup_stream
+from paxos.offline import Recovery, value_checksum
+from paxos.offline.backups import restore
 from support.alarm_causes import causes
 
 KINDS: dict[str, Any] = {"sum": Sum, "journal": Journal}

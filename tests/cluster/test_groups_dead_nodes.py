@@ -11,7 +11,7 @@ from calls import ask, finish, leader_of
 from campaign.callback import Callback
 from campaign.workload import Registers
 from marks import proofs
-from paxos.members.member_table import ChangeKind, Members
+from paxos.group.members.member_table import ChangeKind, Members
 from paxos.testing.cluster import Cluster
 
 

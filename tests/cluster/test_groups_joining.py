@@ -12,7 +12,7 @@ from calls import ask, finish, leader_of
 from campaign.callback import Callback
 from campaign.workload import Registers
 from paxos import ChangeRefused
-from paxos.members.member_table import ChangeKind, Members, MembershipChange
+from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.testing.cluster import Cluster
 
 GROUP = 1

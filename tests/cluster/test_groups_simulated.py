@@ -16,9 +16,9 @@ from campaign.runner import Outcome, Plan, run
 from campaign.workload import Registers
 from marks import nightly, proofs
 from paxos.alarm import Alarm
-from paxos.checkpoints.maker import Maker
 from paxos.errors import NotAvailable, PaxosError
-from paxos.members.member_table import ChangeKind, MembershipChange
+from paxos.group.checkpoints.maker import Maker
+from paxos.group.members.member_table import ChangeKind, MembershipChange
 from paxos.testing.cluster import MS, Cluster
 from paxos.testing.faults import Fault, Faults
 from paxos.testing.simlinks import Link

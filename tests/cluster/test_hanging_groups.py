@@ -12,7 +12,7 @@ import pytest
 import paxos
 from failing import BUDGET, LARGE, POISON, Bug, Failing, Fussy, Sum, copied, fill
 from nodes import merged
-from paxos.checkpoints.progress import STALLS
+from paxos.group.checkpoints.progress import STALLS
 from paxos.testing.simbackground import hang_while
 
 #: The methods that hang now, each with the class of its state machine.

@@ -17,7 +17,7 @@ import paxos
 from campaign.inits import Inits
 from nodes import DEADLINE, Journal, book
 from paxos.cli import main
-from paxos.node.overview import take_overview
+from paxos.node.status.overview import take_overview
 from paxos.testing.cluster import Cluster, quiet
 from process_cluster import wait_until
 

@@ -16,8 +16,8 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, book
-from paxos.checkpoints import maker
-from paxos.cluster.deploy import deployment
+from paxos.group.checkpoints import maker
+from paxos.node.cluster.deploy import deployment
 from paxos.offline.deploy.accept_code import accept_code
 from paxos.offline.rehearsal import rehearse
 from paxos.offline.replay import StoredGroup

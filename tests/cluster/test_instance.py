@@ -12,7 +12,7 @@ import pytest
 import paxos
 from marks import proofs
 from nodes import DEADLINE, book
-from paxos.checkpoints import maker
+from paxos.group.checkpoints import maker
 from paxos.testing import SimCluster, check_determinism
 from user_machines import Numbered
 

@@ -21,16 +21,16 @@ import paxos
 from calls import ask, finish, leader_of
 from campaign.workload import Registers
 from nodes import DEADLINE, Journal, book
-from paxos.children import environment
 from paxos.config import Options, parse_address
 from paxos.errors import WrongDirectory
+from paxos.group.members.member_table import ChangeKind, Table
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.records import NodeRemoved
+from paxos.group.tasks.children import environment
 from paxos.kv import KvStateMachine
-from paxos.members.member_table import ChangeKind, Table
 from paxos.node.joining import joined_addresses
 from paxos.node.open_node import may_open
 from paxos.offline.authority import Authority
-from paxos.system.group_table import GroupTable
-from paxos.system.records import NodeRemoved
 from paxos.testing.cluster import Cluster
 from process_cluster import wait_until
 

@@ -15,14 +15,14 @@ import paxos
 from banks import Bank, FeeBank
 from marks import first_seeds
 from nodes import book
-from paxos.calls.expiry import Proposing
-from paxos.calls.keyed import HEAD, send_keyed
 from paxos.errors import ValueTooLarge
-from paxos.system.answers import Verdict
-from paxos.system.machines import Machines
-from paxos.system.records import CALLS, KeyedCalls
-from paxos.system.skip_list import SkipList
-from paxos.tasks.runner import run_call
+from paxos.group.system.answers import Verdict
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import CALLS, KeyedCalls
+from paxos.group.system.skip_list import SkipList
+from paxos.group.tasks.runner import run_call
+from paxos.node.calls.expiry import Proposing
+from paxos.node.calls.keyed import HEAD, send_keyed
 from paxos.testing import SimCluster, simulate
 
 
@@ -147,7 +147,7 @@ async def test_a_first_attempt_expires_within_a_lifetime_after_the_present_time(
     await node.execute(Bank.deposit(1), key="a")
     await world.sleep(20)
     seen = node._calls.group.agreed.times.steady
-    with patch("paxos.calls.keyed.KeyedCalls", wraps=KeyedCalls) as record:
+    with patch("paxos.node.calls.keyed.KeyedCalls", wraps=KeyedCalls) as record:
         await node.execute(Bank.deposit(1), key="b", timeout=600)
     kept, expiry = record.call_args.args[4:6]
     assert kept + 30 * 10**9 <= expiry <= seen + 60 * 10**9
@@ -194,7 +194,7 @@ async def test_a_value_of_a_client_is_refused_alone(world: SimCluster) -> None:
 
 @simulate(Journal, seeds=1, faults="none")
 async def test_an_unexpected_error_is_never_a_result(world: SimCluster) -> None:
-    with patch("paxos.calls.keyed.fingerprints", side_effect=MemoryError):
+    with patch("paxos.node.calls.keyed.fingerprints", side_effect=MemoryError):
         assert await as_a_client(world.node(1), [b"bad", b"a"]) == [paxos.InvalidValue, paxos.OutcomeUnknown]
     assert await world.node(1).execute(b"a", key="1") == 1
 

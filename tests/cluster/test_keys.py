@@ -14,13 +14,13 @@ import paxos
 from banks import Bank
 from marks import first_seeds
 from nodes import DEADLINE, Cluster, Journal, book, run, until
-from paxos.calls.expiry import Expiry, Proposing
-from paxos.system.answers import Verdict
-from paxos.system.machines import Machines
-from paxos.system.records import SYSTEM, KeyedCalls, Stamp
-from paxos.system.skip_list import SkipList
-from paxos.tasks.completion import FOREVER
-from paxos.tasks.runner import run_call
+from paxos.group.system.answers import Verdict
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import SYSTEM, KeyedCalls, Stamp
+from paxos.group.system.skip_list import SkipList
+from paxos.group.tasks.completion import FOREVER
+from paxos.group.tasks.runner import run_call
+from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.testing import SimCluster, simulate
 from support.alarm_causes import causes
 

@@ -18,7 +18,7 @@ from campaign.leases import DRIFT
 from campaign.workload import Registers
 from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over, set_lease
-from paxos.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, Row, Table
+from paxos.group.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, Row, Table
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica
 
 LEASE = 2.0

@@ -15,11 +15,11 @@ import paxos
 from failing import BUDGET, LARGE, Bug, Failing, Sum, copied, fill, longest
 from marks import nightly, proofs
 from nodes import merged
-from paxos.checkpoints.maker import Maker
-from paxos.checkpoints.progress import HANGS, STALLS
 from paxos.errors import CheckpointFailed
-from paxos.node.checkpoint_scheduler import MIRRORS
-from paxos.node.log_budget import LogBudget
+from paxos.group.checkpoints.maker import Maker
+from paxos.group.checkpoints.progress import HANGS, STALLS
+from paxos.node.checkpoints.checkpoint_scheduler import MIRRORS
+from paxos.node.checkpoints.log_budget import LogBudget
 from paxos.testing.simbackground import SimMaker, hang_while
 
 
@@ -197,7 +197,7 @@ def test_a_long_log_is_an_alarm_that_names_the_group(monkeypatch: pytest.MonkeyP
         await sim.make("shop")
         await sim.at(1, "shop").propose(b"1")
         with monkeypatch.context() as patch:
-            patch.setattr("paxos.checkpoints.unapplied.Unapplied.begin", lambda *arguments: None)
+            patch.setattr("paxos.group.checkpoints.unapplied.Unapplied.begin", lambda *arguments: None)
             for _ in range(80):
                 await sim.node(1).propose(LARGE)
             await asyncio.sleep(20)

@@ -20,13 +20,13 @@ from campaign.callback import Callback
 from frames import BALLOT, membership
 from leftovers import BASE, Leftovers, digest
 from nodes import DEADLINE, SMALL, Journal, book, flip, until
-from paxos.engine._replay import voters_in
-from paxos.engine.known_members import Others, copy_in, decide, keep, newest, others_of, save
 from paxos.errors import DamagedLog
-from paxos.log._data_dir import DataDir
-from paxos.log.quarantine_mark import NONE_WRONG
-from paxos.members.member_table import ChangeKind
-from paxos.members.members_copy import keep_copy
+from paxos.group.members.member_table import ChangeKind
+from paxos.group.members.members_copy import keep_copy
+from paxos.native.engine._replay import voters_in
+from paxos.native.engine.known_members import Others, copy_in, decide, keep, newest, others_of, save
+from paxos.native.log._data_dir import DataDir
+from paxos.native.log.quarantine_mark import NONE_WRONG
 from paxos.testing.cluster import Cluster, quiet
 from paxos.testing.contradictory_logs import contradict
 from support.alarm_causes import causes

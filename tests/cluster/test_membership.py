@@ -16,8 +16,8 @@ import paxos
 from fleets import Fleet, Kept, run
 from marks import proofs
 from nodes import DEADLINE, book, leader_of, until
+from paxos.group.tasks.messages import ChangeDenied, ChangeDone, Message, RequestChange, decode, encode
 from paxos.kv import KvStateMachine
-from paxos.tasks.messages import ChangeDenied, ChangeDone, Message, RequestChange, decode, encode
 from ports import free_port
 from process_cluster import wait_until
 

@@ -14,12 +14,12 @@ import pytest
 import paxos
 from handles import leads
 from marks import proofs
-from paxos.cluster.lookups import Lookups, Reference
 from paxos.group.group import Group
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.records import BeginDrop, CreateGroup, DropGroup, KnownKinds
+from paxos.group.tasks.completion import Completion
+from paxos.node.cluster.lookups import Lookups, Reference
 from paxos.recipes import run_on_leader
-from paxos.system.group_table import GroupTable
-from paxos.system.records import BeginDrop, CreateGroup, DropGroup, KnownKinds
-from paxos.tasks.completion import Completion
 from paxos.testing import SimCluster
 from ports import free_ports
 from user_machines import Account
@@ -266,7 +266,7 @@ def test_calls_that_wait_at_a_lagging_node_keep_their_order_and_their_groups(mon
         assert [type(end) for end in ends if end is not None] == [paxos.UnknownGroup, paxos.Overloaded]
         assert begun == [(0, 3), (2, 3), (3, 3)]
 
-    monkeypatch.setattr("paxos.cluster.lookups.MAX_WAITING", 4)
+    monkeypatch.setattr("paxos.node.cluster.lookups.MAX_WAITING", 4)
     simulate(story)
 
 

@@ -12,8 +12,8 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, book
-from paxos.client import link
-from paxos.group.state import Change
+from paxos.group.life_cycle.state import Change
+from paxos.remote.client import link
 from paxos.testing import SimCluster
 
 
@@ -43,7 +43,7 @@ everywhere = pytest.mark.parametrize("where", ["node", "client"])
 @pytest.fixture(autouse=True)
 def fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
     """The simulator gives each state machine a method ``validate``, which would close the fast path."""
-    monkeypatch.setattr("paxos.group.proposals.validates", lambda machine: False)
+    monkeypatch.setattr("paxos.group.calls.proposals.validates", lambda machine: False)
 
 
 @pytest.fixture
@@ -52,7 +52,9 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     names: list[str] = []
     begin = link.Link.begin
     monkeypatch.setattr(link.Link, "begin", lambda self, call: (names.append(call.name), begin(self, call)))
-    monkeypatch.setattr("paxos.client.write_attempts.FIRST", DEADLINE)  # so a slow machine causes no further attempts
+    monkeypatch.setattr(
+        "paxos.remote.client.write_attempts.FIRST", DEADLINE
+    )  # so a slow machine causes no further attempts
     return names
 
 

@@ -20,8 +20,8 @@ from campaign.workload import Registers
 from engines import Engines
 from paxos.alarm import Alarm
 from paxos.config import parse_address
-from paxos.log._segments import LogStore
-from paxos.members.member_table import ChangeKind, MembershipChange
+from paxos.group.members.member_table import ChangeKind, MembershipChange
+from paxos.native.log._segments import LogStore
 from paxos.testing.cluster import MS, Cluster, Replica
 from virtual_time import raise_it
 

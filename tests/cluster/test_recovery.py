@@ -17,15 +17,15 @@ from marks import proofs
 from mirror_machines import Bare, Journal
 from nodes import DEADLINE, SMALL, VALUE, Cluster, book, flip, other_than, run, until
 from paxos.errors import DamagedLog, WrongDirectory
-from paxos.tasks.background import Threads
-from paxos.tasks.messages import AskOffer, Piece
+from paxos.group.tasks.background import Threads
+from paxos.group.tasks.messages import AskOffer, Piece
 from support.alarm_causes import causes
 
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that found no checkpoint asks again sooner."""
-    monkeypatch.setattr("paxos.group.fetcher.FETCH_AGAIN", 0.1)
+    monkeypatch.setattr("paxos.group.applying.fetcher.FETCH_AGAIN", 0.1)
 
 
 @pytest.mark.proof
@@ -55,7 +55,7 @@ def test_a_node_that_missed_deleted_log_installs_a_checkpoint(
     tmp_path: Path, part: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The manifest of the checkpoint takes one message or several."""
-    monkeypatch.setattr("paxos.checkpoints.transfer.PART", part)
+    monkeypatch.setattr("paxos.group.checkpoints.transfer.PART", part)
 
     async def story(c: Cluster) -> None:
         await c.write(100)
@@ -203,14 +203,14 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
 def test_a_new_checkpoint_replaces_a_damaged_one_of_the_same_instance(
     tmp_path: Path, suffix: str, found: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.checkpoints.manager.READ_AGAIN", 0.1)
+    monkeypatch.setattr("paxos.group.checkpoints.manager.READ_AGAIN", 0.1)
 
     async def story(c: Cluster) -> None:
         await c.write(10)
         await c.level()
         hurt = await c.other_than_leader()
         with monkeypatch.context() as patch:  # as after a crash at that moment, the log still has all instances
-            patch.setattr("paxos.checkpoints.retention.Retention.trim_log", lambda *_: None)
+            patch.setattr("paxos.group.checkpoints.retention.Retention.trim_log", lambda *_: None)
             made = await c.nodes[hurt].admin.checkpoint()
         (file,) = (tmp_path / str(hurt) / "checkpoints").glob("*" + suffix)
         flip(file, file.stat().st_size // 2)

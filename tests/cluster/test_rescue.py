@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.system.records import SKIPS, Skip
+from paxos.group.system.records import SKIPS, Skip
 from support.alarm_causes import causes
 from support.failing import Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
 

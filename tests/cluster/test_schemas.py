@@ -16,18 +16,19 @@ import paxos
 from banks import Bank, FeeBank
 from marks import proofs
 from nodes import DEADLINE, Cluster, book, run, until
-from paxos.calls import backup_stream
-from paxos.checkpoints import maker
-from paxos.checkpoints.manifest import Manifest
+from paxos.group.checkpoints import maker
+from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.group import Group
+from paxos.group.system import records as r
+from paxos.group.system.agreed import Agreed
+from paxos.group.system.deploy import schemas
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.machines import Machines
+from paxos.group.system.skip_list import SkipList
 from paxos.machine.deploy.schema import CODE
-from paxos.offline import Recovery, make_cluster, restore
-from paxos.system import records as r
-from paxos.system.agreed import Agreed
-from paxos.system.deploy import schemas
-from paxos.system.group_table import GroupTable
-from paxos.system.machines import Machines
-from paxos.system.skip_list import SkipList
+from paxos.node.backups import backup_stream
+from paxos.offline import Recovery, make_cluster
+from paxos.offline.backups import restore
 from paxos.testing import SimCluster, simulate
 from releases import follows
 from support.alarm_causes import causes
@@ -382,7 +383,7 @@ def test_an_upgrade_does_not_bind_the_schema_of_replaced_code(monkeypatch: pytes
         for node in (1, 2, 3):
             await world.deploy(node, OtherSecond)
         await world.sleep(2)
-        monkeypatch.setattr("paxos.cluster.deploy.versions.Versions._must_report", lambda self: False)
+        monkeypatch.setattr("paxos.node.cluster.deploy.versions.Versions._must_report", lambda self: False)
         await world.deploy(3, Second)
         with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] have not reported"):
             await world.node(1).admin.upgrade(timeout=30)
@@ -589,7 +590,7 @@ def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
         while through != "log" and not all(node.group("a").status().result().first_instance for node in world.nodes):
             total = (await group.propose_many([Shop.add(1)] * 500))[-1]
         # Node 3 now behaves as if its first group had not reached the upgrade.
-        monkeypatch.setattr("paxos.cluster.deploy.schema_guard.SchemaChecks._hear", lambda self: False)
+        monkeypatch.setattr("paxos.node.cluster.deploy.schema_guard.SchemaChecks._hear", lambda self: False)
         for _ in range(2 if through == "restart" else 1):
             await world.deploy(3, kinds={"shop": code})
             await world.sleep(10)
@@ -684,9 +685,9 @@ def test_a_mirror_replays_each_value_with_the_code_that_was_in_force(
             Bank.deposit(10), timeout=DEADLINE
         )
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
-    monkeypatch.setattr("paxos.cluster.deploy.deployment.CHECKPOINTS", 0)
+    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
     monkeypatch.setattr(
-        "paxos.checkpoints.checkpoint.CheckpointWriter.commit", Mock(side_effect=OSError("only mirrors"))
+        "paxos.group.checkpoints.checkpoint.CheckpointWriter.commit", Mock(side_effect=OSError("only mirrors"))
     )
     with opened(tmp_path, **code(FeeBank)) as node:
         bank = node.group("a") if kind else node

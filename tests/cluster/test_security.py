@@ -14,8 +14,8 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, PATIENT, Journal, book, until
-from paxos.children import environment
 from paxos.cli import main
+from paxos.group.tasks.children import environment
 from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.offline.authority import Authority
 from ports import free_port
@@ -135,8 +135,8 @@ import ctypes
 libc = ctypes.CDLL(None)
 libc.__cxa_atexit(libc.usleep, 1_500_000, None)  # the engines get time after the exit handler of OpenSSL
 import ssl
-from paxos.network._engine import Engine
-from paxos.network.credentials import Credentials
+from paxos.native.network._engine import Engine
+from paxos.native.network.credentials import Credentials
 ssl.create_default_context()
 book = { {node: ("127.0.0.1", free_port()) for node in (1, 2)} }
 engines = [Engine(str(node), node, book, credentials=Credentials((bytes([node]) * 32,))) for node in book]

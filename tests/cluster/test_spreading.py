@@ -18,9 +18,9 @@ from calls import leader_of
 from campaign.callback import Callback
 from campaign.workload import Registers
 from marks import proofs
-from paxos.cluster.leader_scores import Scores
 from paxos.group.leader_calls import hand_over
-from paxos.node.overview import take_overview
+from paxos.node.cluster.leader_scores import Scores
+from paxos.node.status.overview import take_overview
 from paxos.testing import Link, SimCluster
 from paxos.testing.cluster import MS, Cluster
 

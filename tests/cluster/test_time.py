@@ -16,8 +16,8 @@ import paxos
 from handles import leads
 from marks import first_seeds
 from nodes import DEADLINE, Cluster, run
+from paxos.group.system.machines import Machines
 from paxos.recipes import Counter, Lock
-from paxos.system.machines import Machines
 from paxos.testing import SimCluster, simulate
 from paxos.testing.cluster import EPOCH
 from support.alarm_causes import causes

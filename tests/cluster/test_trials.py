@@ -13,10 +13,10 @@ import pytest
 import paxos
 from marks import proofs
 from nodes import DEADLINE, book
-from paxos.checkpoints import maker
-from paxos.checkpoints.mirror import Mirror, OtherCode
 from paxos.cli import main
-from paxos.system.deploy.code_in_force import CodeInForce
+from paxos.group.checkpoints import maker
+from paxos.group.checkpoints.mirror import Mirror, OtherCode
+from paxos.group.system.deploy.code_in_force import CodeInForce
 from releases import follows
 
 
@@ -48,8 +48,8 @@ def trials(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     found: list[object] = []
     real: Any = CodeInForce.try_upgrade
     monkeypatch.setattr(CodeInForce, "try_upgrade", lambda *arguments: found.append(real(*arguments)))
-    monkeypatch.setattr("paxos.cluster.deploy.trials.NOTICEABLE", 0)
-    monkeypatch.setattr("paxos.cluster.deploy.deployment.CHECKPOINTS", 0)
+    monkeypatch.setattr("paxos.node.cluster.deploy.trials.NOTICEABLE", 0)
+    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
     return found
 

@@ -14,8 +14,8 @@ import pytest
 import paxos
 from leftovers import Leftovers, flip
 from nodes import Journal, book
+from paxos.native.protocol._codec import checksum
 from paxos.offline import Recovery, StoppedNode, verify
-from paxos.protocol._codec import checksum
 
 
 def step_version(path: Path, at: int, checked: int | None, step: int) -> None:

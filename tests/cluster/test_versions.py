@@ -17,8 +17,8 @@ from banks import Bank, FeeBank
 from marks import first_seeds
 from nodes import DEADLINE, Cluster, run, until
 from paxos.cli import main
-from paxos.engine import formats
 from paxos.machine.statemachine import make_machines
+from paxos.native.engine import formats
 from paxos.recipes import Lock
 from paxos.testing import SimCluster, simulate
 from support.alarm_causes import causes

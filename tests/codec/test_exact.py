@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 import paxos
 from drawn_values import LEAVES, STYLES, Drawn, Values, restored, rounds, snapshot_of
 from other_pythons import OTHERS, output_of
-from paxos.codec._checksum import Checksum
 from paxos.machine import outcomes
+from paxos.machine.codec._checksum import Checksum
 from same_values import difference
 
 #: Hypothesis shrinks the classes and the leaves. A seed decides the rest, which needs thousands of choices.

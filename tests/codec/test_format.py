@@ -25,11 +25,11 @@ import pytest
 
 import paxos
 from drawn_values import restored, snapshot_of
-from paxos.codec._checksum import Checksum
-from paxos.codec.class_codec import ClassCodec
-from paxos.codec.classes import type_name
-from paxos.codec.texts import exact
 from paxos.machine._checksums import checksum_of
+from paxos.machine.codec._checksum import Checksum
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.classes import type_name
+from paxos.machine.codec.texts import exact
 from same_values import difference
 
 

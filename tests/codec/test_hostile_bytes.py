@@ -18,7 +18,7 @@ import pytest
 
 import paxos
 from drawn_values import STYLES, Drawn, Values, restored, rounds, snapshot_of
-from paxos.codec.errors import Unavailable
+from paxos.machine.codec.errors import Unavailable
 from paxos.machine.declarations import rules_of
 
 INT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, CLASS, SHARED, AGAIN = (

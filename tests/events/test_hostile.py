@@ -13,9 +13,10 @@ from hypothesis import strategies as st
 import paxos
 from emitting import Board, cursor_of, numbers, simulated
 from nodes import until
-from paxos.client.link import Call, Target
-from paxos.rpc.channels import Added, Request, read_news
-from paxos.server import budgets, publishing
+from paxos.remote.client.link import Call, Target
+from paxos.remote.rpc.events import Added, Request, read_news
+from paxos.remote.server import budgets
+from paxos.remote.server import events as publishing
 from paxos.testing import SimCluster
 
 

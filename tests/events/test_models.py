@@ -15,14 +15,14 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 import paxos
 from emitting import MIB, Board, Said
+from paxos.group.events import event_log
+from paxos.group.events.cursors import cursor_text, origin_of, parse_cursor
+from paxos.group.events.event_log import EventLog
+from paxos.group.events.feeds import ROOM, Entry, Feed, size_of
 from paxos.machine._checksums import Tally
 from paxos.machine.declarations import rules_of
 from paxos.machine.events import Unfit, encoded
 from paxos.machine.statemachine import read_exactly
-from paxos.system import event_log
-from paxos.system.event_log import EventLog
-from paxos.tasks.cursors import cursor_text, origin_of, parse_cursor
-from paxos.tasks.feeds import ROOM, Entry, Feed, size_of
 
 ORIGIN = origin_of("g", 1)
 

@@ -15,16 +15,16 @@ import pytest
 import paxos
 from emitting import MIB, Board
 from paxos.errors import ConfigError, EventsLost, NodeClosed, NotAvailable
-from paxos.group.publisher import Publisher
+from paxos.group.events.cursors import cursor_text
+from paxos.group.events.event_log import EventLog
+from paxos.group.events.feeds import Feed
+from paxos.group.events.publisher import Publisher
+from paxos.group.tasks.completion import complete, complete_with
 from paxos.machine._checksums import Tally
-from paxos.rpc.channels import Added, News, Request, read_news
-from paxos.server import publishing
-from paxos.server.budgets import Budget, Share
-from paxos.server.publishing import Channels
-from paxos.system.event_log import EventLog
-from paxos.tasks.completion import complete, complete_with
-from paxos.tasks.cursors import cursor_text
-from paxos.tasks.feeds import Feed
+from paxos.remote.rpc.events import Added, News, Request, read_news
+from paxos.remote.server import events as publishing
+from paxos.remote.server.budgets import Budget, Share
+from paxos.remote.server.events import Channels
 from virtual_time import VirtualTime
 
 

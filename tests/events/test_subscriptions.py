@@ -29,8 +29,8 @@ from emitting import (
 )
 from marks import proofs
 from nodes import until
-from paxos.group.publisher import Publisher
-from paxos.tasks.feeds import ROOM, Feed, size_of
+from paxos.group.events.feeds import ROOM, Feed, size_of
+from paxos.group.events.publisher import Publisher
 from paxos.testing import SimCluster
 
 
@@ -270,7 +270,7 @@ def test_an_event_costs_nothing_for_the_subscribers_of_other_topics(where: str, 
 
 @everywhere
 def test_many_late_subscribers_take_turns_with_the_writes(where: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.group.publisher._SLICE", 1)
+    monkeypatch.setattr("paxos.group.events.publisher._SLICE", 1)
 
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, where)

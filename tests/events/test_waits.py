@@ -13,12 +13,12 @@ import pytest
 
 import paxos
 from emitting import Board, Said
-from paxos.api.subscription import Subscription, SyncSubscription
+from paxos.api.events import Subscription, SyncSubscription
 from paxos.api.waiting import _finish
+from paxos.group.events.cursors import cursor_text, origin_of
+from paxos.group.events.feeds import Feed
 from paxos.machine.declarations import rules_of
 from paxos.machine.events import encoded
-from paxos.tasks.cursors import cursor_text, origin_of
-from paxos.tasks.feeds import Feed
 
 ORIGIN = origin_of("g", 1)
 
@@ -172,6 +172,6 @@ def test_a_subscription_checks_its_arguments_its_thread_and_its_process(monkeypa
             source.events(**wrong)
     events = source.events(prefix="ä" * 4096, timeout=1e-9)
     assert source.check.call_count == source.attempts == 1
-    monkeypatch.setattr("paxos.api.subscription.os", Mock(getpid=os.getppid))
+    monkeypatch.setattr("paxos.api.events.os", Mock(getpid=os.getppid))
     with pytest.raises(paxos.NodeClosed, match="parent process"):
         events.get(0)

@@ -16,8 +16,8 @@ import paxos.sql
 from faults import judge, sql_callers
 from faults.history import ACKNOWLEDGED, FINAL, HOLD, SLOW, History, present_part
 from faults.machines import CALLERS, DEADLINE, GROUPS, ROLES, Machine, Machines, group_of, kill
+from paxos.group.system.marks import REPAIRS
 from paxos.sql import session
-from paxos.system.marks import REPAIRS
 
 
 class Life:

@@ -28,11 +28,11 @@ def in_threads(*works: object) -> None:
 
 async def embedded(place: Place) -> None:
     """Opens the node in the program of its callers. It has the settings and the port for Redis that ``paxos run`` would have."""
-    from paxos.cli import node_settings, redis_port, run
+    from paxos.cli import run, run_redis_port, run_settings
 
-    settings, stop = node_settings.load(Path("node.toml")), asyncio.Event()
+    settings, stop = run_settings.load(Path("node.toml")), asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
-    port = await redis_port.open_port(settings, settings.redis)
+    port = await run_redis_port.open_port(settings, settings.redis)
     node = await paxos.Node.open(
         settings.path,
         node_id=settings.node_id,

@@ -7,16 +7,16 @@ from fuzz._harness cimport Input, require, take
 from fuzz._wire cimport (
     NODES, Parcel, Wire, effect_bytes, first_members, wire_clear, wire_disturb, wire_next, wire_put, wire_send,
 )
-from paxos.protocol._codec cimport out_clear, out_free
-from paxos.protocol._formation cimport (
+from paxos.native.protocol._codec cimport out_clear, out_free
+from paxos.native.protocol._formation cimport (
     Formation, MEMBERS_FRAME, REFUSE_NONE, formation_admits, formation_answered, formation_durable, formation_hello,
     formation_init, formation_members, formation_newer, formation_receive, formation_start, formation_tick,
     formation_try,
 )
-from paxos.protocol._starts cimport (
+from paxos.native.protocol._starts cimport (
     starts_copied, starts_greeted, starts_heard, starts_learn, starts_met, starts_newest, starts_own, starts_write,
 )
-from paxos.protocol._types cimport (
+from paxos.native.protocol._types cimport (
     EFFECT_SEND, Effect, FRAME_HELLO, FRAME_MEMBERS, FRAME_PREVOTE, FRAME_STARTS, Frame, Hello, Membership, Start, xalloc,
 )
 

@@ -5,12 +5,12 @@ from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset
 
 from fuzz._harness cimport Input, MAX_FRAME, require, seal, take, take_block, take_into, valid
-from paxos.network._pieces cimport (
+from paxos.native.network._pieces cimport (
     TRANSFER_MORE, TRANSFER_WHOLE, TRANSFER_WRONG, Transfer, transfer_done, transfer_free, transfer_take,
 )
-from paxos.protocol._codec cimport FRAME_OK, FRAME_SHORT, frame_check, frame_round, value_at
-from paxos.protocol._membership cimport MEMBERSHIP_MAX, membership_read, membership_size, membership_write
-from paxos.protocol._types cimport (
+from paxos.native.protocol._codec cimport FRAME_OK, FRAME_SHORT, frame_check, frame_round, value_at
+from paxos.native.protocol._membership cimport MEMBERSHIP_MAX, membership_read, membership_size, membership_write
+from paxos.native.protocol._types cimport (
     FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_WELCOME, FRAME_WHOLE, Form, Frame, Membership,
     Piece, ROUND_MAX, ValueHead, WIRE_VERSION, xalloc,
 )

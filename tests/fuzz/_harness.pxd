@@ -5,8 +5,8 @@ from libc.stdio cimport fprintf, stderr
 from libc.stdlib cimport abort
 from libc.string cimport memcpy
 
-from paxos.protocol._codec cimport FRAME_OK, crc32c, frame_check
-from paxos.protocol._types cimport Frame, WIRE_VERSION, xalloc
+from paxos.native.protocol._codec cimport FRAME_OK, crc32c, frame_check
+from paxos.native.protocol._types cimport Frame, WIRE_VERSION, xalloc
 
 cdef enum:
     MAX_FRAME = 2200000             # a little more than the memory that _pieces keeps between two frames

@@ -18,12 +18,12 @@ from paxos._core cimport (
     replica_read, replica_receive, replica_replace, replica_restore, replica_restore_base, replica_seal, replica_show,
     replica_start, replica_submit, replica_tick, replica_transfer,
 )
-from paxos.protocol._codec cimport chain_next, out_clear, value_head
-from paxos.protocol._formation cimport Formation, formation_init, formation_restore
-from paxos.protocol._leadership cimport leadership_lease
-from paxos.protocol._membership cimport membership_alone, membership_derive, membership_read
-from paxos.protocol._replica cimport Options, Replica, Slot, slot_of
-from paxos.protocol._types cimport (
+from paxos.native.protocol._codec cimport chain_next, out_clear, value_head
+from paxos.native.protocol._formation cimport Formation, formation_init, formation_restore
+from paxos.native.protocol._leadership cimport leadership_lease
+from paxos.native.protocol._membership cimport membership_alone, membership_derive, membership_read
+from paxos.native.protocol._replica cimport Options, Replica, Slot, slot_of
+from paxos.native.protocol._types cimport (
     Ballot, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_READ, EFFECT_SEND, Effect, FRAME_LEARNED, FRAME_MAGIC,
     FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREVOTE, Form, Frame, Learned, Membership, RECORD_ACCEPT,
     RECORD_BASE, RECORD_FORMATION, RECORD_FORMED, RECORD_LEARN, RECORD_WATERMARK, RecordWatermark, VALUE_BATCH, Value,

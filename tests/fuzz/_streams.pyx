@@ -8,12 +8,12 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t, uintptr_t
 from libc.stdlib cimport free
 
 from fuzz._harness cimport Input, require, take, take_into
-from paxos.log._log cimport RECORD_HEAD, SEGMENT_MIN, Segment, log_aligned, log_blocks, log_seed
-from paxos.protocol._codec cimport crc32c
-from paxos.protocol._types cimport BLOCK, RECORD_WRITE, Record, RecordWrite, xzalloc
+from paxos.native.log._log_format cimport RECORD_HEAD, SEGMENT_MIN, Segment, log_aligned, log_blocks, log_seed
+from paxos.native.protocol._codec cimport crc32c
+from paxos.native.protocol._types cimport BLOCK, RECORD_WRITE, Record, RecordWrite, xzalloc
 
-from paxos.log._recovery import recover
-from paxos.server._resp_parser import ProtocolError, RequestReader
+from paxos.native.log._recovery import recover
+from paxos.remote.server._resp_parser import ProtocolError, RequestReader
 from support.kv_paths import compare_commands, compare_machines
 
 

@@ -8,8 +8,8 @@ from libc.stdlib cimport free
 from libc.string cimport memcpy, memmove, memset
 
 from fuzz._harness cimport Input, require, seal, take, take_block, take_into, valid
-from paxos.protocol._membership cimport membership_first
-from paxos.protocol._types cimport Effect, Frame, Membership, Outbox, bit, xalloc
+from paxos.native.protocol._membership cimport membership_first
+from paxos.native.protocol._types cimport Effect, Frame, Membership, Outbox, bit, xalloc
 
 cdef enum:
     NODES = 3                       # they have the ids 1 to 3, and the indexes 0 to 2

@@ -7,10 +7,10 @@ import struct
 import atheris
 
 from paxos.errors import DamagedCheckpoint, StorageError
-from paxos.protocol._codec import checksum
+from paxos.native.protocol._codec import checksum
 
-with atheris.instrument_imports(include=["paxos.checkpoints.manifest"]):
-    from paxos.checkpoints.manifest import Manifest
+with atheris.instrument_imports(include=["paxos.group.checkpoints.manifest"]):
+    from paxos.group.checkpoints.manifest import Manifest
 
 
 def manifests(data: bytes) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 
 import frames as f
-from paxos.checkpoints.manifest import PIECE, UNCOMPRESSED, ZSTD, Entry, Manifest
+from paxos.group.checkpoints.manifest import PIECE, UNCOMPRESSED, ZSTD, Entry, Manifest
 
 ROWS = [f.row(1, address=b"a:1"), f.row(2), f.row(3, f.LEARNER)]
 FIRST = b"".join(struct.pack("<IIQQ", node, f.VOTER, high, low) for node, high, low in f.members(3))

@@ -23,25 +23,25 @@ class Target:
     """Words that the fuzzer puts into inputs, because no branch leads it to them."""
 
 
-CODEC = ("protocol/_codec", "protocol/_membership")
+CODEC = ("native/protocol/_codec", "native/protocol/_membership")
 CORE = ("protocol/*", "_core")
 
 TARGETS = {
     "frames": Target(
         "_frames", CODEC, seeds.frames, 1536,
-        ("protocol/_codec.pyx:rows_check", " or row.address > size - at", ""),
+        ("native/protocol/_codec.pyx:rows_check", " or row.address > size - at", ""),
     ),
     "pieces": Target(
-        "_frames", (*CODEC, "network/_pieces"), seeds.pieces, 64,
-        ("network/_pieces.pyx:transfer_take", " or piece.total != t.total", ""),
+        "_frames", (*CODEC, "native/network/_pieces"), seeds.pieces, 64,
+        ("native/network/_pieces.pyx:transfer_take", " or piece.total != t.total", ""),
     ),
     "formation": Target(
-        "_formation", (*CODEC, "protocol/_formation", "protocol/_starts"), seeds.formation, 1536,
-        ("protocol/_formation.pyx:_welcomed", "self == NOWHERE or ", ""),
+        "_formation", (*CODEC, "native/protocol/_formation", "native/protocol/_starts"), seeds.formation, 1536,
+        ("native/protocol/_formation.pyx:_welcomed", "self == NOWHERE or ", ""),
     ),
     "segments": Target(
-        "_streams", ("protocol/_codec", "log/_log", "log/_recovery"), seeds.segments, 1024,
-        ("log/_log.pyx:log_crc_right", "r.size > size - RECORD_HEAD", "False"),
+        "_streams", ("native/protocol/_codec", "native/log/_log_format", "native/log/_recovery"), seeds.segments, 1024,
+        ("native/log/_log_format.pyx:log_crc_right", "r.size > size - RECORD_HEAD", "False"),
     ),
     "records": Target(
         "_replicas", CORE, seeds.records, 1536,
@@ -49,11 +49,11 @@ TARGETS = {
     ),
     "manifests": Target(
         "manifests", (), seeds.manifests, 1536,
-        ("checkpoints/manifest.py:_entry_wrong", "len(entry.pieces) != ", "len(entry.pieces) > "),
+        ("group/checkpoints/manifest.py:_entry_wrong", "len(entry.pieces) != ", "len(entry.pieces) > "),
     ),
     "resp": Target(
-        "_streams", ("server/_resp_parser",), seeds.resp, 128,
-        ("server/_resp_parser.pyx:split", " and _HEX.match(line, at + 1)", ""),
+        "_streams", ("remote/server/_resp_parser",), seeds.resp, 128,
+        ("remote/server/_resp_parser.pyx:split", " and _HEX.match(line, at + 1)", ""),
     ),
     "service": Target(
         "_streams", ("kv/_fast_path",), seeds.service, 128,
@@ -61,6 +61,6 @@ TARGETS = {
     ),
     "replica": Target(
         "_replicas", CORE, seeds.replica, 1536,
-        ("protocol/_election.pyx:election_promise_value", "value_ref(value)", "pass"),
+        ("native/protocol/_election.pyx:election_promise_value", "value_ref(value)", "pass"),
     ),
 }  # fmt: skip

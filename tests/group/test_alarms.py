@@ -24,12 +24,12 @@ from diverging import RIGHT, Net, wrong_from
 from handles import leads, submit
 from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
 from paxos.alarm import HELP, Alarms, Kind, kind_of
-from paxos.checkpoints.scrub import Scrub
 from paxos.cli.run_process import opened
-from paxos.engine.engine_events import ChainsDiffer, LeaderChanged, LeadershipChosen, LogLine, MembershipChanged
 from paxos.errors import WAS_REMOVED, DamagedCheckpoint
-from paxos.group.divergence import MARK_AGAIN
-from paxos.protocol._codec import checksum
+from paxos.group.checkpoints.scrub import Scrub
+from paxos.group.checks.divergence import MARK_AGAIN
+from paxos.native.engine.engine_events import ChainsDiffer, LeaderChanged, LeadershipChosen, LogLine, MembershipChanged
+from paxos.native.protocol._codec import checksum
 from paxos.testing.cluster import Cluster as SimulatedNodes
 from paxos.testing.simcluster import SimCluster
 from recycled import Recycled
@@ -134,7 +134,7 @@ def test_only_alarms_log_critical_messages() -> None:
 def test_each_cause_in_the_sources_has_a_kind() -> None:
     text = "".join(path.read_text() for path in (TOP / "paxos").rglob("*.py"))
     used = re.findall(r'alarms\.end\("([a-z-]+)"', text) + re.findall(r'\.sound\(\s*"([a-z-]+)"', text)
-    of_engine = re.findall(r"ALARMS = .*", (TOP / "paxos/engine/_pending_proposals.pyx").read_text())[0]
+    of_engine = re.findall(r"ALARMS = .*", (TOP / "paxos/native/engine/_pending_proposals.pyx").read_text())[0]
     assert {kind_of(cause) for cause in used + re.findall('"(.*?)"', of_engine)} == set(typing.get_args(Kind))
 
 

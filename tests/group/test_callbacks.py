@@ -17,7 +17,7 @@ import pytest
 import paxos
 from handles import submit
 from nodes import DEADLINE, Journal, book, cluster, merged
-from paxos.group.proposals import LATE
+from paxos.group.calls.proposals import LATE
 from scripted_engine import Script, drain, group
 
 SMALL: dict[str, Any] = {"tuning": paxos.Tuning(segment_bytes=5 << 18), "max_value": 1 << 20}

@@ -16,9 +16,9 @@ from diverging import RIGHT, Net, wrong_from
 from nodes import Cluster as RealCluster
 from nodes import other_than, run, until
 from paxos.errors import Diverged
-from paxos.group.divergence import Verdict, decide
-from paxos.group.voters import Voters
-from paxos.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
+from paxos.group.checks.divergence import Verdict, decide
+from paxos.group.checks.voters import Voters
+from paxos.native.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
 from paxos.testing.cluster import Cluster
 from proof.wrongwriter import substitute
 from virtual_time import raise_it

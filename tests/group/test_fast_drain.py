@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos.engine.engine_events import LeaderChanged, ReadAnswer
+from paxos.native.engine.engine_events import LeaderChanged, ReadAnswer
 from paxos.node.runtime import CHECK_EVERY
 from scripted_engine import Script, chosen, node
 

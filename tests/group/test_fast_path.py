@@ -14,12 +14,12 @@ import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
-from paxos.engine.engine_events import Chosen, LeaderChanged
 from paxos.group.group import Group
-from paxos.protocol._codec import checksum
-from paxos.system.answers import Answer, Verdict
-from paxos.system.group_table import GroupRow
-from paxos.system.records import CALLS, SKIPS, SYSTEM, Calls
+from paxos.group.system.answers import Answer, Verdict
+from paxos.group.system.group_table import GroupRow
+from paxos.group.system.records import CALLS, SKIPS, SYSTEM, Calls
+from paxos.native.engine.engine_events import Chosen, LeaderChanged
+from paxos.native.protocol._codec import checksum
 from scripted_engine import node
 
 FAILURES = {b"error": ValueError, b"interrupt": KeyboardInterrupt}
@@ -42,7 +42,7 @@ def group_of(engine: Any, id_: int, alarms: Alarms | None = None) -> Group:
     runtime = node(engine, Machine, alarms, {"machine": Machine}, tuning=paxos.Tuning(batch_values=20))
     row = GroupRow(id_, str(id_), "machine", 0, (), True, (), ())
     # The group may have chosen an instance already. That looks like a restart, after which the fast path is off for a while.
-    with patch("paxos.system.results.MARKED", 0):
+    with patch("paxos.group.system.results.MARKED", 0):
         return runtime.groups._builder.named(row) if id_ else runtime.first
 
 
@@ -214,7 +214,9 @@ def test_an_interrupt_in_one_group_loses_no_event_of_others(make_engines: MakeEn
 def test_another_thread_may_propose_during_the_search_for_late_proposals(
     make_engines: MakeEngines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.group.proposals.FREE_THREADED", False)  # opens the path without the lock on each Python
+    monkeypatch.setattr(
+        "paxos.group.calls.proposals.FREE_THREADED", False
+    )  # opens the path without the lock on each Python
     side = Sides(make_engines).groups[1]
 
     class Now(int):

@@ -22,15 +22,15 @@ from engines import HOUR, Engines, MakeEngines
 from handles import submit
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms, kind_of
-from paxos.engine.engine_events import AppliedAhead, Chosen, ChunkFailed, LeaderChanged, LogLine
-from paxos.engine.engine_status import Recovered
 from paxos.errors import ValueTooLarge
 from paxos.group.group import Group
 from paxos.group.leader_calls import hand_over, set_lease
-from paxos.log._segments import LogStore
-from paxos.network._engine import Engine
-from paxos.system.records import KeyLimit, Skip
-from paxos.system.skip_list import ValueId
+from paxos.group.system.records import KeyLimit, Skip
+from paxos.group.system.skip_list import ValueId
+from paxos.native.engine.engine_events import AppliedAhead, Chosen, ChunkFailed, LeaderChanged, LogLine
+from paxos.native.engine.engine_status import Recovered
+from paxos.native.log._segments import LogStore
+from paxos.native.network._engine import Engine
 from proof._large_frames import SendQueue
 from scripted_engine import Script, chosen, drain, group
 

@@ -18,14 +18,14 @@ from hypothesis import strategies as st
 import paxos
 from campaign.runner import Plan, run
 from nodes import DEADLINE, Journal, cluster
-from paxos.engine.engine_events import UNKNOWN, Chosen, ChunkFailed
+from paxos.group.calls.large_values import Budget, LargeValues
 from paxos.group.group import Group
-from paxos.group.large_values import Budget, LargeValues
-from paxos.system.answers import Answer, Verdict
-from paxos.system.parts import LIFETIME, PartTable
-from paxos.system.records import SYSTEM, JoinParts, KeyedCalls, ValuePart
-from paxos.system.skip_list import SkipList, ValueId
-from paxos.system.system_machine import SystemMachine
+from paxos.group.system.answers import Answer, Verdict
+from paxos.group.system.parts import LIFETIME, PartTable
+from paxos.group.system.records import SYSTEM, JoinParts, KeyedCalls, ValuePart
+from paxos.group.system.skip_list import SkipList, ValueId
+from paxos.group.system.system_machine import SystemMachine
+from paxos.native.engine.engine_events import UNKNOWN, Chosen, ChunkFailed
 from scripted_engine import Script, drain, group
 
 LONG = bytes(range(65, 91)) * 4
@@ -283,8 +283,8 @@ def test_a_node_with_groups_proposes_one_part_at_a_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, names: list[str], at_once: int
 ) -> None:
     """The values of other groups wait for the log write of these parts."""
-    monkeypatch.setattr("paxos.group.large_values.SLOW", 10**18)
-    monkeypatch.setattr("paxos.group.large_values._Large.may_miss", lambda *_: False)
+    monkeypatch.setattr("paxos.group.calls.large_values.SLOW", 10**18)
+    monkeypatch.setattr("paxos.group.calls.large_values._Large.may_miss", lambda *_: False)
     under_way = []
     propose = LargeValues._propose
 

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
-from paxos.group.last_resort import LastResort
-from paxos.group.state import Change, GroupState
+from paxos.group.life_cycle.last_resort import LastResort
+from paxos.group.life_cycle.state import Change, GroupState
 
 FAILURES = Change.FAIL, Change.DIVERGE
 WAYS_BACK = Change.RETRY, Change.RESUME

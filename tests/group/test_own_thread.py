@@ -16,9 +16,10 @@ import pytest
 import paxos
 from handles import submit
 from nodes import DEADLINE, SMALL, Cluster, book, run, until
-from paxos.engine.engine_events import Chosen
-from paxos.group import _reads, own_thread
-from paxos.tasks.background import Threads
+from paxos.group.applying import own_thread
+from paxos.group.calls import _reads
+from paxos.group.tasks.background import Threads
+from paxos.native.engine.engine_events import Chosen
 
 
 class Plain(paxos.StateMachine):

@@ -13,14 +13,14 @@ import pytest
 
 import paxos
 from campaign.workload import Registers
-from paxos.checkpoints.manifest import Manifest
-from paxos.engine._node_engine import GroupEngine
-from paxos.engine._receiver import Callers
-from paxos.engine.engine_events import ReadAnswer
 from paxos.errors import PaxosError
-from paxos.group._reads import ANSWERED_AT_ONCE, MAX_WAITING
+from paxos.group.calls._reads import ANSWERED_AT_ONCE, MAX_WAITING
+from paxos.group.calls.reads import Reads
+from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.group import Group
-from paxos.group.reads import Reads
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine._receiver import Callers
+from paxos.native.engine.engine_events import ReadAnswer
 from paxos.testing.cluster import MS
 from paxos.testing.cluster import Cluster as SimulatedCluster
 from scripted_engine import Script
@@ -470,7 +470,7 @@ def test_cancelled_reads_are_not_executed() -> None:
 
 def test_too_many_waiting_reads_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     assert MAX_WAITING >= 10_000
-    monkeypatch.setattr("paxos.group._reads.MAX_WAITING", 3)
+    monkeypatch.setattr("paxos.group.calls._reads.MAX_WAITING", 3)
     world = World()
     calls = [world.read("a"), world.read("b", timeout=1), world.read("c", consistency="stale")]
     for consistency in ("linearizable", "stale"):

@@ -13,8 +13,8 @@ import pytest
 
 import paxos
 from paxos.cli import status
-from paxos.group.slow import PARTS, SlowCall, Slowness
-from paxos.node.overview import take_overview
+from paxos.group.calls.slow import PARTS, SlowCall, Slowness
+from paxos.node.status.overview import take_overview
 from paxos.testing import SimCluster
 
 DELAY = 0.25
@@ -25,7 +25,7 @@ STALL: list[Callable[[object], None]] = []  # paxos: allow
 
 @pytest.fixture(autouse=True)
 def short_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.group.slow.RECENT", 6 * 10**9)
+    monkeypatch.setattr("paxos.group.calls.slow.RECENT", 6 * 10**9)
 
 
 class Bank(paxos.Replicated):

@@ -55,11 +55,11 @@ class Crowd:
 
 @pytest.fixture(params=[False, True], ids=["no keys", "keys"])
 def crowd(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Crowd]:
-    monkeypatch.setattr("paxos.group.proposals.FREE_THREADED", False)
+    monkeypatch.setattr("paxos.group.calls.proposals.FREE_THREADED", False)
     node = paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal, **PATIENT)
     with node, ThreadPoolExecutor(1) as pool:
         made = Crowd(node, pool, request.param)
-        monkeypatch.setattr("paxos.group._batches.sleep", made.pause)
+        monkeypatch.setattr("paxos.group.calls._batches.sleep", made.pause)
         made.answer_many()
         yield made
         made.resume.set()

@@ -14,8 +14,8 @@ from unittest.mock import Mock
 import pytest
 import uvloop
 
-from paxos.engine._receiver import Callers
-from paxos.tasks.completion import Many, Part, Then, complete
+from paxos.group.tasks.completion import Many, Part, Then, complete
+from paxos.native.engine._receiver import Callers
 
 Answer = Callable[[Sequence[Any]], None]
 NAME: contextvars.ContextVar[int] = contextvars.ContextVar("name")

@@ -24,8 +24,8 @@ HERE = Path(__file__).resolve().parent
 COMPILER = (environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()
 #: The call and the side that each row counts. On the native side only some modules count, because the simulator runs there.
 ROWS = {
-    "core step": ("propose", "native", ("paxos._core.", "paxos.protocol.")),
-    "engine and log": ("propose", "native", ("paxos.engine.", "paxos.log.")),
+    "core step": ("propose", "native", ("paxos._core.", "paxos.native.protocol.")),
+    "engine and log": ("propose", "native", ("paxos.native.engine.", "paxos.native.log.")),
     "submit and settle": ("propose", "leader", ()),
     "apply": ("propose", "follower", ()),
     "execute: send and settle": ("execute", "leader", ()),

@@ -12,7 +12,7 @@ from instructions import __main__ as command
 from instructions.counting import NotCompared, Row, costs
 
 PROFILE = """\
-ob=tree/paxos/engine/_receiver.cpython-311.so
+ob=tree/paxos/native/engine/_receiver.cpython-311.so
 fn=__pyx_f_5paxos_6engine_9_receiver_8Receiver_answer.isra.0
 0 1
 cob=libc.so.6
@@ -33,7 +33,7 @@ def rows(step: float) -> dict[str, Row]:
 
 
 def test_a_function_pays_only_for_calls_that_leave_the_package() -> None:
-    name = "paxos.engine._receiver.Receiver.answer"
+    name = "paxos.native.engine._receiver.Receiver.answer"
     assert list(costs(PROFILE)) == [(name, 1), (name, 20)]
 
 

@@ -46,4 +46,4 @@ def test_the_compiler_has_kept_the_prefetches() -> None:
         for source, calls in wanted.items()
         if (found := compiled(source)) < calls
     ]
-    assert not lost, f"see paxos/engine/_prefetch.pxd: {lost}"
+    assert not lost, f"see paxos/native/engine/_prefetch.pxd: {lost}"

@@ -18,7 +18,7 @@ from paxos.kv import ErrorReply, KvServer, command_table
 from paxos.kv.access import RedisGate
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import COMMANDS, RIGHTS
-from paxos.server import strangers
+from paxos.remote.server import strangers
 
 USERS = """
 # a comment

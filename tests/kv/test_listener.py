@@ -14,7 +14,7 @@ import paxos
 from descriptors import no_free_descriptors
 from kv_fakes import FakeNode
 from kv_wire import Connect, Wire, served, with_server
-from paxos.cli.redis_port import client_limit
+from paxos.cli.run_redis_port import client_limit
 from paxos.kv import KvServer
 
 

@@ -22,7 +22,7 @@ from paxos import Access, ConfigError
 from paxos.kv import KvServer
 from paxos.kv.access import RedisGate
 from paxos.node import certificate_expiry_and_renewal as renewal
-from paxos.server import strangers
+from paxos.remote.server import strangers
 
 
 def client(kv: KvServer, authority: str) -> redis.Redis:

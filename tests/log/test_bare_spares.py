@@ -10,7 +10,7 @@ import pytest
 from proof._memory_disk import MemoryDisk
 
 from paxos.errors import StorageError
-from paxos.log._segments import LogStore
+from paxos.native.log._segments import LogStore
 from spares import DEADLINE, wait_for_spares
 
 SIZE = 2 << 20

@@ -11,7 +11,7 @@ import pytest
 
 from descriptors import no_descriptors_at_all, no_free_descriptors, use_up
 from paxos.errors import StorageError
-from paxos.log._segments import LogStore
+from paxos.native.log._segments import LogStore
 from spares import wait_for_spares
 
 ACCEPT = 6

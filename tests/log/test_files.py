@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 from proof._memory_disk import MemoryDisk
 
-from paxos.log._data_dir import DataDir
-from paxos.log._files import File, Files
-from paxos.log._segments import LogStore
+from paxos.native.log._data_dir import DataDir
+from paxos.native.log._python_files import File, Files
+from paxos.native.log._segments import LogStore
 from paxos.testing._sim import World
 
 DEADLINE = 60.0

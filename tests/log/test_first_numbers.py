@@ -8,7 +8,7 @@ import pytest
 
 from log_layout import BLOCK, Layout
 from paxos.errors import StorageError
-from paxos.log._segments import LogStore
+from paxos.native.log._segments import LogStore
 
 ACCEPT = 6
 SIZE = 1 << 16

@@ -11,9 +11,9 @@ from unittest import mock
 import pytest
 
 from nodes import cluster
-from paxos.checkpoints.files import erase
-from paxos.log._segments import LogStore
-from paxos.log.freeing import STEP
+from paxos.group.checkpoints.files import erase
+from paxos.native.log._segments import LogStore
+from paxos.native.log.freeing import STEP
 
 DATA = b"d" * 3 * STEP
 Old = tuple[Path, Callable[[], object]]

@@ -11,10 +11,10 @@ import pytest
 
 import frames
 from engines import Engines
-from paxos.engine.engine_events import Chosen
 from paxos.errors import StorageError
-from paxos.log._logreader import LogReader
-from paxos.log._segments import LogStore
+from paxos.native.engine.engine_events import Chosen
+from paxos.native.log._logreader import LogReader
+from paxos.native.log._segments import LogStore
 
 ACCEPT, LEARN, WATERMARK = frames.RECORD_ACCEPT, frames.RECORD_LEARN, frames.RECORD_WATERMARK
 SIZE = 65536

@@ -14,7 +14,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from log_layout import Layout
-from paxos.log._recovery import Recovered, recover
+from paxos.native.log._recovery import Recovered, recover
 
 BLOCK = 4096
 SIZE = 65536

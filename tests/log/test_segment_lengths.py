@@ -10,7 +10,7 @@ import pytest
 from proof._memory_disk import MemoryDisk
 
 from paxos.errors import DamagedLog, StorageError
-from paxos.log._segments import LogStore
+from paxos.native.log._segments import LogStore
 from proof.logs import ENDS, End, play
 
 ACCEPT = 6

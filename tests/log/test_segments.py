@@ -19,9 +19,9 @@ from hypothesis import strategies as st
 
 from log_layout import Layout
 from paxos.errors import DamagedLog, DirectoryInUse, StorageError, WrongDirectory
-from paxos.log._data_dir import segment_number
-from paxos.log._recovery import recover
-from paxos.log._segments import LogStore
+from paxos.native.log._data_dir import segment_number
+from paxos.native.log._recovery import recover
+from paxos.native.log._segments import LogStore
 from proof._position_index import PositionIndex
 from spares import wait_for_spares
 
@@ -498,7 +498,7 @@ def test_a_gap_in_the_position_index_costs_no_memory() -> None:
 
 CHILD = """
 import sys
-from paxos.log._segments import LogStore
+from paxos.native.log._segments import LogStore
 store = LogStore(sys.argv[1], 1, segment_size=65536)
 i = len([1 for record in store.replay if record[1] == 6])
 store.release_replay()

@@ -19,10 +19,10 @@ import paxos
 from backups import SMALL
 from disk_machines import OnDisk
 from nodes import DEADLINE
+from paxos.group.system.agreed import Agreed
+from paxos.group.system.records import SYSTEM
 from paxos.machine.validation import validated
 from paxos.offline import Recovery, make_cluster
-from paxos.system.agreed import Agreed
-from paxos.system.records import SYSTEM
 from paxos.testing import SimCluster
 from ports import free_port
 

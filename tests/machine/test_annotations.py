@@ -10,7 +10,7 @@ from urllib.parse import urldefrag, urlparse, urlsplit
 
 import pytest
 
-from paxos.codec._objects import attributes
+from paxos.machine.codec._objects import attributes
 from paxos.machine.deploy.schema import Schema, _places
 from paxos.machine.replicated import state_in
 from paxos.recipes.leader import _check_job

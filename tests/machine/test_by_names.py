@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from paxos.codec._checksum import Walk
+from paxos.machine.codec._checksum import Walk
 from paxos.machine.deploy.conversion import check_conversion, convert, new_like
 from paxos.machine.deploy.schema import _places
 from paxos.machine.deploy.steps import Steps

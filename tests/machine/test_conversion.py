@@ -16,9 +16,9 @@ from typing_extensions import override
 import paxos
 from marks import first_seeds
 from nodes import DEADLINE, Cluster, book, run
-from paxos.checkpoints import maker
+from paxos.group.checkpoints import maker
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
-from paxos.offline import restore
+from paxos.offline.backups import restore
 from paxos.testing import SimCluster, simulate
 from releases import follows, named
 

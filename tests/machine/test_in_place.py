@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from paxos.codec._objects import attributes
-from paxos.codec.classes import describe
-from paxos.codec.leaves import leaf_of
 from paxos.machine import samples
+from paxos.machine.codec._objects import attributes
+from paxos.machine.codec.classes import describe
+from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.deploy.schema import schema_of
 from paxos.machine.deploy.steps import Steps
 from paxos.machine.replicated import convert_state, moves_in_place, serve_with, serving, state_in

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos import hints
+from paxos.machine.codec import hints
 
 
 def test_no_other_thread_can_begin_while_one_parses(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from paxos.config import MAX_MEMBERS
-from paxos.members.group_members import next_members, observers, staying_voters, wanted_hosts, wanted_voters
-from paxos.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, Row, Table
+from paxos.group.members.group_members import next_members, observers, staying_voters, wanted_hosts, wanted_voters
+from paxos.group.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, Row, Table
 
 
 def table(**roles: int) -> Table:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
-from paxos.members.current_members import KnownMembers
-from paxos.members.member_table import LEARNER, LEAVING, VOTER, Row, Table
+from paxos.group.members.current_members import KnownMembers
+from paxos.group.members.member_table import LEARNER, LEAVING, VOTER, Row, Table
 
 
 def test_each_step_of_a_member_is_logged() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 import paxos
 from paxos.config import parse_cluster
-from paxos.members.member_table import (
+from paxos.group.members.member_table import (
     ChangeKind,
     ClusterView,
     Member,

@@ -10,13 +10,13 @@ import pytest
 
 import paxos
 from nodes import table
-from paxos.checkpoints.manifest import ZSTD, Entry, Manifest
-from paxos.engine.engine_events import MembershipChanged, PeerMessage
-from paxos.members import change_requests
-from paxos.members.change_requests import MOST
-from paxos.members.known_leader import lease_not_chosen
-from paxos.members.member_table import ChangeKind, MembershipChange
-from paxos.tasks.messages import ChangeDenied, ChangeDone, RequestChange, encode
+from paxos.group.checkpoints.manifest import ZSTD, Entry, Manifest
+from paxos.group.members import change_requests
+from paxos.group.members.change_requests import MOST
+from paxos.group.members.known_leader import lease_not_chosen
+from paxos.group.members.member_table import ChangeKind, MembershipChange
+from paxos.group.tasks.messages import ChangeDenied, ChangeDone, RequestChange, encode
+from paxos.native.engine.engine_events import MembershipChanged, PeerMessage
 from scripted_engine import MEMBERS, OutsiderEngine, drain, group
 
 Future = concurrent.futures.Future

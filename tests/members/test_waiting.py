@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.members.member_table import Member, Members, Role
-from paxos.members.wait_reasons import group_waits_for, waits_for
+from paxos.group.members.member_table import Member, Members, Role
+from paxos.group.members.wait_reasons import group_waits_for, waits_for
 from paxos.status import GroupInfo, Leader
 
 

@@ -15,9 +15,9 @@ from commands import shows
 from handles import leads
 from nodes import DEADLINE, book, cluster, leader_of, story, until
 from paxos.metrics import Collector, Health
-from paxos.metrics.catalog import OF_GROUP, OF_NODE
-from paxos.metrics.collector import _state
-from paxos.metrics.health import MAX_LAG, _is_awaited, _why_not_ready
+from paxos.remote.metrics.catalog import OF_GROUP, OF_NODE
+from paxos.remote.metrics.collector import _state
+from paxos.remote.metrics.health import MAX_LAG, _is_awaited, _why_not_ready
 from process_cluster import wait_until
 from scraping import figure
 
@@ -192,7 +192,7 @@ async def test_only_the_oldest_groups_and_some_in_trouble_have_series(tmp_path: 
 
 @story
 async def test_a_node_is_not_ready_while_it_lags(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.metrics.health.MAX_LAG", 0)
+    monkeypatch.setattr("paxos.remote.metrics.health.MAX_LAG", 0)
     async with alone(tmp_path) as node:
         await until(lambda: Health.of(node).ready, "the node is ready")
         answer = node.propose(b"0", timeout=DEADLINE)
@@ -231,7 +231,7 @@ async def test_a_node_waits_once_for_its_groups(
         if recovers:
             await lead(True)
         else:
-            monkeypatch.setattr("paxos.metrics.health.PATIENCE", 0)
+            monkeypatch.setattr("paxos.remote.metrics.health.PATIENCE", 0)
         await until(lambda: Health.of(node).ready, "the node is ready")
         await lead(False)
         assert Health.of(node).ready

@@ -19,9 +19,9 @@ import paxos
 from browser import chromium
 from nodes import DEADLINE, Journal, book
 from paxos.config import parse_address
-from paxos.metrics import page, trends
-from paxos.metrics.server import MetricsServer
-from paxos.node.overview import AlarmView, GroupView, MemberView, Overview, Problem
+from paxos.node.status.overview import AlarmView, GroupView, MemberView, Overview, Problem
+from paxos.remote.metrics import page, trends
+from paxos.remote.metrics.server import MetricsServer
 from process_cluster import Cluster, Node, wait_until
 from scraping import get
 
@@ -35,7 +35,7 @@ class Quoting(paxos.StateMachine):
 
 @pytest.fixture(autouse=True)
 def patient_port(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.server.strangers.SECONDS", 1000)
+    monkeypatch.setattr("paxos.remote.server.strangers.SECONDS", 1000)
 
 
 def facts(at: str) -> Any:

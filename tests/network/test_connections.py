@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 
 from descriptors import no_free_descriptors
 from engines import PATIENCE, Engines
-from paxos.engine.engine_events import LogLine
-from paxos.protocol._codec import checksum
+from paxos.native.engine.engine_events import LogLine
+from paxos.native.protocol._codec import checksum
 from proof._bare_core import check_frame
 from raw_peer import (
     ACCEPT,

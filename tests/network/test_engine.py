@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from engines import HOUR, MakeEngines
-from paxos.engine.engine_events import Chosen, ClusterFormed
 from paxos.errors import ConfigError, DirectoryInUse, NodeClosed, Overloaded, ValueTooLarge, WrongDirectory
-from paxos.network._engine import Engine
+from paxos.native.engine.engine_events import Chosen, ClusterFormed
+from paxos.native.network._engine import Engine
 
 
 def test_three_nodes_form_a_cluster_and_deliver_the_same_values(make_engines: MakeEngines) -> None:

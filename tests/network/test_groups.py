@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from engines import HOUR, Engines, MakeEngines
 from nodes import flip
-from paxos.engine.engine_events import PeerMessage
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable
-from paxos.members.member_table import LEAVING, Table
+from paxos.group.members.member_table import LEAVING, Table
+from paxos.native.engine.engine_events import PeerMessage
 from paxos.offline.stopped_node import StoppedNode
 
 

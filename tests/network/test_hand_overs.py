@@ -21,11 +21,11 @@ import frames
 import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book, cluster
-from paxos.engine.engine_events import PeerMessage, ReadAnswer
-from paxos.group.checks import Checks
-from paxos.network._engine import Engine
-from paxos.protocol._codec import checksum
-from paxos.tasks.messages import AskResults, ResultChecksums
+from paxos.group.checks.checksum_vote import Checks
+from paxos.group.tasks.messages import AskResults, ResultChecksums
+from paxos.native.engine.engine_events import PeerMessage, ReadAnswer
+from paxos.native.network._engine import Engine
+from paxos.native.protocol._codec import checksum
 from raw_peer import connect, hello, incarnation, signature
 
 

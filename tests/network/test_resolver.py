@@ -20,9 +20,9 @@ import paxos
 from engines import PATIENCE, SMALL, Engines
 from frames import MEMBERS, membership, row
 from nodes import Journal, until
-from paxos.engine.engine_events import LogLine
 from paxos.errors import ConfigError
-from paxos.network._engine import Engine
+from paxos.native.engine.engine_events import LogLine
+from paxos.native.network._engine import Engine
 from ports import free_ports
 from proof._names import use_python
 from raw_peer import ANSWER, HELLO, REFUSE, answering, connect, frame, hello, incarnation

@@ -18,8 +18,8 @@ from cryptography import x509
 from engines import HOUR, PATIENCE, Engines
 from marks import proofs
 from paxos import Options
-from paxos.members.member_table import HEAD, ROW, VOTER
-from paxos.network.credentials import Credentials, Sources
+from paxos.group.members.member_table import HEAD, ROW, VOTER
+from paxos.native.network.credentials import Credentials, Sources
 from paxos.offline.authority import Authority
 from raw_peer import HELLO, REFUSE, connect, frame, hello, incarnation, refused, signature, still_works, until_closed
 from stranger import client_context, client_hello

@@ -6,7 +6,7 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
-from paxos.node.checkpoint_scheduler import AT_ONCE, CheckpointScheduler
+from paxos.node.checkpoints.checkpoint_scheduler import AT_ONCE, CheckpointScheduler
 
 
 class Checkpoints:

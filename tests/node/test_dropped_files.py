@@ -6,10 +6,10 @@ from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
-from paxos.cluster.dropped_files import AFTER, AGAIN, DroppedFiles
-from paxos.log._data_dir import DataDir
-from paxos.system.group_table import GroupTable
-from paxos.system.records import CreateGroup, DropGroup, KnownKinds
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.records import CreateGroup, DropGroup, KnownKinds
+from paxos.native.log._data_dir import DataDir
+from paxos.node.cluster.dropped_files import AFTER, AGAIN, DroppedFiles
 from virtual_time import VirtualTime
 
 

@@ -13,15 +13,15 @@ import pytest
 
 from nodes import Journal, table
 from paxos.alarm import Alarms
-from paxos.checkpoints.manager import CheckpointManager
-from paxos.checkpoints.policy import CheckpointPolicy, StoredSizes
-from paxos.engine.engine_events import ClusterFormed, LeaderChanged
 from paxos.errors import ConfigError, NotAvailable
-from paxos.members.member_table import Table
+from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.checkpoints.policy import CheckpointPolicy, StoredSizes
+from paxos.group.members.member_table import Table
+from paxos.group.system.group_table import GroupRow, GroupTable
+from paxos.group.system.keys import KeyTable
+from paxos.group.system.records import CreateGroup, DropGroup, KnownKinds, SetHosts
+from paxos.native.engine.engine_events import ClusterFormed, LeaderChanged
 from paxos.node.runtime import NodeRuntime
-from paxos.system.group_table import GroupRow, GroupTable
-from paxos.system.keys import KeyTable
-from paxos.system.records import CreateGroup, DropGroup, KnownKinds, SetHosts
 from scripted_engine import Script, node
 
 

@@ -17,7 +17,7 @@ import paxos
 from failing import Failing
 from marks import proofs
 from nodes import DEADLINE, book
-from paxos.node import last_checkpoints
+from paxos.node.checkpoints import last_checkpoints
 from paxos.offline import StoppedNode
 from paxos.offline.replay import StoredGroup
 

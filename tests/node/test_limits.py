@@ -12,12 +12,12 @@ import pytest
 import paxos
 from banks import Bank
 from nodes import DEADLINE, book
+from paxos.group.system.callers import client_name
 from paxos.kv import values
 from paxos.kv.machine import KvStateMachine
 from paxos.metrics import Collector
-from paxos.node.overview import take_overview
-from paxos.node.room_to_grow import Room
-from paxos.system.callers import client_name
+from paxos.node.status.overview import take_overview
+from paxos.node.status.room_to_grow import Room
 from paxos.testing import SimCluster
 from process_cluster import wait_until
 
@@ -58,7 +58,7 @@ def test_the_alarm_of_the_fullest_group_lasts_as_long_as_its_cause() -> None:
         await sim.crash(1)
         await sim.start(1)
         await sim.sleep(5)
-        with patch("paxos.node.survey.EVENT_LASTS", 0):
+        with patch("paxos.node.status.survey.EVENT_LASTS", 0):
             assert await shown(sim, "quota-bytes") == ("b", 90, 100, True)
         await groups[1].admin.set_quota(0)
         assert await shown(sim, "quota-bytes") == ("a", 500, 1000, False)
@@ -84,7 +84,7 @@ def test_a_fast_writer_does_not_outrun_the_alarm(monkeypatch: pytest.MonkeyPatch
 
 def test_callers_and_groups(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"callers.MOST_CALLERS": 5, "callers.MOST_BATCHES": 10, "group_table.MAX_GROUPS": 5}.items():
-        monkeypatch.setattr(f"paxos.system.{name}", value)
+        monkeypatch.setattr(f"paxos.group.system.{name}", value)
 
     async def story() -> None:
         for count in range(1, 5):

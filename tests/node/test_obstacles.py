@@ -21,7 +21,7 @@ import paxos
 from nodes import DEADLINE, Journal, book, flip, until
 from paxos.cli import main, run_process
 from paxos.config import parse_address
-from paxos.node import overview
+from paxos.node.status import overview
 from paxos.offline import doctor
 from paxos.offline.authority import Authority
 from process_cluster import wait_until

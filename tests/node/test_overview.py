@@ -14,10 +14,10 @@ import pytest
 import paxos
 from banks import Bank, FeeBank
 from paxos.alarm import HELP, Kind
-from paxos.node import survey
-from paxos.node.overview import Overview, take_overview
+from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, encode
 from paxos.node.runtime import NodeRuntime
-from paxos.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, encode
+from paxos.node.status import survey
+from paxos.node.status.overview import Overview, take_overview
 from paxos.testing import SimCluster, simulate
 from support.failing import knowing
 

@@ -22,9 +22,10 @@ from banks import Bank, FeeBank
 from disk_machines import Table
 from mirror_machines import Bare, Counted
 from nodes import DEADLINE, PATIENT, book, cluster, merged, story, until
-from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import RecoveryRefused
-from paxos.offline import group_in_backup, restore, verify_backup
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.offline import group_in_backup, verify_backup
+from paxos.offline.backups import restore
 
 
 class Listed(Counted):

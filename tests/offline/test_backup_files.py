@@ -16,12 +16,13 @@ import pytest
 import paxos
 from backups import bodies, framed
 from nodes import Journal, book
-from paxos.checkpoints.backup_format import MAGIC, BackupReader, GroupHead
 from paxos.errors import DamagedBackup, RecoveryRefused
-from paxos.offline import restore, save_backup, verify_backup
+from paxos.group.backups.backup_format import MAGIC, BackupReader, GroupHead
+from paxos.group.system.records import SYSTEM
+from paxos.native.protocol._codec import checksum
+from paxos.offline import save_backup, verify_backup
+from paxos.offline.backups import restore
 from paxos.offline.log_records import membership_bytes
-from paxos.protocol._codec import checksum
-from paxos.system.records import SYSTEM
 
 GOOD = framed(bodies())
 
@@ -117,7 +118,7 @@ def test_an_interrupted_restore_leaves_nothing_that_starts(tmp_path: Path, kille
 
     with pytest.MonkeyPatch.context() as patch:
         if killed:
-            patch.setattr("paxos.offline.newcluster._remove", lambda folder: None)
+            patch.setattr("paxos.offline.recovery.new_cluster._remove", lambda folder: None)
         with pytest.raises(KeyboardInterrupt):
             restore(io.BytesIO(GOOD), to=tmp_path / "new", nodes=[1], copy=False, progress=interrupt)
     assert os.listdir(tmp_path) == ["new.unfinished"] * killed
@@ -141,7 +142,7 @@ def test_the_file_is_private_and_gets_its_name_after_it_is_durable(
     file = tmp_path / "backup"
     steps: list[object] = []
     monkeypatch.setattr(os, "fsync", lambda handle: steps.append((os.fstat(handle).st_size, file.exists())))
-    monkeypatch.setattr("paxos.checkpoints.backup_file.sync_directory", lambda path: steps.append(os.listdir(path)))
+    monkeypatch.setattr("paxos.group.backups.backup_file.sync_directory", lambda path: steps.append(os.listdir(path)))
     save_backup(io.BytesIO(GOOD).read, file)
     assert steps == [(len(GOOD), False), ["backup"]]
     assert (file.read_bytes(), stat.S_IMODE(file.stat().st_mode)) == (GOOD, 0o600)

@@ -12,11 +12,11 @@ import paxos
 from backups import SMALL
 from nodes import DEADLINE, book, story, until
 from paxos.cli import main
-from paxos.offline import restore
+from paxos.group.system.agreed import Agreed
+from paxos.group.system.records import NewEpoch
+from paxos.offline.backups import restore
 from paxos.recipes import Effect, Lock, Outbox, Queue, run_outbox
 from paxos.sql import Database
-from paxos.system.agreed import Agreed
-from paxos.system.records import NewEpoch
 
 
 class Office(Outbox[str], Lock):

@@ -6,10 +6,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from paxos.group.system.epochs import epoch_at
+from paxos.group.system.records import SYSTEM, Stamp
 from paxos.offline import moments
 from paxos.offline.history import history
-from paxos.system.epochs import epoch_at
-from paxos.system.records import SYSTEM, Stamp
 
 #: The times of the instances in ms. 0: no timestamp. At instance 3 the clocks were ahead. An exact time names its instance.
 TIMES = [2, 0, 4, 10, 0, 6, 8, 12]

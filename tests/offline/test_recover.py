@@ -29,15 +29,15 @@ from leftovers import (
 )
 from marks import proofs
 from paxos import ConfigError, StorageError
-from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.cli import main
 from paxos.errors import DamagedLog, DirectoryInUse, RecoveryRefused
-from paxos.log._data_dir import DataDir, damage
-from paxos.log._segments import LogStore
-from paxos.log.quarantine_mark import mark
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.system.records import SYSTEM, NewEpoch
+from paxos.native.log._data_dir import DataDir, damage
+from paxos.native.log._segments import LogStore
+from paxos.native.log.quarantine_mark import mark
 from paxos.offline import Recovery, StoppedNode, make_cluster, verify
 from paxos.offline.log_records import batch_value
-from paxos.system.records import SYSTEM, NewEpoch
 
 LATER = (2, 2)
 
@@ -474,7 +474,7 @@ def test_an_unreadable_log_is_reported_as_damaged(tmp_path: Path) -> None:
 def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
     tmp_path: Path, nodes: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.offline.newcluster.epoch_at", lambda wall: 77)
+    monkeypatch.setattr("paxos.offline.recovery.new_cluster.epoch_at", lambda wall: 77)
     old = with_checkpoints(tmp_path)
     with Recovery(old.dirs(2, 3)) as recovery:
         made = make_cluster(recovery, tmp_path / "new", nodes)
@@ -592,7 +592,7 @@ def test_the_next_recovery_removes_leftovers_of_a_failed_one(tmp_path: Path, mon
     progress, _ = stopping(1, KeyboardInterrupt)
     with Recovery(old.dirs(2)) as recovery:
         with monkeypatch.context() as patch:
-            patch.setattr("paxos.offline.newcluster.shutil.rmtree", fails_at_last)
+            patch.setattr("paxos.offline.recovery.new_cluster.shutil.rmtree", fails_at_last)
             with pytest.raises(KeyboardInterrupt):
                 make_cluster(recovery, tmp_path / "new", range(1, 10), progress=progress)
         assert len(list((tmp_path / "new.unfinished").iterdir())) == 2

@@ -16,13 +16,14 @@ from leftovers import BASE, LEARN, Leftovers, digest, refused
 from mirror_machines import Journal
 from nodes import DEADLINE, Cluster, book, merged, run, until
 from paxos.cli import main
-from paxos.cluster.groups import Groups
 from paxos.errors import RecoveryRefused
-from paxos.offline import Recovery, make_cluster, restore
+from paxos.group.system.group_table import GroupRow
+from paxos.group.system.records import SYSTEM, CreateGroup, KnownKinds
+from paxos.node.cluster.groups import Groups
+from paxos.offline import Recovery, make_cluster
+from paxos.offline.backups import restore
 from paxos.offline.log_records import ballot_bytes, base_bytes, batch_value, incarnation_text, learn_bytes
 from paxos.offline.stopped_node import StoppedNode
-from paxos.system.group_table import GroupRow
-from paxos.system.records import SYSTEM, CreateGroup, KnownKinds
 
 OPTIONS: dict[str, Any] = {
     "kinds": {"journal": Journal},
@@ -320,7 +321,7 @@ def test_open_applies_the_log_with_the_old_groups_and_needs_no_other_node(tmp_pa
         with Recovery([tmp_path / "old"], copies=True) as recovery:
             make_cluster(recovery, tmp_path / "new", [1, 2])
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("paxos.cluster.cluster.Cluster._has_old_groups", cancel)
+            patch.setattr("paxos.node.cluster.cluster.Cluster._has_old_groups", cancel)
             with pytest.raises(asyncio.CancelledError):
                 await asyncio.create_task(start("new/1", 2))
         async with await start("new/1", 2, Failing) as node:  # the cancelled call has freed the directory

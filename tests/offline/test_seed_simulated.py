@@ -14,9 +14,9 @@ from banks import Bank, FeeBank
 from campaign.brought_back import call, newest_checkpoint
 from marks import proofs
 from paxos.errors import ChangeRefused, NotAvailable, PaxosError, UnknownVersion
-from paxos.group.state import GroupState
+from paxos.group.life_cycle.state import GroupState
 from paxos.offline import GroupSource, RestoredGroup
-from paxos.offline.seed import GroupRestore
+from paxos.offline.backups.restore_group import GroupRestore
 from paxos.testing import SimCluster
 
 STEPS = ["BEGINRESTORE", "SEEDMANIFEST", "SEEDPIECE", "ENDRESTORE"]

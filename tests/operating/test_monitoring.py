@@ -17,7 +17,7 @@ import yaml
 
 import paxos
 from nodes import DEADLINE, PATIENT, book
-from paxos.metrics.catalog import OF_GROUP, OF_NODE
+from paxos.remote.metrics.catalog import OF_GROUP, OF_NODE
 from process_cluster import wait_until
 from scraping import get
 from sources import TOP

@@ -20,7 +20,7 @@ import click
 
 from paxos.cli.app import cli
 from paxos.machine.methods import Declaration
-from paxos.metrics import catalog
+from paxos.remote.metrics import catalog
 
 FILE = Path(__file__).with_name("names.txt")
 HEAD = "# The public names: see docs/reference/compatibility.md. `python tests/promise/names.py` writes this file."

@@ -11,7 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import paxos
-from paxos.node import last_checkpoints
+from paxos.node.checkpoints import last_checkpoints
 from ports import free_port
 from promise.service import fill, running
 from promise.versions import spoken

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import re
 
-from paxos.engine import formats
-from paxos.rpc import replies
+from paxos.native.engine import formats
+from paxos.remote.rpc import replies
 from sources import TOP
 
 
 def spoken() -> dict[str, list[int]]:
     """The oldest and the newest version of each protocol."""
-    wire = dict(re.findall(r"WIRE_(OLDEST|VERSION) = (\d+)", (TOP / "paxos/protocol/_types.pxd").read_text()))
+    wire = dict(re.findall(r"WIRE_(OLDEST|VERSION) = (\d+)", (TOP / "paxos/native/protocol/_types.pxd").read_text()))
     return {
         "frames": [int(wire["OLDEST"]), int(wire["VERSION"])],
         "cluster": [formats.OLDEST, formats.NEWEST],

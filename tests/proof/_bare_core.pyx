@@ -6,8 +6,8 @@ The engine calls the same functions from C.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
-from paxos.protocol._codec cimport FRAME_OK, common_version, frame_check, out_clear, out_free
-from paxos.protocol._formation cimport (
+from paxos.native.protocol._codec cimport FRAME_OK, common_version, frame_check, out_clear, out_free
+from paxos.native.protocol._formation cimport (
     Formation, HELLO_FRAME, formation_admits, formation_durable, formation_hello, formation_init, formation_receive,
     formation_restore, formation_start, formation_tick, formation_try,
 )
@@ -17,14 +17,14 @@ from paxos._core cimport (
     replica_read, replica_receive, replica_replace, replica_restore, replica_restore_base, replica_seal, replica_start,
     replica_submit, replica_tick, replica_transfer,
 )
-from paxos.protocol._leadership cimport leadership_lease
-from paxos.protocol._links cimport LinkState
-from paxos.protocol._membership cimport (
+from paxos.native.protocol._leadership cimport leadership_lease
+from paxos.native.protocol._links cimport LinkState
+from paxos.native.protocol._membership cimport (
     MEMBERSHIP_MAX, membership_derive, membership_first, membership_read, membership_size, membership_write, votes,
 )
-from paxos.protocol._replica cimport Chunk, Options, Replica, Slot, slot_of
-from paxos.protocol._starts cimport Starts, starts_greeted, starts_heard, starts_learn, starts_met, starts_own
-from paxos.protocol._types cimport (
+from paxos.native.protocol._replica cimport Chunk, Options, Replica, Slot, slot_of
+from paxos.native.protocol._starts cimport Starts, starts_greeted, starts_heard, starts_learn, starts_met, starts_own
+from paxos.native.protocol._types cimport (
     ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_INSTALLED,
     EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND,
     EFFECT_SETTLED, Effect, FRAME_HELLO, Frame, Hello, MAX_MEMBERS, Membership, Outbox, RING, Start,

@@ -2,9 +2,9 @@
 """The gate of a listening socket (rule 40), without an engine. The test sets the clock. All times are in ns."""
 from libc.stdint cimport int64_t
 
-from paxos.network._conn cimport Conn, Net
-from paxos.network._gate cimport gate_admits, gate_charge, gate_clock
-from paxos.network._sockets cimport Address, address_set
+from paxos.native.network._conn cimport Conn, Net
+from paxos.native.network._gate cimport gate_admits, gate_charge, gate_clock
+from paxos.native.network._sockets cimport Address, address_set
 
 
 cdef _set(Address *address, str host):

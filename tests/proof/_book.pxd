@@ -1,7 +1,7 @@
 # cython: language_level=3
 """The explorer saves its states as numbers. This module numbers all values, ballots, records, messages and so on."""
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
-from paxos.protocol._types cimport Ballot, Membership, Value
+from paxos.native.protocol._types cimport Ballot, Membership, Value
 from proof._tables cimport Strings
 
 cdef enum:

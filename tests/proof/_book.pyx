@@ -4,9 +4,9 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
-from paxos.protocol._codec cimport value_copy
-from paxos.protocol._membership cimport membership_read, membership_size, membership_write
-from paxos.protocol._types cimport (
+from paxos.native.protocol._codec cimport value_copy
+from paxos.native.protocol._membership cimport membership_read, membership_size, membership_write
+from paxos.native.protocol._types cimport (
     Accept, Ballot, ChunkHead, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT,
     FRAME_PREPARE, FRAME_PROMISE_VALUE, FRAME_REJECT, Frame, Heartbeat, Membership, VALUE_BATCH, Value, ValueHead,
     FRAME_HEARTBEAT_REPLY, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, value_unref, xrealloc,

@@ -8,7 +8,7 @@ ascending order. An acceptance counts if the incarnation that made it is one of 
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
-from paxos.protocol._types cimport (
+from paxos.native.protocol._types cimport (
     Ballot, Change, MEMBER_VOTER, MembershipRow, VALUE_CHANGE, Value, ballot_compare, bit, is_majority,
 )
 from proof._book cimport Book, DEEPEST, NODES, ballot_of

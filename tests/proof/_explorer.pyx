@@ -11,8 +11,8 @@ from libc.stdint cimport uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
-from paxos.protocol._replica cimport ROLE_LEADER
-from paxos.protocol._types cimport bit, popcount, xrealloc, xzalloc
+from paxos.native.protocol._replica cimport ROLE_LEADER
+from paxos.native.protocol._types cimport bit, popcount, xrealloc, xzalloc
 from proof._book cimport Book, Message, NODES, book_free, book_init, set_with
 from proof._electorate cimport Verdict, electorate_confirms, electorate_judge
 from proof._local cimport (

@@ -3,8 +3,8 @@
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memset
 
-from paxos.protocol._starts cimport Starts, starts_greeted, starts_learn, starts_met, starts_newest
-from paxos.protocol._types cimport Frame, Membership, Start
+from paxos.native.protocol._starts cimport Starts, starts_greeted, starts_learn, starts_met, starts_newest
+from paxos.native.protocol._types cimport Frame, Membership, Start
 
 
 cdef class KnownStarts:

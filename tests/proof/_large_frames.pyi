@@ -6,7 +6,7 @@ Only one thread at a time may use an object.
 
 from typing import Any, final
 
-from paxos.engine._node_engine import NodeEngine
+from paxos.native.engine._node_engine import NodeEngine
 
 @final
 class SendQueue:

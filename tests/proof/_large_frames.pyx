@@ -2,23 +2,23 @@
 """Parts of the engine that handle large values, for tests in Python. See _large_frames.pyi."""
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 from libc.string cimport memcpy
-from paxos.engine._alive cimport long_write_pause
-from paxos.engine._node_engine cimport NodeEngine
-from paxos.engine._queues cimport Clock
-from paxos.network._outqueue cimport (
+from paxos.native.engine._alive cimport long_write_pause
+from paxos.native.engine._node_engine cimport NodeEngine
+from paxos.native.engine._queues cimport Clock
+from paxos.native.network._outqueue cimport (
     OutItem, OutQueue, Waiting, out_consume, out_drop, out_fill, out_heard, out_init, out_iovecs, out_open, out_push,
     out_reset,
 )
-from paxos.network._pieces cimport (
+from paxos.native.network._pieces cimport (
     TRANSFER_MORE, TRANSFER_WRONG, Transfer, transfer_done, transfer_free, transfer_take,
 )
-from paxos.network._sockets cimport iovec
-from paxos.protocol._codec cimport (
+from paxos.native.network._sockets cimport iovec
+from paxos.native.protocol._codec cimport (
     FRAME_BAD_BODY, FRAME_BAD_CRC, FRAME_BAD_LENGTH, FRAME_BAD_MAGIC, FRAME_BAD_TYPE, FRAME_BAD_VERSION, FRAME_OK,
     frame_check,
 )
-from paxos.protocol._links cimport LinkState
-from paxos.protocol._types cimport (
+from paxos.native.protocol._links cimport LinkState
+from paxos.native.protocol._types cimport (
     FRAME_PIECE, FRAME_WHOLE, Frame, VALUE_BATCH, Value, WIRE_VERSION, value_new, value_unref,
 )
 

@@ -1,7 +1,7 @@
 # cython: language_level=3
 """One node of the explorer: a core, the state of its host, and its disk. It can be saved as a short string."""
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
-from paxos.protocol._replica cimport Replica
+from paxos.native.protocol._replica cimport Replica
 from proof._book cimport Book
 from proof._saved cimport Tape
 from proof._tables cimport Strings

@@ -7,16 +7,16 @@ states. This module also finds the violations that concern only one node.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
-from paxos.protocol._codec cimport chain_next, out_clear, value_head
+from paxos.native.protocol._codec cimport chain_next, out_clear, value_head
 from paxos._core cimport (
     replica_change, replica_durable, replica_free, replica_members, replica_new, replica_pump, replica_receive,
     replica_allow_leading, replica_read, replica_restore, replica_start, replica_submit, replica_tick,
 )
-from paxos.protocol._membership cimport (
+from paxos.native.protocol._membership cimport (
     membership_derive, membership_read, membership_remove, membership_size, membership_write, votes,
 )
-from paxos.protocol._replica cimport Options, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, Replica
-from paxos.protocol._types cimport (
+from paxos.native.protocol._replica cimport Options, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, Replica
+from paxos.native.protocol._types cimport (
     incarnation_tag_of, Accept, Accepted, Ballot, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_LOG,
     EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD,
     FRAME_HEARTBEAT, FRAME_LEARNED, FRAME_MEMBERS, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE,

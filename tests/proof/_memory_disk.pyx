@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport free
 
-from paxos.protocol._types cimport xzalloc
+from paxos.native.protocol._types cimport xzalloc
 from paxos.testing._simdisk cimport (
     SimDataDir, SimDisk, simdisk_flip, simdisk_free, simdisk_init, simdisk_process_ended
 )

@@ -3,9 +3,9 @@
 import socket
 
 from libc.stdio cimport snprintf
-from paxos.network cimport _resolver
-from paxos.network._resolver cimport Lookup
-from paxos.network._sockets cimport address_set
+from paxos.native.network cimport _resolver
+from paxos.native.network._resolver cimport Lookup
+from paxos.native.network._sockets cimport address_set
 
 cdef void (*system)(Lookup *l) noexcept nogil
 system = _resolver.look_up

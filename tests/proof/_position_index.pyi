@@ -1,4 +1,4 @@
-"""Finds the position of an instance's value in the log. For tests: the engine uses the functions in _store.pxd."""
+"""Finds the position of an instance's value in the log. For tests: the engine uses the functions in _log_writer.pxd."""
 
 from typing import final
 

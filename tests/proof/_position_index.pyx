@@ -1,8 +1,8 @@
 # cython: language_level=3
-"""Lets Python call the index of paxos/log/_store.pxd. See _position_index.pyi."""
+"""Lets Python call the index of paxos/native/log/_log_writer.pxd. See _position_index.pyi."""
 from libc.stdint cimport uint64_t
 
-from paxos.log._store cimport Index, index_free, index_get, index_set, index_trim
+from paxos.native.log._log_writer cimport Index, index_free, index_get, index_set, index_trim
 
 
 cdef class PositionIndex:

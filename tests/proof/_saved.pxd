@@ -1,7 +1,7 @@
 # cython: language_level=3
 """Saves a core as a row of small numbers, and loads it again."""
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
-from paxos.protocol._replica cimport Replica
+from paxos.native.protocol._replica cimport Replica
 from proof._book cimport Book
 
 cdef enum:

@@ -11,9 +11,9 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memset
 
-from paxos.protocol._membership cimport membership_rows, membership_self, membership_value
-from paxos.protocol._replica cimport Asked, Chunk, Pending, Replica, Slot, slot_free
-from paxos.protocol._types cimport (
+from paxos.native.protocol._membership cimport membership_rows, membership_self, membership_value
+from paxos.native.protocol._replica cimport Asked, Chunk, Pending, Replica, Slot, slot_free
+from paxos.native.protocol._types cimport (
     Ballot, CHUNK_WINDOW, Change, Membership, Prepare, Value, value_ref, value_unref, xalloc, xrealloc, xzalloc,
 )
 from proof._book cimport Book, DEEPEST, NODES, ballot_number, ballot_of, table_number, table_read, value_number

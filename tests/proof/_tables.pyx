@@ -4,7 +4,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset
 
-from paxos.protocol._types cimport xrealloc, xzalloc
+from paxos.native.protocol._types cimport xrealloc, xzalloc
 
 
 cdef uint64_t mixed(uint64_t hash, uint64_t word) noexcept nogil:

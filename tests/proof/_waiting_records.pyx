@@ -3,12 +3,12 @@
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from paxos.engine._groups cimport groups_add
-from paxos.engine._log_backlog cimport log_backlog, log_record
-from paxos.engine._round cimport host_free
-from paxos.engine._state cimport Group, Host
-from paxos.log._segments cimport LogStore
-from paxos.protocol._types cimport Effect, Value, value_new, value_unref
+from paxos.native.engine._groups cimport groups_add
+from paxos.native.engine._log_backlog cimport log_backlog, log_record
+from paxos.native.engine._round cimport host_free
+from paxos.native.engine._state cimport Group, Host
+from paxos.native.log._segments cimport LogStore
+from paxos.native.protocol._types cimport Effect, Value, value_new, value_unref
 
 
 cdef class GroupWriter:

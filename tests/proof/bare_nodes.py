@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from paxos.engine.engine_events import Chosen
-from paxos.members.member_table import HEAD, ROW, VOTER, Row, Table
+from paxos.group.members.member_table import HEAD, ROW, VOTER, Row, Table
+from paxos.native.engine.engine_events import Chosen
 from paxos.testing._sim import SimEngine, World
 
 SECOND = 10**9

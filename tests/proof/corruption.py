@@ -28,10 +28,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from campaign.workload import Registers
-from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.engine.known_members import COPY
 from paxos.errors import DamagedLog, StorageError
-from paxos.log._recovery import recover
+from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.native.engine.known_members import COPY
+from paxos.native.log._recovery import recover
 from paxos.offline import StoppedNode, verify
 from paxos.testing._simdisk import SimDataDir
 from paxos.testing.cluster import SECOND, Cluster, Replica

@@ -22,9 +22,9 @@ from unittest.mock import patch
 
 import paxos
 from failing import Failing
-from paxos.group.skip_vote import Reply
-from paxos.tasks.messages import AskFailures, AskSkip, Failures, ResultChecksums, SkipReply, decode
-from paxos.tasks.peers import Peers
+from paxos.group.checks.skip_vote import Reply
+from paxos.group.tasks.messages import AskFailures, AskSkip, Failures, ResultChecksums, SkipReply, decode
+from paxos.group.tasks.peers import Peers
 from paxos.testing import Violation
 from proof.explore_groups import Result, Schedule
 
@@ -294,12 +294,12 @@ class Votes(Failing):
         await self.wipe(int(node))
 
     async def do_close(self) -> None:
-        with patch("paxos.node.last_checkpoints.SMALL", 0):  # a checkpoint would leave nothing to replay
+        with patch("paxos.node.checkpoints.last_checkpoints.SMALL", 0):  # a checkpoint would leave nothing to replay
             await asyncio.gather(*[node.close() for node in self.nodes])
 
     async def do_forget(self) -> None:
         """The next processes do not find the checksums that the last ones have stored."""
-        self.patches.enter_context(patch("paxos.node.shutdown_checksums.stored_checksums", return_value={}))
+        self.patches.enter_context(patch("paxos.node.checks.shutdown_checksums.stored_checksums", return_value={}))
 
     async def do_change(self, node: str) -> None:
         """Promotes the observer, or removes a voter."""

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from paxos.errors import DamagedLog, StorageError, WrongDirectory
-from paxos.log._segments import LogStore
+from paxos.native.log._segments import LogStore
 from proof._memory_disk import MemoryDisk
 from proof.wrongwriter import BODY, FILES, HEADERS, WRITES, Newest, seal_header
 

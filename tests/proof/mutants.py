@@ -45,21 +45,21 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "promise-before-durable",
         "1: a promise is sent before its record is durable",
-        "protocol/_acceptor.pyx:acceptor_prepare",
+        "native/protocol/_acceptor.pyx:acceptor_prepare",
         "frame_begin(r, FRAME_PROMISE, bit(index), r.logged, sizeof(Promise))",
         "frame_begin(r, FRAME_PROMISE, bit(index), 0, sizeof(Promise))",
     ),
     Mutant(
         "reply-before-durable",
         "1: an acceptance is answered before its record is durable",
-        "protocol/_acceptor.pyx:acceptor_accept",
+        "native/protocol/_acceptor.pyx:acceptor_accept",
         "frame_begin(r, FRAME_ACCEPTED, bit(index), s.record, sizeof(Accepted))",
         "frame_begin(r, FRAME_ACCEPTED, bit(index), 0, sizeof(Accepted))",
     ),
     Mutant(
         "own-vote-before-durable",
         "1: the leader counts its own acceptance before it is durable",
-        "protocol/_proposer.pyx:_propose",
+        "native/protocol/_proposer.pyx:_propose",
         "    s.rounds = 1\n",
         "    s.acks = bit(r.self)\n    s.rounds = 1\n",
         hunt="explore leader",
@@ -67,35 +67,35 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "prepare-before-durable",
         "1: a Prepare is sent before its ballot is durable",
-        "protocol/_election.pyx:_send_prepare",
+        "native/protocol/_election.pyx:_send_prepare",
         "electors(r) & ~r.promises & ~reporting, r.promise_record, sizeof(Prepare))",
         "electors(r) & ~r.promises & ~reporting, 0, sizeof(Prepare))",
     ),
     Mutant(
         "ballot-reused-after-restart",
         "1: the rounds of ballots start again after a restart",
-        "protocol/_election.pyx:_raise",
+        "native/protocol/_election.pyx:_raise",
         "    r.highest_round = max(r.highest_round, r.promised.round) + 1\n",
         "    r.highest_round = r.attempt + 1\n",
     ),
     Mutant(
         "refusal-before-durable",
         "2: a refusal names a promise that is not durable yet",
-        "protocol/_replica.pyx:send_reject",
+        "native/protocol/_replica.pyx:send_reject",
         "FRAME_REJECT, bit(index), r.promise_record, sizeof(Reject))",
         "FRAME_REJECT, bit(index), 0, sizeof(Reject))",
     ),
     Mutant(
         "sends-not-held",
         "2: the host sends frames without waiting for the records they depend on",
-        "engine/_effects.pyx:execute_effects",
+        "native/engine/_effects.pyx:execute_effects",
         "            if e.after <= durable:\n",
         "            if True:\n",
     ),
     Mutant(
         "durable-told-early",
         "2: the host reports records as durable before it has written them",
-        "engine/_round.pyx:flush",
+        "native/engine/_round.pyx:flush",
         "        error = store_flush(h.store)\n    if error == STORE_NO_ROOM:\n",
         "        error = 0\n    if error == STORE_NO_ROOM:\n",
     ),
@@ -103,7 +103,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "candidate-does-not-learn-first",
         "3: a candidate counts a promise that names chosen instances before it has learned them",
-        "protocol/_election.pyx:election_promise",
+        "native/protocol/_election.pyx:election_promise",
         "    if frame.chosen > r.chosen:\n",
         "    if False:\n",
         hunt="explore rivals",
@@ -111,7 +111,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "watermark-not-reported",
         "3: a promise leaves out chosen instances without saying that they are chosen",
-        "protocol/_acceptor.pyx:acceptor_prepare",
+        "native/protocol/_acceptor.pyx:acceptor_prepare",
         "    promise.ballot = p.ballot\n",
         (
             "    (<Frame *>(<uint8_t *>promise - 64)).chosen = 0\n"
@@ -119,12 +119,12 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
             "    promise.ballot = p.ballot\n"
         ),
         3000,
-        imports="from libc.stdint cimport uint8_t\nfrom paxos.protocol._types cimport Frame\n",
+        imports="from libc.stdint cimport uint8_t\nfrom paxos.native.protocol._types cimport Frame\n",
     ),
     Mutant(
         "vote-for-what-is-chosen",
         "3: an Accept for a chosen instance is answered with a vote instead of the chosen value",
-        "protocol/_acceptor.pyx:acceptor_accept",
+        "native/protocol/_acceptor.pyx:acceptor_accept",
         (
             "        e = out_effect(&r.out, EFFECT_READ)\n"
             "        e.peers = bit(index)\n"
@@ -142,14 +142,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "promise-forgets-accepted",
         "4: a promise does not report accepted values",
-        "protocol/_acceptor.pyx:acceptor_prepare",
+        "native/protocol/_acceptor.pyx:acceptor_prepare",
         "if s == NULL or s.ballot.round == 0:",
         "if True or s.ballot.round == 0:",
     ),
     Mutant(
         "lowest-ballot-wins",
         "4: the candidate proposes the reported value with the lowest ballot",
-        "protocol/_proposer.pyx:_propose_reported",
+        "native/protocol/_proposer.pyx:_propose_reported",
         "ballot_compare(&s.report_ballot, &s.ballot) > 0):",
         "ballot_compare(&s.report_ballot, &s.ballot) < 0):",
         hunt="explore return",
@@ -157,21 +157,21 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "reports-become-no-ops",
         "4: the candidate fills instances with no-ops although values were reported",
-        "protocol/_proposer.pyx:_propose_reported",
+        "native/protocol/_proposer.pyx:_propose_reported",
         "value_ref(value) if value != NULL else value_new(VALUE_NOOP, 0, 0)",
         "value_new(VALUE_NOOP, 0, 0)",
     ),
     Mutant(
         "own-acceptance-is-no-report",
         "4: a candidate ignores what it has accepted itself",
-        "protocol/_proposer.pyx:_propose_reported",
+        "native/protocol/_proposer.pyx:_propose_reported",
         "        if s.ballot.round != 0:\n            value = s.value\n",
         "",
     ),
     Mutant(
         "promise-quorum-of-half",
         "8: half of the members are enough for an election",
-        "protocol/_election.pyx:election_won",
+        "native/protocol/_election.pyx:election_won",
         "    return is_quorum(&r.members, r.chosen, mask)\n",
         "    return is_quorum(&r.members, r.chosen, mask) or mask & ~bit(r.self)\n",
         hunt="test protocol/test_reports.py::test_an_election_needs_a_majority_of_the_present_voters",
@@ -180,7 +180,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "promise-lowered",
         "1: a lower Prepare is promised, too, and lowers the promise",
-        "protocol/_acceptor.pyx:acceptor_prepare",
+        "native/protocol/_acceptor.pyx:acceptor_prepare",
         ("    if order < 0:\n        send_reject(r, index, &p.ballot)\n        return\n    if order > 0:\n"),
         "    if order != 0:\n",
         hunt="explore rivals",
@@ -188,7 +188,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "report-counted-twice",
         "4: a second copy of a report from one acceptor counts in place of a missing report from another",
-        "protocol/_election.pyx:election_promise_value",
+        "native/protocol/_election.pyx:election_promise_value",
         "    if s.reported & bit(index):\n",
         "    if False:\n",
         hunt="explore rivals",
@@ -196,7 +196,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "accept-below-the-promise",
         "1: an Accept below the promise is accepted, which acknowledges a stale leader",
-        "protocol/_acceptor.pyx:acceptor_accept",
+        "native/protocol/_acceptor.pyx:acceptor_accept",
         (
             "    if ballot_compare(&a.ballot, &r.promised) < 0:\n"
             "        send_reject(r, index, &a.ballot)\n"
@@ -208,7 +208,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "notice-without-ballot",
         "5: a node that hears of a chosen instance treats its own value as chosen, without comparing ballots",
-        "protocol/_learner.pyx:learner_notice",
+        "native/protocol/_learner.pyx:learner_notice",
         "if s == NULL or s.ballot.round == 0 or ballot_compare(&s.ballot, ballot) < 0:",
         "if s == NULL or s.ballot.round == 0:",
         1500,
@@ -216,14 +216,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "half-is-a-quorum",
         "5: half of the members are enough to choose a value",
-        "protocol/_proposer.pyx:_count",
+        "native/protocol/_proposer.pyx:_count",
         "if not s.chosen and is_quorum(&r.members, s.instance, s.acks):",
         "if not s.chosen and (is_quorum(&r.members, s.instance, s.acks) or s.acks & ~bit(r.self)):",
     ),
     Mutant(
         "vote-counted-twice",
         "5: a vote that arrives twice counts as two votes",
-        "protocol/_proposer.pyx:_count",
+        "native/protocol/_proposer.pyx:_count",
         "    s.acks |= bit(index)\n",
         (
             "    if s.acks & bit(index):\n"
@@ -234,7 +234,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "vote-of-another-ballot",
         "5: a leader counts votes for older ballots",
-        "protocol/_proposer.pyx:proposer_accepted",
+        "native/protocol/_proposer.pyx:proposer_accepted",
         "if r.role != ROLE_LEADER or ballot_compare(&body.ballot, &r.ballot) != 0:",
         "if r.role != ROLE_LEADER:",
         hunt="explore lives",
@@ -243,14 +243,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "forward-taken-twice",
         "6: a forwarded proposal is proposed as often as it arrives",
-        "protocol/_proposer.pyx:_take",
+        "native/protocol/_proposer.pyx:_take",
         "    if o.bits[(seq % CHUNK_WINDOW) // 64] & i:\n        return False\n",
         "",
     ),
     Mutant(
         "refusal-not-remembered",
         "6: a late copy of a refused proposal is proposed",
-        "protocol/_proposer.pyx:proposer_forwarded",
+        "native/protocol/_proposer.pyx:proposer_forwarded",
         "        if _take(r, o, head.seq):\n            if (r.role == ROLE_LEADER and reason",
         "        if r.role != ROLE_LEADER or _take(r, o, head.seq):\n"
         "            if ((r.role == ROLE_LEADER or r.role == 0) and reason",
@@ -259,12 +259,12 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "proposed-after-deadline",
         "18: a proposal is made after its caller was told that it was cancelled",
-        "protocol/_proposer.pyx:_stale",
+        "native/protocol/_proposer.pyx:_stale",
         "    return p == NULL or p.state != CHUNK_QUEUED\n",
         "    return False\n",
         more=(
             (
-                "protocol/_proposer.pyx:_propose_batch",
+                "native/protocol/_proposer.pyx:_propose_batch",
                 "            p.state = CHUNK_PROPOSED\n            p.ballot = r.ballot\n",
                 (
                     "            if p != NULL:\n"
@@ -277,14 +277,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unknown-called-refused",
         "18: at its deadline, a forwarded proposal is reported as certainly not executed",
-        "protocol/_proposer.pyx:_expire",
+        "native/protocol/_proposer.pyx:_expire",
         "_settle(r, p, SETTLE_NOT_AVAILABLE if p.state == CHUNK_QUEUED else SETTLE_UNKNOWN)",
         "_settle(r, p, SETTLE_NOT_AVAILABLE if p.state != CHUNK_PROPOSED else SETTLE_UNKNOWN)",
     ),
     Mutant(
         "proposed-again-by-the-next-leader",
         "6: a proposal made under an older ballot is proposed again under the next ballot",
-        "protocol/_proposer.pyx:proposer_elected",
+        "native/protocol/_proposer.pyx:proposer_elected",
         "        if p != NULL and p.state == CHUNK_QUEUED:\n",
         "        if p != NULL:\n            p.state = CHUNK_QUEUED\n",
     ),
@@ -292,22 +292,22 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "beyond-alpha",
         "7: the leader proposes without checking the distance to the last chosen instance",
-        "protocol/_proposer.pyx:_propose_waiting",
+        "native/protocol/_proposer.pyx:_propose_waiting",
         "    if r.queue_head != NULL and not r.throttled and r.next_instance < end:\n        _propose_batches(r, end)\n",
         "    if r.queue_head != NULL:\n        _propose_batches(r, r.chosen + 500)\n",
     ),
     Mutant(
         "formed-by-a-majority",
         "9: a cluster is formed after only a majority says that it is empty",
-        "protocol/_formation.pyx:formation_try",
+        "native/protocol/_formation.pyx:formation_try",
         "f.empty != f.members.present or f.met_formed != 0:\n        return\n    for i in range(f.members.count):\n",
         "2 * popcount(f.empty) <= <int>f.members.count or f.met_formed != 0:\n        return\n    for i in range(0):\n",
-        imports="from paxos.protocol._types cimport popcount\n",
+        imports="from paxos.native.protocol._types cimport popcount\n",
     ),
     Mutant(
         "formed-before-durable-on-all",
         "9: a cluster counts as formed before its record is durable on all members",
-        "protocol/_formation.pyx:_try_to_finish",
+        "native/protocol/_formation.pyx:_try_to_finish",
         "if f.state == STATE_FORMING and f.formed_ok == f.members.present:",
         "if f.state == STATE_FORMING:",
     ),
@@ -315,14 +315,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sync-skipped",
         "11: a write counts as durable without a sync",
-        "log/_store.pyx:store_write",
+        "native/log/_log_writer.pyx:store_write",
         ("    if error == 0 and not s.direct:\n        error = s.disk.sync(s.disk, fd)\n"),
         "",
     ),
     Mutant(
         "failed-sync-tried-again",
         "11: a failed sync is repeated, and the second answer is believed",
-        "log/_store.pyx:store_write",
+        "native/log/_log_writer.pyx:store_write",
         "    if error:\n",
         ("        if error:\n            error = s.disk.sync(s.disk, fd)\n    if error:\n"),
         1500,
@@ -330,14 +330,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failed-write-ignored",
         "11: a failed write counts as durable",
-        "log/_store.pyx:store_write",
+        "native/log/_log_writer.pyx:store_write",
         "    if error:\n        s.failed = error\n        return error\n",
         "",
     ),
     Mutant(
         "tail-not-written-again",
         "12: recovery treats all data that it has read as durable",
-        "log/_segments.pyx:_repair",
+        "native/log/_segments.pyx:_repair",
         "        for segment, offset, length in found.rewrite:\n",
         "        for segment, offset, length in []:\n",
         1500,
@@ -345,7 +345,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "damage-cut-as-torn",
         "13: damage to acknowledged data is cut off like a torn tail",
-        "log/_recovery.pyx:_judge",
+        "native/log/_recovery.pyx:_judge",
         "        if k.durable > place:\n",
         "        if False:\n",
         1500,
@@ -353,7 +353,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "segment-renamed-without-directory-sync",
         "14: the name of a new segment is not made durable",
-        "log/_store.pyx:_become_segment",
+        "native/log/_log_writer.pyx:_become_segment",
         "    if error == 0:\n        error = s.disk.sync_directory(s.disk)\n",
         "",
         1500,
@@ -386,15 +386,15 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-blocks-come-back",
         "14: recovery does not erase the blocks after the end of the log (the other checks are off, too)",
-        "log/_segments.pyx:_repair",
+        "native/log/_segments.pyx:_repair",
         "        for segment, offset, length in found.erase:\n",
         "        for segment, offset, length in []:\n",
         3000,
         "log",
         more=(
-            ("log/_recovery.pyx:_judge", "        if k.durable > place:\n", "        if False:\n"),
+            ("native/log/_recovery.pyx:_judge", "        if k.durable > place:\n", "        if False:\n"),
             (
-                "log/_recovery.pyx:recovery_step",
+                "native/log/_recovery.pyx:recovery_step",
                 "    if r.previous != k.chain:\n        return STALE_CHAIN\n",
                 "",
             ),
@@ -403,7 +403,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "shortened-segment-accepted",
         "14: recovery accepts a segment whose file has lost its end",
-        "log/_recovery.pyx:_judge",
+        "native/log/_recovery.pyx:_judge",
         "            if <uint64_t>views[i].len != log_length(&h):\n",
         "            if <uint64_t>views[i].len > log_length(&h):\n",
         hunt="log",
@@ -412,7 +412,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "given-back-before-erased",
         "14: recovery gives a segment back before it erases the write that leads to this segment (a real bug, "
         "found by lives of logs)",
-        "log/_segments.pyx:_repair",
+        "native/log/_segments.pyx:_repair",
         "        for segment, offset, length in found.erase:\n",
         (
             "        for segment in found.drop:\n"
@@ -427,34 +427,40 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "spare-named-before-it-is-synced",
         "11: the next start uses a spare whose sync failed (a real bug, found by lives of logs)",
-        "log/_segment_pool.pyx:_make",
+        "native/log/_segment_pool.pyx:_make",
         "    making_name(name, spare.number)\n",
         "    spare_name(name, spare.number)\n",
         6000,
         "log",
-        more=(("log/_segment_pool.pyx:_make", "    if error == 0:\n        error = d.rename(d, name, whole)\n", ""),),
+        more=(
+            (
+                "native/log/_segment_pool.pyx:_make",
+                "    if error == 0:\n        error = d.rename(d, name, whole)\n",
+                "",
+            ),
+        ),
     ),
     Mutant(
         "recycled-segment-shows-old-records",
         "14: recovery checks neither a record's segment number, nor its position, nor its predecessor",
-        "log/_log.pyx:log_seed",
+        "native/log/_log_format.pyx:log_seed",
         "    words[2] = segment\n",
         "    words[2] = 0\n",
         3000,
         "log",
         more=(
             (
-                "log/_recovery.pyx:recovery_write",
+                "native/log/_recovery.pyx:recovery_write",
                 "    if r.type != RECORD_WRITE or r.instance != position:\n",
                 "    if r.type != RECORD_WRITE:\n",
             ),
             (
-                "log/_recovery.pyx:recovery_write",
+                "native/log/_recovery.pyx:recovery_write",
                 "    if (write.durable != position or write.length",
                 "    if (write.length",
             ),
             (
-                "log/_recovery.pyx:recovery_step",
+                "native/log/_recovery.pyx:recovery_step",
                 "    if r.previous != k.chain:\n        return STALE_CHAIN\n",
                 "",
             ),
@@ -463,7 +469,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "recycled-before-it-is-said",
         "14: a segment is recycled before a durable record says that the log begins after this segment",
-        "log/_store.pyx:store_recycle",
+        "native/log/_log_writer.pyx:store_recycle",
         "        log_begin(&s.writer)\n        error = store_flush(s)\n",
         "        error = 0\n",
         3000,
@@ -472,14 +478,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "never-sealed",
         "13: an idle log is not sealed",
-        "engine/_round.pyx:round_steps",
+        "native/engine/_round.pyx:round_steps",
         ("    if h.seal_due != 0 and h.now >= h.seal_due and not store_pending(h.store):\n        seal(h)\n"),
         ("    if h.seal_due != 0 and h.now >= h.seal_due and not store_pending(h.store):\n        h.seal_due = 0\n"),
     ),
     Mutant(
         "torn-tail-called-damaged",
         "13: a torn tail counts as damage, and the node does not start",
-        "log/_recovery.pyx:_judge",
+        "native/log/_recovery.pyx:_judge",
         '        self.outcome = "torn" if self.erase or self.drop else "good"\n',
         (
             "        if self.erase:\n"
@@ -491,7 +497,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failed-directory-sync-ignored",
         "11: a directory counts as synced although the sync failed",
-        "log/_store.pyx:_become_segment",
+        "native/log/_log_writer.pyx:_become_segment",
         "        error = s.disk.sync_directory(s.disk)\n",
         "        s.disk.sync_directory(s.disk)\n",
         3000,
@@ -501,14 +507,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "full-disk-keeps-the-leadership",
         "liveness: a node with a full disk remains leader",
-        "engine/_round.pyx:watch_disk",
+        "native/engine/_round.pyx:watch_disk",
         "        queues_alarm(&h.queues, ALARM_DISK_FULL, 40, text)\n        groups_stand(h)\n",
         "        queues_alarm(&h.queues, ALARM_DISK_FULL, 40, text)\n",
     ),
     Mutant(
         "full-disk-ends-the-node",
         "liveness: a full disk is treated as a failed one",
-        "log/_store.pyx:store_rotate",
+        "native/log/_log_writer.pyx:store_rotate",
         "    if pool_no_room(error):\n",
         "    if False:\n",
         hunt="test cluster/test_full_disk_simulated.py::test_a_full_disk_does_not_make_the_log_fail",
@@ -516,14 +522,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "logs-past-the-reserve",
         "25: a node whose log has no room accepts more work that it must log",
-        "engine/_round.pyx:round_frame",
+        "native/engine/_round.pyx:round_frame",
         "(g.abstains or not log_takes(h, frame.length))",
         "g.abstains",
     ),
     Mutant(
         "overtakes-waiting-records",
         "25: a small record is written although an earlier record waits for room",
-        "engine/_log_backlog.pyx:log_record",
+        "native/engine/_log_backlog.pyx:log_record",
         "h.backlog.count or ",
         "",
         hunt="test cluster/test_full_disk_simulated.py::test_records_without_room_wait_in_order_and_are_not_durable",
@@ -531,7 +537,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "no-room-to-free-room",
         "repair: a node fills its log to the end, so it cannot write the records that would delete old segments",
-        "log/_store.pyx:store_takes",
+        "native/log/_log_writer.pyx:store_takes",
         "    return (log_fits(",
         "    return (True or log_fits(",
         hunt="test cluster/test_small_disks.py::test_a_full_log_keeps_room_for_the_records_that_free_it",
@@ -539,7 +545,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "full-for-ever",
         "liveness: a node still refuses proposals after the disk has room again",
-        "engine/_round.pyx:watch_disk",
+        "native/engine/_round.pyx:watch_disk",
         "    elif h.disk_full and not error:\n",
         "    elif False:\n",
     ),
@@ -547,21 +553,21 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "applied-twice-on-replay",
         "16: after a restart the last applied instance is applied again",
-        "engine/_node_engine.pyx:set_applied",
+        "native/engine/_node_engine.pyx:set_applied",
         "self.host.groups[0].cursor = <uint64_t>(applied + 1)",
         "self.host.groups[0].cursor = <uint64_t>(applied if applied > 0 else 0)",
     ),
     Mutant(
         "replay-ignores-the-other-machine",
         "16: if one of two state machines needs a replay, the other one gets it, too",
-        "system/machines.py:_apply_one",
+        "group/system/machines.py:_apply_one",
         "        if instance <= self._last[id_]:\n",
         "        if False:\n",
     ),
     Mutant(
         "fast-path-applies-twice",
         "16: a value of a group is applied again although its state machine had stored the effect",
-        "engine/_receiver.pyx:takes",
+        "native/engine/_receiver.pyx:takes",
         " and <int64_t>e.instance > self.since",
         "",
         hunt="test group/test_fast_path.py::test_values_that_a_state_machine_has_applied_take_the_long_way",
@@ -569,21 +575,21 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "no-op-does-not-advance",
         "16: an instance without values does not count as applied",
-        "group/applier.py:_applied",
+        "group/applying/applier.py:_applied",
         "        self.applied = instance\n",
         "        self.applied = instance if results else self.applied\n",
     ),
     Mutant(
         "chain-forgets-the-instance",
         "19: restarted nodes compute another chain checksum than the others",
-        "protocol/_learner.pyx:learner_restore",
+        "native/protocol/_learner.pyx:learner_restore",
         "        _advance(r, s)\n",
         "        _advance(r, s)\n        r.chain ^= 1\n",
     ),
     Mutant(
         "frame-checksum-ignored",
         "22: a damaged frame is accepted",
-        "protocol/_codec.pyx:frame_check",
+        "native/protocol/_codec.pyx:frame_check",
         ("    if _extend(0, data + 12, frame.length - 12) != frame.crc:\n        return FRAME_BAD_CRC\n"),
         "",
         1000,
@@ -592,14 +598,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lost-accept-not-sent-again",
         "liveness: a lost Accept is never sent again",
-        "protocol/_proposer.pyx:proposer_tick",
+        "native/protocol/_proposer.pyx:proposer_tick",
         "        proposer_resend(r, others(r), False)\n",
         "",
     ),
     Mutant(
         "learner-asks-only-once",
         "liveness: a learner does not repeat a question that got no answer",
-        "protocol/_learner.pyx:learner_tick",
+        "native/protocol/_learner.pyx:learner_tick",
         (
             "    r.learning = False\n"
             "    r.shunned |= bit(r.learn_peer)\n"
@@ -611,14 +617,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "settles-a-stranger-s-proposal",
         "6: a caller gets the result of another proposal",
-        "engine/_pending_proposals.pyx:decode",
+        "native/engine/_pending_proposals.pyx:decode",
         "settled.append((head.seq, len(runs)",
         "settled.append((head.seq ^ 1, len(runs)",
     ),
     Mutant(
         "takes-its-predecessor-s-proposal-for-its-own",
         "6: a proposal from before the loss of a disk settles another proposal made after the loss",
-        "engine/_pending_proposals.pyx:own_chunk",
+        "native/engine/_pending_proposals.pyx:own_chunk",
         "\n            and head.incarnation_tag == incarnation_tag_of(d.inc_lo))\n",
         ")\n",
     ),
@@ -626,42 +632,42 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "segment-held-the-only-promise",
         "15: a segment is deleted before its promise is written again",
-        "protocol/_learner.pyx:learner_base",
+        "native/protocol/_learner.pyx:learner_base",
         "    record.promised = r.promised\n",
         "    record.promised.round = 0\n",
     ),
     Mutant(
         "segment-held-the-only-formation",
         "15: a segment is deleted before its formation is written again",
-        "engine/_prune.pyx:_rewrite_node",
+        "native/engine/_prune.pyx:_rewrite_node",
         "    formation_rewrite(&h.formation)\n",
         "",
     ),
     Mutant(
         "segment-held-an-acceptance",
         "15: a segment is deleted although it holds a value above the checkpoint",
-        "engine/_prune.pyx:prune_next",
+        "native/engine/_prune.pyx:prune_next",
         "highs_below(&h.groups[i].highs, oldest, h.groups[i].replica.first_instance)",
         "True",
     ),
     Mutant(
         "base-without-members",
         "15: a segment is deleted before its membership is written again",
-        "protocol/_learner.pyx:learner_restore_base",
+        "native/protocol/_learner.pyx:learner_restore_base",
         "    membership_install(r, &members)\n",
         "",
     ),
     Mutant(
         "deleted-before-the-checkpoint-is-durable",
         "26: the log is deleted while the checkpoint is still being made",
-        "checkpoints/manager.py:_begin",
+        "group/checkpoints/manager.py:_begin",
         "        try:\n",
         "        self._engine.trim_log_below(applied + 1)\n        try:\n",
     ),
     Mutant(
         "log-begins-without-a-write",
         "14: a segment is deleted before a write says that the log begins after this segment",
-        "log/_store.pyx:store_recycle",
+        "native/log/_log_writer.pyx:store_recycle",
         "    s.writer.oldest = segment + 1\n",
         "",
     ),
@@ -676,7 +682,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restores-what-is-ahead",
         "16: a checkpoint replaces a state machine that has applied more instances than the checkpoint",
-        "group/recovery.py:older",
+        "group/applying/recovery.py:older",
         " if instance < manifest.instance - 1]",
         "]",
         hunt="test cluster/test_rescue.py::test_a_fetched_checkpoint_leaves_a_newer_stored_state_alone",
@@ -684,14 +690,14 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-of-states-apart",
         "16: a checkpoint is made while the state machines of a group have applied different instances",
-        "checkpoints/manager.py:refusal",
+        "group/checkpoints/manager.py:refusal",
         "            if instance > applied:\n",
         "            if False:\n",
     ),
     Mutant(
         "chain-unknown-taken-for-nought",
         "19: a checkpoint is made although its chain checksum is not known",
-        "group/applier.py:chain",
+        "group/applying/applier.py:chain",
         "self.checksum if self.chained else None",
         "self.checksum",
         hunt="test group/test_group.py::test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance",

@@ -12,7 +12,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "time-goes-back",
         "37: an older stamp sets the time back",
-        "engine/_timeline.pyx:advance",
+        "native/engine/_timeline.pyx:advance",
         "max(stamp.time, self.time + passed - passed // BRAKE)",
         "stamp.time",
         hunt="test cluster/test_time.py::test_the_time_follows_a_majority_and_goes_back_only_at_a_reset",
@@ -28,7 +28,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "random-numbers-not-rewound",
         "37: an instance that is applied again after a restore gets other random numbers",
-        "system/agreed.py:restore",
+        "group/system/agreed.py:restore",
         "self._context.rewind()",
         "pass",
         hunt="test machine/test_agreed_random.py::test_an_instance_that_comes_again_gets_the_same_numbers",
@@ -36,7 +36,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-clock-sets-the-time",
         "37: a stamp has the time of the latest wall clock",
-        "engine/_peer_clocks.pyx:peer_clocks_reached",
+        "native/engine/_peer_clocks.pyx:peer_clocks_reached",
         "offsets[majority - 1]",
         "offsets[0]",
         hunt="test cluster/test_time.py::test_one_wrong_clock_neither_moves_nor_stops_the_time",
@@ -44,7 +44,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "batch-without-a-stamp",
         "37: a leader proposes values before it knows the wall clocks of a majority",
-        "engine/_groups.pyx:group_stamp",
+        "native/engine/_groups.pyx:group_stamp",
         "r.stamp.time == 0",
         "False",
         hunt="test cluster/test_time.py::test_values_wait_for_the_wall_clocks_of_a_majority_but_not_for_python",
@@ -52,7 +52,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "time-not-in-checkpoints",
         "37: a node that starts from a checkpoint has lost the times",
-        "system/agreed.py:restore",
+        "group/system/agreed.py:restore",
         "self.times.restore(take(SAVED_BYTES))",
         "take(SAVED_BYTES)",
         hunt="test cluster/test_time.py::test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror",
@@ -60,7 +60,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "stamp-ignored",
         "37: a stamp does not move the time",
-        "engine/_timeline.pyx:advance",
+        "native/engine/_timeline.pyx:advance",
         "max(stamp.time, self.time + passed - passed // BRAKE)",
         "self.time",
         hunt="service",
@@ -68,7 +68,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "intervals-overlap",
         "45: an interval counts although it may have begun before the stamp of another leader",
-        "engine/_timeline.pyx:advance",
+        "native/engine/_timeline.pyx:advance",
         " and stamp.learned >= self.others_end",
         "",
         hunt="test system/test_timeline.py::test_the_steady_time_never_advances_more_than_real_time_between_any_two_instances",
@@ -76,7 +76,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "steady-time-follows-the-wall-clocks",
         "45: the steady time jumps with the agreed time",
-        "engine/_timeline.pyx:advance",
+        "native/engine/_timeline.pyx:advance",
         "self.steady += passed",
         "self.steady = max(self.steady, stamp.time)",
         hunt="service",
@@ -84,7 +84,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-leader-keeps-its-measurement",
         "45: a timer never fires while the nodes restart one after the other",
-        "cluster/timestamps.py:_left",
+        "node/cluster/timestamps.py:_left",
         "group.leads() and group.leadership.now != seen.leader",
         "False",
         hunt="test cluster/test_time.py::test_a_new_leader_writes_down_how_long_a_timer_has_waited",
@@ -92,7 +92,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "fast-path-does-not-wake",
         "37: an instance on the fast path wakes no state machine, so nodes wake it at different instances",
-        "group/applier.py:open_fast_path",
+        "group/applying/applier.py:open_fast_path",
         "agreed.pass_time",
         "None",
         hunt="test cluster/test_time.py::test_a_timer_keeps_the_fast_path_and_fires_in_time",
@@ -108,7 +108,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "expiry-guessed",
         "39: a node takes the expiry of a call from an old instance",
-        "cluster/timestamps.py:steady_bound",
+        "node/cluster/timestamps.py:steady_bound",
         "None if offset is None",
         "group.agreed.times.steady if offset is None",
         hunt="test cluster/test_time.py::test_a_restarted_node_does_not_guess_the_expiry_of_a_call",
@@ -116,7 +116,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "version-not-in-checkpoints",
         "38: a node that starts from a checkpoint goes back to version 1",
-        "system/agreed.py:snapshot",
+        "group/system/agreed.py:snapshot",
         "self.in_force",
         "1",
         hunt="service",
@@ -124,7 +124,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "versions-of-kinds-not-in-checkpoints",
         "38: a node that starts from a checkpoint has forgotten the versions of the kinds",
-        "system/agreed.py:snapshot",
+        "group/system/agreed.py:snapshot",
         "self.versions.kinds",
         "{}",
         hunt="test cluster/test_deployments.py::test_a_checkpoint_has_the_versions_of_the_kinds",
@@ -132,7 +132,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "raised-for-one-member",
         "38: the version rises as soon as one member knows it",
-        "system/deploy/version_table.py:possible",
+        "group/system/deploy/version_table.py:possible",
         "min((",
         "max((",
         hunt="test cluster/test_versions.py::test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal",
@@ -140,7 +140,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "raised-without-all-rows",
         "38: the version rises although a member has not reported it",
-        "system/deploy/version_table.py:spans",
+        "group/system/deploy/version_table.py:spans",
         "found[node] = UNVERSIONED",
         "continue",
         hunt="test cluster/test_versions.py::test_a_member_without_a_row_knows_only_version_1",
@@ -148,7 +148,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unknown-version-applied",
         "38: old code applies values under rules that it does not know",
-        "system/agreed.py:_put_in_force",
+        "group/system/agreed.py:_put_in_force",
         "self.in_force > self.known[1]",
         "False",
         hunt="test cluster/test_versions.py::test_code_that_does_not_know_the_version_applies_nothing",
@@ -156,7 +156,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-code-gets-a-vote",
         "38: a new member gets its vote although it cannot apply values",
-        "cluster/deploy/versions.py:admit_learner",
+        "node/cluster/deploy/versions.py:admit_learner",
         "promote_only(admitted)",
         "promote_only(0)",
         hunt="test cluster/test_versions.py::test_a_new_member_with_old_code_gets_no_vote",
@@ -164,7 +164,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "format-raised-unasked",
         "38: the format rises although a member runs an older release",
-        "cluster/deploy/versions.py:_raise_format",
+        "node/cluster/deploy/versions.py:_raise_format",
         "await self._ask_for_format(newest, deadline)",
         "pass",
         hunt="test cluster/test_versions.py::test_the_format_rises_only_when_all_members_know_it",
@@ -220,7 +220,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "needed-copy-pruned",
         "38: a frozen copy is removed although the next start replays its values",
-        "node/survey.py:_code",
+        "node/status/survey.py:_code",
         "kind in behind",
         "False",
         hunt="test cli/test_freeze.py::test_pruning_keeps_what_the_cluster_and_a_backup_need",
@@ -228,7 +228,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "mirror-runs-other-code",
         "38: a checkpoint is made with the code that is on the disk now",
-        "checkpoints/mirror.py:_check_code",
+        "group/checkpoints/mirror.py:_check_code",
         "raise OtherCode(file)",
         "return",
         hunt="test checkpoints/test_same_code.py::test_a_checkpoint_has_the_rules_of_its_node",
@@ -236,7 +236,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "other-schema-opens",
         "38: open takes code that differs from the schema in the log",
-        "cluster/deploy/schema_guard.py:follow",
+        "node/cluster/deploy/schema_guard.py:follow",
         "self.write()",
         "pass",
         hunt="test cluster/test_schemas.py::test_the_schema_survives_a_loss_of_power_after_the_first_write",
@@ -244,7 +244,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "value-before-its-schema",
         "38: a new cluster takes values before it has a schema",
-        "cluster/deploy/schema_guard.py:__init__",
+        "node/cluster/deploy/schema_guard.py:__init__",
         "first.proposals.hold(records=True)",
         "pass",
         hunt="test cluster/test_schemas.py::test_a_new_cluster_with_two_schemas_applies_the_values_of_one",
@@ -252,7 +252,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "schema-bound-after-values",
         "38: a schema is bound although the log has values in bytes",
-        "system/agreed.py:bind",
+        "group/system/agreed.py:bind",
         "instance == record.instance",
         "True",
         hunt="test cluster/test_schemas.py::test_a_record_binds_only_right_after_what_its_proposer_has_seen",
@@ -260,7 +260,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "other-schema-applied",
         "38: the first group applies values under a schema that its code does not fit",
-        "system/agreed.py:check_values",
+        "group/system/agreed.py:check_values",
         "raise self._refusal",
         "pass",
         hunt="test cluster/test_schemas.py::test_code_for_bytes_applies_no_value_of_a_typed_cluster",
@@ -276,7 +276,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "other-schema-restored",
         "38: the first group restores a checkpoint whose schema its code does not fit",
-        "system/agreed.py:check_restored",
+        "group/system/agreed.py:check_restored",
         "raise self._refusal",
         "pass",
         hunt="test cluster/test_schemas.py::test_the_state_machines_of_a_group_stay_the_same",
@@ -284,7 +284,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "raised-with-two-schemas",
         "38: the version rises although the schemas of the members differ",
-        "system/deploy/version_table.py:possible",
+        "group/system/deploy/version_table.py:possible",
         "codes.pop() if now.code and len(codes) == 1 and self._same_machines(now.code, *codes)",
         "max(codes) if now.code and codes and now.code not in codes",
         hunt="test cluster/test_schemas.py::test_a_version_comes_into_force_only_with_one_schema",
@@ -292,7 +292,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "group-runs-ahead-of-its-schema",
         "38: a named group applies values before its node has heard of their schema",
-        "system/agreed.py:unheard",
+        "group/system/agreed.py:unheard",
         "self.typed.heard() < version < PAUSED",
         "False",
         hunt="test cluster/test_schemas.py::test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema",
@@ -300,7 +300,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "group-restored-ahead-of-its-schema",
         "38: a named group restores a checkpoint before its node has heard of the schema",
-        "system/agreed.py:restore",
+        "group/system/agreed.py:restore",
         "raise SchemaPending(saved.in_force)",
         "pass",
         hunt="test cluster/test_schemas.py::test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema",
@@ -308,7 +308,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "other-schema-gets-a-vote",
         "38: a learner gets its vote although its schema differs",
-        "cluster/deploy/versions.py:admit_learner",
+        "node/cluster/deploy/versions.py:admit_learner",
         "agreed.versions.fits(learner, self.in_use(agreed.versions.schemas.bound))",
         "True",
         hunt="test cluster/test_schemas.py::test_a_learner_with_another_schema_gets_no_vote",
@@ -316,7 +316,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "refused-command-uses-its-key",
         "38: a command that does not fit the version in force uses up its key",
-        "system/keys.py:take",
+        "group/system/keys.py:take",
         "record.version not in (0, version)",
         "False",
         hunt="test cluster/test_schemas.py::test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused",
@@ -324,21 +324,21 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "key-applied-again",
         "39: a value is applied again although its key was applied",
-        "system/keys.py:take",
+        "group/system/keys.py:take",
         "            if entry is not None and time <= entry[1]:\n",
         "            if entry is not None and time <= entry[1] and entry[2] in (_SKIPPED, _ABANDONED):\n",
     ),
     Mutant(
         "abandoned-key-applied",
         "39: a late copy is applied although its key is abandoned",
-        "system/keys.py:take",
+        "group/system/keys.py:take",
         "            if entry is not None and time <= entry[1]:\n",
         "            if entry is not None and time <= entry[1] and entry[2] != _ABANDONED:\n",
     ),
     Mutant(
         "expired-call-applied",
         "39: a late copy is applied after its key was forgotten",
-        "system/keys.py:take",
+        "group/system/keys.py:take",
         "time > record.expiry",
         "False",
         hunt="test cluster/test_keys.py::test_a_late_copy_does_not_look_like_a_new_key",
@@ -346,7 +346,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "key-forgotten-during-a-call",
         "39: a key is forgotten while a second call still repeats it",
-        "system/keys.py:take",
+        "group/system/keys.py:take",
         "self._store.extend(key, record.expiry)",
         "pass",
         hunt="test cluster/test_keys.py::test_a_late_copy_does_not_look_like_a_new_key",
@@ -354,7 +354,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "keys-not-in-checkpoints",
         "39: a node that starts from a checkpoint has forgotten the keys",
-        "system/keys.py:restored",
+        "group/system/keys.py:restored",
         "return table",
         "return cls()",
         hunt="service",
@@ -362,7 +362,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "key-takes-another-value",
         "39: a call with a used key gets the result of another value",
-        "system/keys.py:take",
+        "group/system/keys.py:take",
         "entry[0] != fingerprint",
         "False",
         hunt="service",
@@ -370,7 +370,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "abandoned-key-not-kept",
         "39: a value is applied after abandon has said that it never will be",
-        "system/keys.py:abandon",
+        "group/system/keys.py:abandon",
         "self._store.add(key, NO_FINGERPRINT, until, _ABANDONED, record.user)",
         "pass",
         hunt="test cluster/test_keys.py::test_abandon_settles_a_call_that_is_under_way",
@@ -378,7 +378,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "abandoned-under-a-shorter-lifetime",
         "39: a call that has begun under a longer lifetime outlasts its abandoned key",
-        "system/keys.py:set_lifetime",
+        "group/system/keys.py:set_lifetime",
         "time + self.lifetime",
         "0",
         hunt="test system/test_key_table.py::test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime",
@@ -386,7 +386,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "call-outlasts-abandoned-key",
         "39: a call expires later than a lifetime after the time that its node has seen",
-        "calls/expiry.py:choose_expiry",
+        "node/calls/expiry.py:choose_expiry",
         "seen + lifetime))",
         "now + lifetime))",
         hunt="test cluster/test_keys.py::test_no_call_expires_later_than_a_lifetime_after_the_present_time",
@@ -402,7 +402,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "misfit-uses-its-key",
         "38: a command of a batch that does not fit is proposed, and uses up its key",
-        "calls/keyed.py:_chunk",
+        "node/calls/keyed.py:_chunk",
         'b"" if at in wrong else value',
         "value",
         hunt="test cluster/test_keyed_batches.py::test_a_command_that_does_not_fit_leaves_its_key_unused",
@@ -410,7 +410,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "refused-batch-takes-new-keys",
         "39: new keys are added although their batch has expired",
-        "system/keys.py:take",
+        "group/system/keys.py:take",
         "refusal is None and not record.skipped",
         "not record.skipped",
         hunt="test system/test_key_table.py::test_the_table_follows_its_model",
@@ -418,7 +418,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "skip-misses-a-key",
         "33: a skipped value in a batch with keys is applied",
-        "system/keys.py:take",
+        "group/system/keys.py:take",
         " and not record.skipped",
         "",
         hunt="test cluster/test_keyed_batches.py::test_a_skip_fences_only_its_key_of_a_batch",
@@ -426,7 +426,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "results-under-other-keys",
         "39: after a repeated key, the results of a batch are kept under other keys",
-        "system/keys.py:_keep",
+        "group/system/keys.py:_keep",
         "for at in offsets])",
         "for at in range(len(offsets))])",
         hunt="test system/test_key_table.py::test_the_table_follows_its_model",
@@ -434,7 +434,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "doubt-forgotten-in-a-batch",
         "18: a full table refuses a call, although an earlier attempt may be chosen",
-        "calls/keyed.py:fail",
+        "node/calls/keyed.py:fail",
         "self._call.retry.for_caller(error)",
         "error",
         hunt="test cluster/test_keyed_batches.py::test_a_full_table_says_nothing_about_an_attempt_in_doubt",
@@ -442,7 +442,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "cancelled-call-repeated",
         "39: a batch gets its expiry after a call was cancelled, and proposes this call",
-        "calls/keyed.py:_waiting",
+        "node/calls/keyed.py:_waiting",
         "if caller.done():",
         "if False:",
         hunt="test cluster/test_keyed_batches.py::test_a_cancelled_call_makes_no_new_attempt",
@@ -450,7 +450,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "first-attempt-outlasts-key",
         "39: a first attempt expires later than a lifetime after the time that its node has seen",
-        "group/_batches.pyx:attempt",
+        "group/calls/_batches.pyx:attempt",
         "seen + lifetime)",
         "steady + lifetime)",
         hunt="test cluster/test_keyed_batches.py::test_a_first_attempt_expires_within_a_lifetime_after_the_present_time",
@@ -458,7 +458,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "fast-path-keeps-old-keys",
         "39: only the general path forgets keys, so the tables of the nodes differ",
-        "group/applier.py:open_fast_path",
+        "group/applying/applier.py:open_fast_path",
         "agreed.keys.forget if agreed.keys else None",
         "None",
         hunt="test cluster/test_keyed_batches.py::test_other_values_keep_their_fast_path_and_let_keys_expire",
@@ -466,7 +466,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-key-for-each-attempt",
         "39: each attempt of a client has another key",
-        "client/writes.py:_execute_keyed",
+        "remote/client/writes.py:_execute_keyed",
         "callers.forget_cancelled()",
         "callers.keys = [key + b'2' for key in callers.keys]",
         hunt="test cluster/test_keys.py::test_a_client_goes_on_at_another_node",
@@ -474,7 +474,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "batch-applied-twice",
         "39: the second copy of a batch is applied",
-        "system/_callers.pyx:admit",
+        "group/system/_callers.pyx:admit",
         "caller.batches.get(number)",
         "None",
         hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
@@ -482,7 +482,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "acknowledged-batch-applied",
         "39: a late copy is applied after its caller has acknowledged the batch",
-        "system/_callers.pyx:admit",
+        "group/system/_callers.pyx:admit",
         "number < caller.watermark",
         "False",
         hunt="test cluster/test_callers.py::test_an_acknowledged_batch_is_never_applied_again",
@@ -490,7 +490,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "expired-batch-applied",
         "39: a late copy is applied after its caller was forgotten",
-        "system/_callers.pyx:admit",
+        "group/system/_callers.pyx:admit",
         "time > expiry",
         "False",
         hunt="test cluster/test_callers.py::test_a_late_copy_does_not_look_like_a_new_caller",
@@ -498,7 +498,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "caller-forgotten-during-a-call",
         "39: a caller is forgotten after its shortest call",
-        "system/_callers.pyx:admit",
+        "group/system/_callers.pyx:admit",
         "max(caller.until, expiry)",
         "expiry",
         hunt="test cluster/test_callers.py::test_a_late_copy_does_not_look_like_a_new_caller",
@@ -506,7 +506,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-user-takes-all-keys",
         "39: one user fills the table of keys",
-        "system/_keystore.pyx:room",
+        "group/system/_keystore.pyx:room",
         "(free + self.own)",
         "free",
         hunt="test system/test_key_table.py::test_each_user_leaves_keys_to_the_others",
@@ -514,7 +514,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "keys-count-for-no-user",
         "39: the keys of a client count like those of a node",
-        "server/repeated_writes.py:keyed",
+        "remote/server/repeated_writes.py:keyed",
         "_share(user)",
         "0",
         hunt="test cluster/test_caller_limits.py::test_the_login_decides_whose_keys_a_client_takes",
@@ -522,7 +522,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "tenant-takes-the-reserve",
         "39: the admin of some groups counts as an operator",
-        "server/acl_file.py:_with_unchecked",
+        "remote/server/acl_file.py:_with_unchecked",
         "operator = user.keys and ",
         "operator = ",
         hunt="test cluster/test_caller_limits.py::test_the_login_decides_whose_keys_a_client_takes",
@@ -530,7 +530,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-user-takes-all-callers",
         "39: one user fills the table of callers",
-        "system/_callers.pyx:has_room",
+        "group/system/_callers.pyx:has_room",
         "0 if share is None else share.callers",
         "0",
         hunt="test cluster/test_caller_limits.py::test_a_full_table_refuses_only_new_callers_of_the_greedy_user",
@@ -538,7 +538,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "open-batches-without-limit",
         "39: a known caller keeps any number of batches",
-        "system/_callers.pyx:has_room",
+        "group/system/_callers.pyx:has_room",
         "not caller.batches",
         "True",
         hunt="test cluster/test_caller_limits.py::test_open_batches_have_shares_too",
@@ -546,7 +546,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "full-table-ends-the-doubt",
         "39: a call is refused for lack of room while an attempt may still apply",
-        "calls/execute.py:outcomes_of",
+        "node/calls/execute.py:outcomes_of",
         "call.retry.for_caller(Overloaded(_FULL))",
         "Overloaded(_FULL)",
         hunt="test cluster/test_caller_limits.py::test_a_refusal_after_an_attempt_in_doubt_is_not_definite",
@@ -554,7 +554,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "caller-forgotten-when-due",
         "39: a caller is forgotten after its first call",
-        "system/_callers.pyx:forget",
+        "group/system/_callers.pyx:forget",
         "caller.until >= time",
         "False",
         hunt="test cluster/test_caller_limits.py::test_a_restored_table_forgets_the_same_callers",
@@ -562,7 +562,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restored-callers-in-another-order",
         "39: a restored node forgets other callers",
-        "system/callers.py:restored",
+        "group/system/callers.py:restored",
         "(name, until, due, watermark)",
         "(name, until, until, watermark)",
         hunt="test cluster/test_caller_limits.py::test_a_restored_table_forgets_the_same_callers",
@@ -570,7 +570,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "caller-is-new-as-another-user",
         "39: a batch is applied again if the next node knows its client as another user",
-        "system/_callers.pyx:client_name",
+        "group/system/_callers.pyx:client_name",
         "blake2b(secret)",
         "blake2b(user + secret)",
         hunt="test cluster/test_caller_limits.py::test_a_full_table_refuses_only_new_callers_of_the_greedy_user",
@@ -578,7 +578,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-chooses-its-user",
         "39: a client takes the place of a node",
-        "server/repeated_writes.py:batch",
+        "remote/server/repeated_writes.py:batch",
         "(caller, number, watermark)",
         "(secret, number, watermark)",
         hunt="test cluster/test_caller_limits.py::test_the_login_decides_whose_place_a_client_takes",
@@ -586,7 +586,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "callers-not-in-checkpoints",
         "39: a node that starts from a checkpoint has forgotten the callers",
-        "system/callers.py:restored",
+        "group/system/callers.py:restored",
         "return table",
         "return cls()",
         hunt="test cluster/test_callers.py::test_copies_of_a_batch_get_the_first_results",
@@ -594,7 +594,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "watermark-passes-an-open-batch",
         "39: a caller acknowledges a batch that it still repeats",
-        "group/_caller.pyx:close",
+        "group/calls/_caller.pyx:close",
         "series.closed.add(ticket.number)",
         "series.watermark = ticket.number + 1",
         hunt="test cluster/test_callers.py::test_a_straggler_holds_the_watermark_but_no_other_batch",
@@ -602,7 +602,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-number-for-each-attempt",
         "39: each attempt of a batch has another number",
-        "calls/execute.py:_send_numbered",
+        "node/calls/execute.py:_send_numbered",
         "partial(numbers.name, ticket)",
         "lambda: numbers.name(numbers.open(bytes))",
         hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
@@ -610,7 +610,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "resumed-batch-gets-a-new-number",
         "39: the second attempt of a batch has another number than the first one, which compiled code has made",
-        "calls/execute.py:_resume",
+        "node/calls/execute.py:_resume",
         "assert ticket is not None",
         "ticket = call.group.proposals.numbers.open(bytes)",
         hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
@@ -618,7 +618,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "skip-misses-a-batch",
         "33: a skipped value in a batch is applied",
-        "system/callers.py:take",
+        "group/system/callers.py:take",
         "if record.skipped:",
         "if False:",
         hunt="test cluster/test_callers.py::test_a_skip_leaves_out_only_its_value_of_a_batch",
@@ -626,7 +626,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "doubt-forgotten",
         "18: execute reports a refusal, although an earlier attempt may be chosen",
-        "tasks/retry.py:for_caller",
+        "group/tasks/retry.py:for_caller",
         "self.doubt",
         "False",
         hunt="test cluster/test_keys.py::test_a_call_that_may_have_been_executed_is_never_called_refused",

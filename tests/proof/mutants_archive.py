@@ -12,7 +12,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-hides-a-gap",
         "74: a restore takes the state before a gap for a later one",
-        "offline/archive_reader.py:has_gap",
+        "offline/backups/archive_reader.py:has_gap",
         "self.end < self._catalog.end_of(self.id)",
         "False",
         hunt="test archive/test_uploads.py::test_a_long_outage_leaves_a_gap_that_no_restore_crosses",
@@ -20,7 +20,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-holds-no-log",
         "74: the node deletes values that the archive lacks",
-        "checkpoints/retention.py:holds_log",
+        "group/checkpoints/retention.py:holds_log",
         "self._schedule.has_room_to_hold()",
         "False",
         hunt="test archive/test_uploads.py::test_the_log_waits_for_an_archive_that_is_away",
@@ -28,7 +28,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-fills-the-disk",
         "74: the log waits for the archive without a limit",
-        "checkpoints/retention.py:holds_log",
+        "group/checkpoints/retention.py:holds_log",
         "self._schedule.has_room_to_hold()",
         "True",
         hunt="test archive/test_uploads.py::test_a_long_outage_leaves_a_gap_that_no_restore_crosses",
@@ -36,7 +36,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-is-spread-over-folders",
         "74: a node relies on the uploads to another folder",
-        "archive/uploaders.py:_hear",
+        "node/archive/uploaders.py:_hear",
         "news.archive != self.archive",
         "False",
         hunt="test archive/test_uploads.py::test_nodes_with_separate_folders_each_keep_a_whole_archive",
@@ -44,7 +44,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-keeps-a-failing-uploader",
         "74: no node takes over from one whose requests fail",
-        "archive/store_requests.py:_note_failure",
+        "node/archive/store_requests.py:_note_failure",
         "self._uploaders.step_back()",
         "pass",
         hunt="test archive/test_uploads.py::test_another_node_takes_over",
@@ -52,7 +52,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-takes-accepted-values",
         "74: a value that was never chosen is uploaded",
-        "log/_log_tail.pyx:_record",
+        "native/log/_log_tail.pyx:_record",
         "ref.type == RECORD_LEARN and ",
         "",
         hunt="test archive/test_restores.py::test_a_value_that_was_never_chosen_stays_out",
@@ -60,7 +60,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-forgets-a-later-skip",
         "74: a restore applies a value whose skip came after the moment",
-        "offline/archive_origin.py:_recovered",
+        "offline/backups/archive_origin.py:_recovered",
         "value.instance < source.end <= at",
         "False",
         hunt="test archive/test_restores.py::test_a_skipped_value_stays_skipped",
@@ -68,7 +68,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-takes-unchecked-state",
         "75: a checkpoint is uploaded before its checks",
-        "system/results.py:confirms",
+        "group/system/results.py:confirms",
         "not self.unrecorded",
         "True",
         hunt="test archive/test_uploads.py::test_a_checkpoint_waits_for_the_checks",
@@ -76,7 +76,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-trusts-the-wall-clock",
         "76: a clock that is ahead makes objects expire",
-        "archive/archive_format.py:since",
+        "node/archive/archive_format.py:since",
         "min(",
         "max(",
         hunt="test archive/test_pruning.py::test_a_wrong_clock_deletes_nothing",
@@ -84,7 +84,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-trusts-its-checkpoint",
         "76: values expire below a damaged checkpoint",
-        "archive/pruning.py:_raise_floors",
+        "node/archive/pruning.py:_raise_floors",
         "archive.checkpoint(saved).verify()",
         "pass",
         hunt="test archive/test_pruning.py::test_nothing_expires_below_a_damaged_checkpoint",
@@ -92,7 +92,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-deletes-at-once",
         "76: a running restore loses its files",
-        "archive/pruning.py:prune",
+        "node/archive/pruning.py:prune",
         "min(GRACE, archive.window)",
         "0",
         hunt="test archive/test_pruning.py::test_a_restore_under_way_keeps_its_files",
@@ -100,7 +100,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-forgets-dropped-groups",
         "76: a dropped group expires at once",
-        "archive/pruning.py:prune",
+        "node/archive/pruning.py:prune",
         "now.since(date) > archive.window",
         "True",
         hunt="test archive/test_pruning.py::test_a_dropped_group_stays_for_a_window_after_its_drop",

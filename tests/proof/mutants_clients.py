@@ -12,7 +12,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-forgets-its-attempt",
         "39: the link does not hear of an attempt on the line",
-        "client/write_attempts.py:go_on_after",
+        "remote/client/write_attempts.py:go_on_after",
         "call, sent\n",
         "None\n",
         hunt="test client/test_direct.py::test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none",
@@ -20,7 +20,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-renames-a-batch",
         "39: the link repeats a batch of the line under a new number",
-        "client/write_attempts.py:go_on_after",
+        "remote/client/write_attempts.py:go_on_after",
         "self._made =",
         "self.close()\n        self._made =",
         hunt="test client/test_direct.py::test_the_link_repeats_the_same_write",
@@ -28,7 +28,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-refused-at-close",
         "39: close refuses a write that the line has sent",
-        "client/link_thread.py:resume",
+        "remote/client/link_thread.py:resume",
         "call.changes",
         "False",
         hunt="test client/test_direct.py::test_other_threads_use_the_link_and_close_leaves_doubt",
@@ -36,7 +36,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-to-another-cluster",
         "39: the line leads to another cluster than the link",
-        "client/direct.py:connect",
+        "remote/client/direct.py:connect",
         "node.signature != self.wire.cluster or ",
         "",
         hunt="test client/test_direct.py::test_a_line_leads_only_to_the_node_of_the_link",
@@ -44,7 +44,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-stays-behind",
         "39: the line stays at a node that the link has left",
-        "client/direct.py:_take",
+        "remote/client/direct.py:_take",
         "line.wire is not self._link.wire or not line.wire.open",
         "False",
         hunt="test client/test_direct.py::test_a_read_goes_on_at_the_next_node",
@@ -52,7 +52,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-forgets-its-cluster",
         "39: a call of the line is repeated in a restored cluster",
-        "client/link.py:resume",
+        "remote/client/link.py:resume",
         "sent.moves",
         "None",
         hunt="test client/test_direct.py::test_no_call_is_repeated_in_a_restored_cluster",
@@ -60,7 +60,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-renames-a-batch",
         "39: each attempt of a client's batch has a new number",
-        "client/write_attempts.py:name",
+        "remote/client/write_attempts.py:name",
         "if self._ticket is None:",
         "if True:",
         hunt="test client/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
@@ -68,7 +68,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-moves-an-expiry",
         "39: each attempt of a client has a new expiry",
-        "client/write_attempts.py:failed",
+        "remote/client/write_attempts.py:failed",
         "        else:\n",
         "        else:\n            self.expiry = None\n",
         hunt="test client/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
@@ -76,7 +76,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-renews-in-doubt",
         "39: a batch that may have been applied begins again",
-        "client/write_attempts.py:_may_renew",
+        "remote/client/write_attempts.py:_may_renew",
         "not self.retry.doubt and ",
         "",
         hunt="test client/test_batches.py::test_a_call_in_doubt_gets_no_new_expiry",
@@ -84,7 +84,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-forgets-its-doubt",
         "39: the refusal of the last attempt stands for all attempts of a client",
-        "client/writes.py:_settle",
+        "remote/client/writes.py:_settle",
         "retry.for_caller(outcome)",
         "outcome",
         hunt="test client/test_batches.py::test_a_key_without_an_outcome_is_sent_again",
@@ -92,7 +92,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-outlasts-abandoned-key",
         "39: a client's call with a key expires after the lifetime of keys",
-        "client/write_attempts.py:_set_expiry",
+        "remote/client/write_attempts.py:_set_expiry",
         "min(expiry, limits.key_expiry)",
         "expiry",
         hunt="test client/test_batches.py::test_a_call_with_a_key_expires_within_the_lifetime",
@@ -100,7 +100,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-shifts-results",
         "39: a client takes the results of an earlier attempt for those of a shorter one",
-        "client/writes.py:_execute",
+        "remote/client/writes.py:_execute",
         "earlier[len(values)] = others",
         "earlier[len(values)] = list(range(len(others)))",
         hunt="test client/test_batches.py::test_a_value_that_the_next_node_refuses_does_not_shift_the_results",
@@ -108,7 +108,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-holds-the-watermark",
         "39: a cancelled batch of a client stays open for ever",
-        "client/writes.py:_execute",
+        "remote/client/writes.py:_execute",
         "    finally:\n",
         "    except ZeroDivisionError:\n        pass\n    else:\n",
         hunt="test client/test_batches.py::test_a_cancelled_batch_frees_the_watermark",
@@ -116,7 +116,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "any-expiry-of-a-client",
         "39: a client can make the group keep a caller for ever",
-        "server/repeated_writes.py:_allowed",
+        "remote/server/repeated_writes.py:_allowed",
         " <= latest.lifetime_start + FURTHEST",
         "",
         hunt="test client/test_batches.py::test_a_node_refuses_an_expiry_that_is_far_away",
@@ -124,7 +124,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unexpected-error-is-a-refusal",
         "39: a client takes an unexpected error of its node for a refusal",
-        "client/link.py:end",
+        "remote/client/link.py:end",
         "(OutcomeUnknown if self.changes else NotAvailable)",
         "NotAvailable",
         hunt="test client/test_batches.py::test_an_unexpected_error_of_the_node_tells_the_outcome",
@@ -132,7 +132,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "limits-of-an-earlier-cluster",
         "47: a new write uses the steady time of the cluster that the client has left",
-        "client/write_attempts.py:_is_current",
+        "remote/client/write_attempts.py:_is_current",
         " or heard.moves != link.cluster_identity.moves",
         "",
         hunt="test client/test_batches.py::test_the_limits_of_a_cluster_are_not_used_in_a_restored_one",
@@ -140,7 +140,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-id-at-the-next-node",
         "39: a client takes a new id when it repeats a batch",
-        "client/write_attempts.py:failed",
+        "remote/client/write_attempts.py:failed",
         "        else:\n",
         "        else:\n            self.close()\n            self.link.numbers = type(self.link.numbers)()\n",
         hunt="clients",
@@ -148,7 +148,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "node-renews-an-expiry",
         "39: a node counts the expiry of a late request from its arrival",
-        "server/repeated_writes.py:_allowed",
+        "remote/server/repeated_writes.py:_allowed",
         "Expiry(latest.lifetime_start, expires)",
         "Expiry(latest.lifetime_start, latest.lifetime_start + 10**10)",
         hunt="clients",
@@ -156,7 +156,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lost-write-is-refused",
         "39: a write whose connection breaks is called not executed",
-        "client/link.py:_broken",
+        "remote/client/link.py:_broken",
         "OutcomeUnknown if call.changes else NotAvailable",
         "NotAvailable",
         hunt="clients",
@@ -164,7 +164,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unanswered-write-is-refused",
         "39: a write without an answer in time is called not executed",
-        "client/link.py:_end_late",
+        "remote/client/link.py:_end_late",
         "OutcomeUnknown if call.changes else NotAvailable",
         "NotAvailable",
         hunt="clients",
@@ -172,7 +172,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-repeats-a-proposal",
         "39: a client sends a proposal again after its connection has broken",
-        "client/link.py:_broken",
+        "remote/client/link.py:_broken",
         "if call.changes or self.closed",
         "if self.closed",
         hunt="clients",
@@ -180,7 +180,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-resends-an-unknown-outcome",
         "39: a client sends a proposal to the next node after an unknown outcome",
-        "client/link.py:answered",
+        "remote/client/link.py:answered",
         "NodeClosed | NotAvailable)",
         "NodeClosed | NotAvailable | OutcomeUnknown)",
         hunt="test client/test_client.py::test_a_proposal_whose_outcome_the_node_does_not_know_is_not_repeated",
@@ -188,7 +188,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "tenant-skips-the-check",
         "65: reads and writes ignore the patterns",
-        "server/server.py:_run",
+        "remote/server/server.py:_run",
         "self.user.keys and ",
         "",
         hunt="test server/test_permits.py::test_no_call_reaches_a_foreign_group",
@@ -196,7 +196,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "tenant-chooses-voters",
         "65: a writer chooses the voters of a new group",
-        "server/server.py:_authorize",
+        "remote/server/server.py:_authorize",
         'arguments.get("voters") is not None',
         "False",
         hunt="test server/test_permits.py::test_a_tenant_uses_its_groups_but_chooses_no_voters",
@@ -204,7 +204,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "error-quotes-data",
         "65: each user sees the exception of a state machine",
-        "server/server.py:shown",
+        "remote/server/server.py:shown",
         "self.user.reads_all",
         "True",
         hunt="test server/test_permits.py::test_only_readers_see_data_in_statuses_and_errors",
@@ -212,7 +212,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lost-pattern-stays",
         "65: a connection outlasts a pattern of its user",
-        "server/access.py:renewed",
+        "remote/server/access.py:renewed",
         " and old.patterns <= new.patterns",
         "",
         hunt="test server/test_permits.py::test_a_subscription_ends_with_its_right",
@@ -220,7 +220,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "connections-without-a-budget",
         "liveness: one user can take all connections of a node",
-        "server/budgets.py:enter",
+        "remote/server/budgets.py:enter",
         "budgets.connections.room(share) < 1",
         "False",
         hunt="test server/test_budgets.py::test_connections_leave_room_for_others_and_for_operators",
@@ -228,7 +228,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "subscriptions-without-a-budget",
         "liveness: one user can have any number of subscriptions",
-        "server/publishing.py:_add",
+        "remote/server/events.py:_add",
         "room < _weight(added.prefix)",
         "False",
         hunt="test events/test_hostile.py::test_the_feeds_of_one_user_are_limited",
@@ -236,7 +236,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "bytes-without-a-budget",
         "liveness: one user can fill the memory of a node with requests and replies",
-        "server/budgets.py:_judge",
+        "remote/server/budgets.py:_judge",
         "held > max(self.bytes.room(share), 0)",
         "False",
         hunt="test server/test_budgets.py::test_unread_replies_put_off_the_reads_of_only_their_user",
@@ -244,7 +244,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-waits-for-a-lost-reply",
         "liveness: a call whose reply is lost never ends",
-        "client/link.py:_end_late_calls",
+        "remote/client/link.py:_end_late_calls",
         "if now > call.until and wire.is_late(call, now)]",
         "if False]",
         hunt="clients",

@@ -11,7 +11,7 @@ DEPLOYMENTS = (
     Mutant(
         "live-code-applies-old-values",
         "38: changed code with the same layout passes for the code in force",
-        "system/deploy/schemas.py:class_for",
+        "group/system/deploy/schemas.py:class_for",
         "identity(stored) == identity(self.schema[id_])",
         "identity(stored)[1] == identity(self.schema[id_])[1]",
         hunt=_TEST + "a_rolling_deployment_under_load_changes_no_acknowledged_result",
@@ -35,7 +35,7 @@ DEPLOYMENTS = (
     Mutant(
         "timer-of-missing-code-lost",
         "38: a node without the old code passes over its timer",
-        "system/agreed.py:_is_due",
+        "group/system/agreed.py:_is_due",
         "self.due is not None and",
         "False and",
         hunt=_KILL,
@@ -43,7 +43,7 @@ DEPLOYMENTS = (
     Mutant(
         "timers-run-without-code",
         "38: a leader without the code in force lets its timers become due",
-        "cluster/timestamps.py:update",
+        "node/cluster/timestamps.py:update",
         "PAUSED if self._pauses(group)",
         "PAUSED if False",
         hunt=_TEST + "edit_stop_and_start_need_nothing_more",
@@ -51,7 +51,7 @@ DEPLOYMENTS = (
     Mutant(
         "value-proposed-without-code",
         "38: a node proposes values that no running code can apply",
-        "cluster/deploy/schema_guard.py:update",
+        "node/cluster/deploy/schema_guard.py:update",
         "group.kind in self.lacking or agreed.typed.waits",
         "False",
         hunt=_TEST + "calls_wait_until_all_members_have_the_new_code",
@@ -59,7 +59,7 @@ DEPLOYMENTS = (
     Mutant(
         "upgrade-before-the-replay",
         "38: an upgrade ends the way back although the log needs the old code",
-        "cluster/deploy/deployment.py:_is_ready",
+        "node/cluster/deploy/deployment.py:_is_ready",
         "for group in self._of_kind(kind)",
         "for group in ()",
         hunt=_KILL,
@@ -67,7 +67,7 @@ DEPLOYMENTS = (
     Mutant(
         "opens-beside-old-code",
         "38: a node without a frozen copy takes part in a rolling deployment",
-        "cluster/deploy/deployment.py:_check_others",
+        "node/cluster/deploy/deployment.py:_check_others",
         "report.serves.get(kind) == version",
         "False",
         hunt=_TEST + "a_node_without_a_copy_does_not_open_beside_the_old_code",
@@ -75,7 +75,7 @@ DEPLOYMENTS = (
     Mutant(
         "leave-outlasts-its-start",
         "38: accept-code lets much later code replay old values",
-        "cluster/deploy/schema_guard.py:_end_needless_leave",
+        "node/cluster/deploy/schema_guard.py:_end_needless_leave",
         "accepted.version - 1",
         "accepted.version",
         hunt=_TEST + "a_start_with_the_old_code_takes_the_leave_back",
@@ -83,7 +83,7 @@ DEPLOYMENTS = (
     Mutant(
         "accepted-code-replays-earlier-values",
         "38: corrected code applies acknowledged values again",
-        "system/deploy/code_in_force.py:_choose",
+        "group/system/deploy/code_in_force.py:_choose",
         "(stop is None or instance < stop.instance)",
         "False",
         hunt=_TEST + "corrected_code_begins_at_the_instance_that_has_failed",
@@ -91,7 +91,7 @@ DEPLOYMENTS = (
     Mutant(
         "failed-object-saved",
         "38: the checkpoint of a stopped group has half of the failed instance",
-        "node/last_checkpoints.py:_write",
+        "node/checkpoints/last_checkpoints.py:_write",
         "if applier.stopped else",
         "if False else",
         hunt=_TEST + "corrected_code_begins_at_the_instance_that_has_failed",
@@ -115,7 +115,7 @@ DEPLOYMENTS = (
     Mutant(
         "rollback-before-checkpoints",
         "38: the previous build starts on a log that needs the newer code",
-        "cluster/deploy/deployment.py:unsaved",
+        "node/cluster/deploy/deployment.py:unsaved",
         "if behind:",
         "if False:",
         hunt=_TEST + "after_a_rollback_the_previous_build_starts_and_the_conversion_runs_again",
@@ -123,7 +123,7 @@ DEPLOYMENTS = (
     Mutant(
         "rollback-undone-by-itself",
         "38: auto_upgrade brings withdrawn code back",
-        "system/deploy/version_table.py:possible",
+        "group/system/deploy/version_table.py:possible",
         "code == self.schemas.withdrawn.get(kind)",
         "False",
         hunt=_TEST + "a_rollback_names_missing_checkpoints_and_nothing_repeats_or_undoes_it",
@@ -139,7 +139,7 @@ DEPLOYMENTS = (
     Mutant(
         "lone-node-drops-a-value",
         "38: a start drops a field that a write has filled",
-        "cluster/deploy/schema_guard.py:goal",
+        "node/cluster/deploy/schema_guard.py:goal",
         "only_defaults=True",
         "only_defaults=False",
         hunt=_TEST + "a_lone_node_drops_a_field_only_if_it_has_its_default",

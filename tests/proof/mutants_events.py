@@ -12,7 +12,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "events-not-in-checkpoints",
         "48: a node that starts from a checkpoint has lost the events",
-        "system/system_machine.py:restore",
+        "group/system/system_machine.py:restore",
         "self.events.restore(take)",
         "EventLog(self.agreed.context, self.results.tally).restore(take)",
         hunt="test events/test_history.py::test_cursors_and_the_limit_survive_restarts",
@@ -20,7 +20,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "events-not-checked",
         "48: the events do not count for the checksums",
-        "system/event_log.py:add",
+        "group/events/event_log.py:add",
         "self._tally.add(max(entry[1], 0), machine, [topic, data], True, number)",
         "pass",
         hunt="test events/test_history.py::test_the_checks_find_a_node_with_other_events",
@@ -28,7 +28,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "events-in-the-order-of-the-dict",
         "48: the state machines apply an instance in the order in which a node has listed them",
-        "system/machines.py:_apply_runs",
+        "group/system/machines.py:_apply_runs",
         "sorted(self._machines)",
         "self._machines",
         hunt="test events/test_history.py::test_the_events_of_several_state_machines_have_one_order",
@@ -36,7 +36,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "wake-in-the-order-of-the-dict",
         "48: the state machines wake in the order in which a node has listed them",
-        "system/agreed.py:__init__",
+        "group/system/agreed.py:__init__",
         "sorted(machines)",
         "machines",
         hunt="test events/test_history.py::test_the_events_of_several_state_machines_have_one_order",
@@ -68,7 +68,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "cursor-ignores-the-epoch",
         "49: a cursor of a dropped group works in the next group with its name",
-        "group/publisher.py:origin",
+        "group/events/publisher.py:origin",
         "system.agreed.epoch",
         "0",
         hunt="test events/test_subscriptions.py::test_a_drop_ends_the_subscriptions_and_the_cursors",
@@ -76,7 +76,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "cursor-ignores-the-cluster",
         "49: a cursor works in another cluster",
-        "group/publisher.py:origin",
+        "group/events/publisher.py:origin",
         'node.signature() if history[0] else ""',
         '""',
         hunt="test events/test_subscriptions.py::test_a_cursor_of_another_cluster_is_refused",
@@ -84,7 +84,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "cursor-ignores-a-skip",
         "49: a cursor from before a skip means another event afterwards",
-        "group/publisher.py:origin",
+        "group/events/publisher.py:origin",
         "len(system.skipped)",
         "0",
         hunt="test events/test_history.py::test_a_skipped_value_ends_all_cursors",
@@ -92,7 +92,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "late-cursor-accepted",
         "49: a subscriber that is too late gets no error",
-        "group/publisher.py:_checked_number",
+        "group/events/publisher.py:_checked_number",
         "if number < log.begin:",
         "if (number := max(number, log.begin)) < 0:",
         hunt="test events/test_subscriptions.py::test_a_late_cursor_gets_an_error_and_the_limit_decides",
@@ -100,7 +100,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "subscription-begins-without-a-read",
         "49: a node judges a cursor that it has not reached",
-        "group/publisher.py:attach",
+        "group/events/publisher.py:attach",
         '"linearizable"',
         '"stale" if feed.origin else "linearizable"',
         hunt="test events/test_subscriptions.py::test_a_node_that_is_behind_a_cursor_waits",
@@ -108,7 +108,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "own-write-overtakes-a-subscription",
         "49: a subscription misses the event of a later command of its own node",
-        "group/publisher.py:_present_number",
+        "group/events/publisher.py:_present_number",
         "if has_written else",
         "if False else",
         hunt="test events/test_subscriptions.py::test_a_write_that_overtakes_the_start_of_a_subscription_is_not_lost",
@@ -116,7 +116,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-hides-events",
         "49: a subscriber misses the events of a fetched checkpoint",
-        "system/event_log.py:withdraw_news",
+        "group/events/event_log.py:withdraw_news",
         "self._news = None",
         "self._news = []",
         hunt="test events/test_history.py::test_a_fetched_checkpoint_leaves_no_gap",
@@ -132,7 +132,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "detached-feed-moves-on",
         "49: the cursor of a slow subscriber passes events that it has not got",
-        "tasks/feeds.py:unfollow",
+        "group/events/feeds.py:unfollow",
         "self._source = None",
         "pass",
         hunt="test events/test_subscriptions.py::test_a_slow_subscriber_costs_bounded_memory_and_delays_nobody",
@@ -140,7 +140,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-forgets-its-cursor",
         "49: a client subscribes at its next node without its cursor",
-        "client/subscribing.py:added",
+        "remote/client/events.py:added",
         "if feed.origin else",
         "if not feed.started and feed.origin else",
         hunt="test events/test_subscriptions.py::test_a_subscriber_at_a_node_that_is_cut_off_moves_or_gets_an_error",
@@ -148,7 +148,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "feed-without-a-limit",
         "liveness: the events of a slow subscriber take any amount of memory",
-        "group/publisher.py:_publish",
+        "group/events/publisher.py:_publish",
         "feed.closed or feed.full",
         "feed.closed",
         hunt="test events/test_subscriptions.py::test_a_slow_subscriber_costs_bounded_memory_and_delays_nobody",
@@ -156,7 +156,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "late-subscribers-stall-a-node",
         "liveness: all late subscribers search the kept events at once",
-        "group/publisher.py:_admit",
+        "group/events/publisher.py:_admit",
         "self._behind(feed) > _FEW",
         "False",
         hunt="test events/test_subscriptions.py::test_many_late_subscribers_take_turns_with_the_writes",
@@ -164,7 +164,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "cut-off-subscriber-waits",
         "liveness: a subscriber at a node that is cut off hears nothing",
-        "group/publisher.py:check",
+        "group/events/publisher.py:check",
         "feed.timeout < stalled",
         "False",
         hunt="test events/test_subscriptions.py::test_a_subscriber_at_a_node_that_is_cut_off_moves_or_gets_an_error",
@@ -172,7 +172,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sleeping-leader-misses-a-cut",
         "liveness: a sleeping leader does not notice that it is cut off",
-        "engine/_alive.pyx:_lost",
+        "native/engine/_alive.pyx:_lost",
         "_check_majority(h, g)",
         "pass",
         hunt="test events/test_subscriptions.py::test_a_sleeping_leader_that_is_cut_off_steps_down",
@@ -180,7 +180,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "replaced-leader-sleeps-on",
         "liveness: a sleeping leader never asks whether a silent member has replaced it",
-        "engine/_alive.pyx:alive_check",
+        "native/engine/_alive.pyx:alive_check",
         "_doubt(h)",
         "pass",
         hunt="test cluster/test_groups_simulated.py::test_a_sleeping_leader_learns_that_it_was_replaced",

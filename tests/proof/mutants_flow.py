@@ -12,7 +12,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "accept-repeated-on-its-way",
         "liveness: an Accept is repeated while it is on its way",
-        "protocol/_proposer.pyx:_overdue",
+        "native/protocol/_proposer.pyx:_overdue",
         "link_sending(link_to(r, i), s.sent)",
         "False",
         hunt="test protocol/test_slow_frames.py::test_the_timer_of_an_accept_begins_with_its_arrival_and_doubles",
@@ -20,7 +20,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "chunk-repeated-on-its-way",
         "liveness: a chunk is forwarded again while the leader sends it",
-        "protocol/_proposer.pyx:_forward_lost",
+        "native/protocol/_proposer.pyx:_forward_lost",
         "link.backlog_at < r.forward_at",
         "True",
         hunt="test protocol/test_slow_frames.py::test_a_chunk_is_not_forwarded_again_while_it_travels_to_the_leader_or_back",
@@ -28,7 +28,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "slowest-sets-the-pace",
         "liveness: the leader waits for the link of each member",
-        "protocol/_proposer.pyx:_of_quorum",
+        "native/protocol/_proposer.pyx:_of_quorum",
         "is_quorum(&r.members, r.next_instance, mask)",
         "mask == r.members.present",
         hunt="test protocol/test_slow_frames.py::test_the_quorum_sets_the_pace_and_the_rest_is_not_executed",
@@ -36,7 +36,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "overtaken-value-fetched",
         "liveness: a node fetches a value whose Accept is arriving",
-        "protocol/_learner.pyx:learner_ask",
+        "native/protocol/_learner.pyx:learner_ask",
         " or _awaits_accept(r)",
         "",
         hunt="test protocol/test_slow_frames.py::test_a_notice_that_overtakes_an_accept_triggers_no_fetch",
@@ -44,7 +44,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "kept-under-any-ballot",
         "5: a notice makes a node apply a value that it has kept from an earlier leader",
-        "protocol/_learner.pyx:_is_buffered",
+        "native/protocol/_learner.pyx:_is_buffered",
         " and ballot_compare(&s.report_ballot, ballot) == 0",
         "",
         hunt="test protocol/test_slow_frames.py::test_a_kept_value_gets_no_vote_and_needs_a_notice_of_its_ballot",
@@ -52,7 +52,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "reports-asked-for-again",
         "liveness: a candidate asks again for reports that are arriving",
-        "protocol/_election.pyx:_prepare_again",
+        "native/protocol/_election.pyx:_prepare_again",
         "arriving(r, i, LANE_DATA, r.reports_at)",
         "False",
         hunt="test protocol/test_slow_frames.py::test_a_candidate_waits_for_arriving_reports_and_grants_no_prevote",
@@ -60,7 +60,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "data-delays-elections-for-ever",
         "liveness: a leader with a dying link keeps its place",
-        "protocol/_replica.pyx:heard_within",
+        "native/protocol/_replica.pyx:heard_within",
         "overdue < DELAY_MAX",
         "True",
         hunt="test protocol/test_slow_frames.py::test_distance_and_arriving_data_delay_an_election_for_a_limited_time",
@@ -68,7 +68,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "window-never-shrinks",
         "liveness: the queue in the network stays long after a link has become thin",
-        "network/_flow_control.pyx:flow_receipt",
+        "native/network/_flow_control.pyx:flow_receipt",
         "link.window * 7 // 8",
         "link.window",
         hunt="test network/test_outqueue_and_pieces.py::test_the_window_follows_a_route_that_changes_under_load",
@@ -76,7 +76,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "queue-counts-as-distance",
         "liveness: a queue makes the timeouts longer",
-        "network/_flow_control.pyx:_measure",
+        "native/network/_flow_control.pyx:_measure",
         "unqueued and not receipt.busy",
         "unqueued",
         hunt="test network/test_outqueue_and_pieces.py::test_the_window_fills_a_link_and_keeps_its_queue_short",
@@ -84,7 +84,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "bulk-starves",
         "liveness: new values keep checkpoints from a link",
-        "network/_outqueue.pyx:out_fill",
+        "native/network/_outqueue.pyx:out_fill",
         "q.bulk_credit > 0",
         "False",
         hunt="test network/test_outqueue_and_pieces.py::test_bulk_gets_a_quarter_and_both_ends_see_old_frames_arrive",
@@ -92,7 +92,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "waiting-data-not-announced",
         "liveness: a heartbeat overtakes data of which the peer knows nothing",
-        "network/_outqueue.pyx:out_push",
+        "native/network/_outqueue.pyx:out_push",
         "probe_news(q, now)",
         "pass",
         hunt="test network/test_outqueue_and_pieces.py::test_the_peer_knows_of_waiting_data_before_a_frame_overtakes_it",

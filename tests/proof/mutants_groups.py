@@ -12,7 +12,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "segment-held-a-sleeping-group",
         "15: a segment is deleted although it holds the promise of a group without work",
-        "engine/_prune.pyx:_can_move",
+        "native/engine/_prune.pyx:_can_move",
         "    if r.chosen != max(g.covered, r.first_instance):\n        return False\n",
         "",
         hunt="test network/test_groups.py::test_idle_groups_do_not_hold_the_log_back",
@@ -20,7 +20,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unapplied-values-deleted",
         "26: the log is deleted although no checkpoint and no file has the values that a failed group has not applied",
-        "checkpoints/manager.py:_free_log_without_checkpoint",
+        "group/checkpoints/manager.py:_free_log_without_checkpoint",
         "self.unapplied.begin(newest, state.applied + 1 if applies else None)",
         "self._engine.trim_log_below(self._engine.chosen())",
         hunt="test cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
@@ -28,7 +28,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "hanging-group-holds-the-log",
         "liveness: a group whose state machine hangs keeps the log of all groups from getting shorter",
-        "checkpoints/manager.py:_free_log_without_checkpoint",
+        "group/checkpoints/manager.py:_free_log_without_checkpoint",
         "elif state.hangs or (",
         "elif not state.hangs and (",
         hunt="test cluster/test_hanging_groups.py::test_a_group_that_hangs_on_all_nodes_holds_no_log",
@@ -36,7 +36,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "hanging-group-has-no-leader",
         "17: a group whose state machine hangs on all nodes has no leader",
-        "group/last_resort.py:_failed",
+        "group/life_cycle/last_resort.py:_failed",
         "(state.error is not None or state.hangs)",
         "state.error is not None",
         hunt="test cluster/test_hanging_groups.py::test_a_group_that_hangs_follows_a_replacement_and_can_be_dropped",
@@ -44,7 +44,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "differing-group-fills-the-disk",
         "liveness: a node that differs copies the values of the others without a limit",
-        "node/log_budget.py:_check_shares",
+        "node/checkpoints/log_budget.py:_check_shares",
         "group.engine.abstain()",
         "pass",
         hunt="test cluster/test_hanging_groups.py::test_a_group_that_differs_keeps_its_values_within_its_share",
@@ -52,7 +52,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "copied-values-are-not-offered",
         "liveness: a new node cannot get the values that no log and no checkpoint has",
-        "group/fetcher.py:_offer",
+        "group/applying/fetcher.py:_offer",
         "if table and",
         "if False and",
         hunt="test cluster/test_failed_groups.py::test_a_new_node_joins_a_group_that_has_failed_everywhere_after_its_log_was_cut",
@@ -60,7 +60,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "copies-of-a-new-member-are-heard",
         "31: a node takes frames from a copy of a member that the first group does not know yet",
-        "protocol/_starts.pyx:starts_newest",
+        "native/protocol/_starts.pyx:starts_newest",
         "            return (s.met[i].number == s.greeted[i] and",
         "            return (True or s.met[i].number == s.greeted[i] and",
         hunt="test cluster/test_old_copies.py::test_copies_of_a_member_that_is_new_to_the_cluster_are_ignored",
@@ -68,7 +68,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "copy-joins-a-group",
         "10: a group takes a new incarnation that the first group has not taken",
-        "engine/_member_gossip.pyx:members_join",
+        "native/engine/_member_gossip.pyx:members_join",
         "frame.group != 0 and (",
         "False and (",
         hunt="test cluster/test_groups_simulated.py::test_a_node_that_lost_its_log_joins_the_first_group_first",
@@ -76,7 +76,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dropped-group-holds-up-others",
         "liveness: a dropped group was making a checkpoint, and new values of all other groups wait for it for ever",
-        "engine/_groups.pyx:groups_drop",
+        "native/engine/_groups.pyx:groups_drop",
         "h.awaits_checkpoint -= g.awaits_checkpoint",
         "pass",
         hunt="test network/test_groups.py::test_the_checkpoint_of_a_dropped_group_holds_up_no_other_group",
@@ -84,7 +84,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dropped-group-made-again",
         "35: a restart from an older checkpoint makes a dropped group again, which has forgotten its promises",
-        "engine/_groups.pyx:groups_make",
+        "native/engine/_groups.pyx:groups_make",
         "group_of(h, id) != NULL or groups_dropped(h, id)",
         "group_of(h, id) != NULL",
         hunt="test network/test_groups.py::test_a_dropped_group_never_returns",
@@ -92,7 +92,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "name-free-without-a-seal",
         "41: the name of a group is free while its cut-off nodes still serve it",
-        "cluster/drops.py:_finish",
+        "node/cluster/drops.py:_finish",
         "if group.state.tombstoned and id_",
         "if id_",
         hunt="test cluster/test_names.py::test_a_name_is_not_free_while_cut_off_nodes_can_use_its_group",
@@ -108,7 +108,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "late-drop-hits-a-new-group",
         "41: the late record of a node that finishes a drop removes a new group with the same name",
-        "system/group_table.py:_drop",
+        "group/system/group_table.py:_drop",
         " or group not in (0, row.id)",
         "",
         hunt="test cluster/test_names.py::test_a_late_record_does_not_drop_a_new_group",
@@ -116,7 +116,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-follows-a-name",
         "41: the handle of a client moves on to a new group with the same name",
-        "client/link.py:bind",
+        "remote/client/link.py:bind",
         "if id_ and ",
         "if False and ",
         hunt="test cluster/test_names.py::test_threads_and_clients_see_creates_and_drops",
@@ -124,7 +124,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-follows-any-epoch",
         "47: a client moves to a foreign cluster that has a higher epoch",
-        "rpc/cluster_identity.py:refusal",
+        "remote/rpc/cluster_identity.py:refusal",
         "self.signature in node.ancestors and ",
         "",
         hunt="test client/test_cluster_identity.py::test_a_client_waits_until_a_node_shows_where_it_comes_from",
@@ -132,7 +132,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "call-repeated-after-a-move",
         "47: a client repeats a call in a restored cluster",
-        "client/link.py:send",
+        "remote/client/link.py:send",
         "call.moves != moves",
         "False",
         hunt="test client/test_cluster_identity.py::test_calls_under_way_are_not_repeated_in_a_restored_cluster",
@@ -140,7 +140,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "operator-follows-a-move",
         "47: a client sends the call of an operator to a restored cluster that the operator has not seen",
-        "client/admin_calls.py:ask",
+        "remote/client/admin_calls.py:ask",
         "verb.right not in FOR_PROGRAMS",
         "False",
         hunt="test client/test_admin.py::test_the_call_of_an_operator_does_not_follow_a_move",
@@ -148,7 +148,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "late-cluster-not-named",
         "47: a client that has connected before the formation never learns its cluster",
-        "server/server.py:greet",
+        "remote/server/server.py:greet",
         "not identity.signature",
         "False",
         hunt="test client/test_cluster_identity.py::test_a_client_learns_a_cluster_that_forms_after_the_first_connection",
@@ -156,7 +156,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "first-group-not-asked",
         "42: a node that lags says that a new group is unknown",
-        "cluster/lookups.py:_find_and_begin",
+        "node/cluster/lookups.py:_find_and_begin",
         "        await self._catch_up(call)\n",
         "",
         hunt="test cluster/test_names.py::test_a_node_that_lags_sees_each_create_and_drop",
@@ -164,7 +164,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dropped-group-is-the-answer",
         "42: a node that lags says that a group is dropped, although a new one has its name",
-        "cluster/_lookups.pyx:set_exception",
+        "node/cluster/_lookups.pyx:set_exception",
         "not self.confirmed and ",
         "False and ",
         hunt="test cluster/test_names.py::test_a_node_that_lags_sees_each_create_and_drop",
@@ -172,7 +172,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "epoch-without-the-clock",
         "43: two restores of one backup give out the same tokens",
-        "system/agreed.py:raise_epoch",
+        "group/system/agreed.py:raise_epoch",
         "max(least, self.epoch + 1)",
         "self.epoch + 1",
         hunt="test offline/test_epochs.py::test_numbers_do_not_repeat_in_a_new_cluster",
@@ -180,7 +180,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "epoch-only-from-the-clock",
         "43: a restore with a clock that is behind gives out old tokens",
-        "system/agreed.py:raise_epoch",
+        "group/system/agreed.py:raise_epoch",
         "max(least, self.epoch + 1)",
         "least",
         hunt="test offline/test_epochs.py::test_numbers_do_not_repeat_in_a_new_cluster",
@@ -188,7 +188,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-group-with-an-old-epoch",
         "43: a node whose clock is behind makes a group that repeats the tokens of a dropped one",
-        "system/group_table.py:_create",
+        "group/system/group_table.py:_create",
         "self._dropped_epoch + 1",
         "1",
         hunt="test offline/test_epochs.py::test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong",
@@ -196,7 +196,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "copy-is-not-paused",
         "43: a named group of a copy is not paused",
-        "offline/newcluster.py:make",
+        "offline/recovery/new_cluster.py:make",
         "paused=self.origin.copy",
         "paused=False",
         hunt="test offline/test_copies.py::test_a_copy_waits_for_its_operator",
@@ -204,7 +204,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "pause-not-in-checkpoints",
         "43: a restart ends the pause of a copy",
-        "system/agreed.py:restore",
+        "group/system/agreed.py:restore",
         "saved.paused",
         "False",
         hunt="test offline/test_copies.py::test_a_copy_waits_for_its_operator",
@@ -212,7 +212,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "paused-timers-run",
         "43: a paused group runs the timers of the user",
-        "system/timers.py:run",
+        "group/system/timers.py:run",
         "self._context.paused",
         "False",
         hunt="test offline/test_copies.py::test_a_copy_waits_for_its_operator",
@@ -228,7 +228,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-moves-to-a-copy",
         "47: a copy names its original as an ancestor",
-        "offline/newcluster.py:make",
+        "offline/recovery/new_cluster.py:make",
         '"" if self.origin.copy else ',
         "",
         hunt="test offline/test_copies.py::test_no_client_moves_to_a_copy",
@@ -236,7 +236,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "ancestors-of-the-original",
         "47: a copy names the ancestors of its original while it replays",
-        "system/agreed.py:ancestors",
+        "group/system/agreed.py:ancestors",
         "cluster == signature",
         "True",
         hunt="test offline/test_copies.py::test_a_copy_never_names_the_ancestors_of_its_original",
@@ -244,7 +244,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restore-keeps-the-epoch",
         "43: a named group has its old epoch after a restore",
-        "offline/newcluster.py:make",
+        "offline/recovery/new_cluster.py:make",
         "[NewEpoch(row.epoch, paused=self.origin.copy).encode()]",
         "[]",
         hunt="service",
@@ -252,7 +252,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restore-forgets-the-wanted-voters",
         "liveness: a group that was restored to fewer nodes never grows again",
-        "offline/newcluster.py:renewed_groups",
+        "offline/recovery/new_cluster.py:renewed_groups",
         "wanted=row.wanted,",
         "",
         hunt="service",
@@ -260,7 +260,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "backup-of-an-old-checkpoint",
         "repair: a backup lacks acknowledged values, because it takes the checkpoint that the group has already",
-        "calls/backup_stream.py:_checkpoint",
+        "node/backups/backup_stream.py:_checkpoint",
         "group.applied + 1, -1",
         "1, group.checkpoints.newest",
         hunt="service",
@@ -276,7 +276,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "replay-under-the-new-epoch",
         "43: a recovered group replays its old instances under the new epoch",
-        "offline/newcluster.py:renewed_groups",
+        "offline/recovery/new_cluster.py:renewed_groups",
         "first_epoch=row.first_epoch",
         "first_epoch=None",
         hunt="test offline/test_epochs.py::test_numbers_do_not_repeat_in_a_new_cluster",
@@ -284,7 +284,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "mirror-without-an-epoch",
         "43: a mirror applies the first instances of a group under the epoch 0",
-        "checkpoints/mirror.py:_new_machines",
+        "group/checkpoints/mirror.py:_new_machines",
         "job.first_epoch",
         "0",
         hunt="test offline/test_epochs.py::test_a_mirror_begins_with_the_first_epoch_of_its_group",
@@ -292,7 +292,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "newer-groups-dropped",
         "35: a restart drops all groups that are newer than the checkpoint of the first group",
-        "cluster/groups.py:_follow_checkpoint",
+        "node/cluster/groups.py:_follow_checkpoint",
         "self.table.was_dropped(id_)",
         "id_ not in self.table.rows",
         hunt="test node/test_groups.py::test_groups_that_are_newer_than_the_checkpoint_stay",
@@ -300,7 +300,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "places-of-another-table",
         "liveness: a group sends its messages to the nodes that have the same places in the first group",
-        "engine/_effects.pyx:node_member_indexes",
+        "native/engine/_effects.pyx:node_member_indexes",
         "if g == NULL or g.id == 0:",
         "if g == NULL or members != 0:",
         hunt="groups",
@@ -308,7 +308,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "group-sleeps-for-ever",
         "liveness: a group that has slept never has a timeout again",
-        "protocol/_sleep.pyx:sleep_end",
+        "native/protocol/_sleep.pyx:sleep_end",
         "    r.asleep = False\n",
         "",
         hunt="groups",
@@ -316,7 +316,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "group-starts-with-the-clusters-members",
         "7: a node takes the present members of the cluster for the first members of a group",
-        "engine/_groups.pyx:groups_make",
+        "native/engine/_groups.pyx:groups_make",
         "    make_replica(h, g, &m)\n",
         "    m = h.formation.members\n    m.version = 0\n    make_replica(h, g, &m)\n",
         hunt="test testing/test_two_groups.py::test_a_late_node_does_not_take_the_clusters_members_for_the_groups",
@@ -324,7 +324,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "replaced-copy-votes-in-its-groups",
         "10: a group counts the votes of an incarnation that the first group has replaced",
-        "engine/_round.pyx:_superseded",
+        "native/engine/_round.pyx:_superseded",
         "    if member_index == NOWHERE or (",
         "    if True or (",
         hunt="test testing/test_two_groups.py::test_a_copy_of_a_replaced_incarnation_has_no_vote_in_a_group_that_still_names_it",
@@ -332,7 +332,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "replaced-copy-leads-alone",
         "10: an incarnation that the first group has replaced leads a group in which it is the only voter",
-        "engine/_groups.pyx:group_stand",
+        "native/engine/_groups.pyx:group_stand",
         " and not (g.id != 0 and _lost_place(h))",
         "",
         hunt="test cluster/test_names.py::test_a_copy_of_a_replaced_incarnation_does_not_lead_a_group_alone",
@@ -340,20 +340,20 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "wiped-node-votes-in-its-groups",
         "10: a node that has lost its log votes in a group that does not know its new incarnation",
-        "engine/_groups.pyx:groups_make",
+        "native/engine/_groups.pyx:groups_make",
         "    make_replica(h, g, &m)\n",
         (
             "    m.members[membership_index(&m, h.options.node)].inc_hi = h.formation.inc_hi\n"
             "    m.members[membership_index(&m, h.options.node)].inc_lo = h.formation.inc_lo\n"
             "    make_replica(h, g, &m)\n"
         ),
-        imports="from paxos.protocol._membership cimport membership_index\n",
+        imports="from paxos.native.protocol._membership cimport membership_index\n",
         hunt="test testing/test_two_groups.py::test_a_new_incarnation_does_not_vote_before_each_group_knows_it",
     ),
     Mutant(
         "only-the-first-group-keeps-segments",
         "15: a checkpoint of the first group deletes the votes of a group that sleeps",
-        "engine/_prune.pyx:prune_next",
+        "native/engine/_prune.pyx:prune_next",
         "    for i in range(h.group_count):\n",
         "    for i in range(1):\n",
         hunt="test testing/test_two_groups.py::test_checkpoints_of_one_group_do_not_delete_the_votes_of_another",
@@ -361,7 +361,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-of-a-group-not-told",
         "21: readers of a group hear too late that this node has lost the lease of the group",
-        "engine/_effects.pyx:execute_effects",
+        "native/engine/_effects.pyx:execute_effects",
         "if g != NULL and (g.replica.members.lease or g.leased):",
         "if g != NULL and g.id == 0 and (g.replica.members.lease or g.leased):",
         hunt="groups",
@@ -369,7 +369,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-members-not-asked-for",
         "liveness: a node cannot return to a group whose other members have all been replaced",
-        "cluster/cluster.py:tend_members",
+        "node/cluster/cluster.py:tend_members",
         "        self.steps.find_members()\n",
         "",
         hunt="test cluster/test_groups_simulated.py::test_a_node_returns_to_a_group_whose_other_members_are_new",
@@ -377,7 +377,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failed-group-holds-the-log-back",
         "liveness: a group whose state machine has failed keeps the log of all groups from getting shorter",
-        "checkpoints/manager.py:start_if_due",
+        "group/checkpoints/manager.py:start_if_due",
         "            self._free_log_without_checkpoint()\n",
         "            pass\n",
         hunt="test cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
@@ -385,7 +385,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-forgotten-at-a-start",
         "liveness: after a restart, the engine never hears of the checkpoint of an idle group",
-        "checkpoints/manager.py:_free_log_without_checkpoint",
+        "group/checkpoints/manager.py:_free_log_without_checkpoint",
         "self.retention.trim_log(covered)",
         "pass",
         hunt="test cluster/test_log_budget.py::test_a_start_knows_the_checkpoint_of_an_idle_group",
@@ -393,7 +393,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failing-snapshot-holds-the-log-back",
         "liveness: a group whose snapshot fails keeps the log of all groups from getting shorter",
-        "checkpoints/manager.py:_free_log_without_checkpoint",
+        "group/checkpoints/manager.py:_free_log_without_checkpoint",
         "self.obstacle() is not None):",
         "state.stopped):",
         hunt="test cluster/test_log_budget.py::test_a_failing_snapshot_costs_only_its_group",
@@ -401,7 +401,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "wait-for-code-holds-the-log-back",
         "liveness: a group that has moved away before an upgrade keeps the log of all groups from getting shorter",
-        "checkpoints/manager.py:obstacle",
+        "group/checkpoints/manager.py:obstacle",
         "self._state.machines.agreed.typed.waits",
         "False",
         hunt="test cluster/test_deployments.py::test_a_group_that_waits_for_its_code_holds_no_log",
@@ -409,7 +409,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "share-without-a-limit",
         "liveness: a group without checkpoints may fill the disk",
-        "node/log_budget.py:_check_shares",
+        "node/checkpoints/log_budget.py:_check_shares",
         "group.proposals.refuse_values(text)",
         "pass",
         hunt="test cluster/test_log_budget.py::test_a_failing_snapshot_costs_only_its_group",
@@ -417,7 +417,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-group-at-a-time",
         "liveness: only the group that the engine names makes a checkpoint",
-        "node/checkpoint_scheduler.py:start_if_due",
+        "node/checkpoints/checkpoint_scheduler.py:start_if_due",
         "self._unchecked.extend(self._running)",
         "pass",
         hunt="test cluster/test_log_budget.py::test_many_groups_under_writes_keep_the_log_within_twice_its_budget[100]",
@@ -425,7 +425,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "place-in-the-queue-lost",
         "liveness: a large group that waits for the mirror loses its place",
-        "node/checkpoint_scheduler.py:start_waiting",
+        "node/checkpoints/checkpoint_scheduler.py:start_waiting",
         "not (self.waiting.get(id_) and self._mirror_is_taken())",
         "True",
         hunt="test cluster/test_log_budget.py::test_large_groups_get_the_mirror_in_the_order_of_their_calls[8-Sum]",
@@ -433,7 +433,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "busy-group-misses-the-mirror",
         "liveness: a group that is busy on its own thread misses its turn for the mirror",
-        "node/checkpoint_scheduler.py:_grant_slot",
+        "node/checkpoints/checkpoint_scheduler.py:_grant_slot",
         "mirror and group.applier.applying",
         "False",
         hunt="test cluster/test_log_budget.py::test_large_groups_get_the_mirror_in_the_order_of_their_calls[3-ThreadSum]",
@@ -441,7 +441,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "stalled-mirror-holds-the-log",
         "liveness: a mirror that makes no progress keeps the log from being deleted",
-        "checkpoints/manager.py:obstacle",
+        "group/checkpoints/manager.py:obstacle",
         "if self.stalls:",
         "if False:",
         hunt="test cluster/test_log_budget.py::test_a_mirror_that_hangs_costs_only_its_group[1]",
@@ -449,7 +449,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "log-kept-without-the-first-majority",
         "liveness: a node that has not heard a majority of the cluster deletes no log of its groups",
-        "engine/_prune.pyx:prune_idle_groups",
+        "native/engine/_prune.pyx:prune_idle_groups",
         "h.store.bytes < h.budget // 4",
         "True",
         hunt="test cluster/test_log_budget.py::test_a_group_without_a_majority_holds_no_log",
@@ -457,7 +457,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "joins-the-first-group-only",
         "10: a node that has lost its log asks for its place in the first group only",
-        "engine/_groups.pyx:_join",
+        "native/engine/_groups.pyx:_join",
         "    f.group = g.id\n",
         "",
         hunt="test network/test_groups.py::test_a_node_without_its_log_votes_again_in_all_groups",
@@ -465,7 +465,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "durable-in-another-group",
         "2: a group takes the number of durable records of the first group for its own",
-        "engine/_effects.pyx:execute_effects",
+        "native/engine/_effects.pyx:execute_effects",
         "durable = g.replica.durable if",
         "durable = h.groups[0].replica.durable if",
         hunt="explore groups-write",
@@ -473,7 +473,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "records-of-a-dropped-group-refused",
         "35: a restart takes the records of a dropped group for damage, and all groups lose the log",
-        "engine/_round.pyx:host_restore",
+        "native/engine/_round.pyx:host_restore",
         " or groups_dropped(h, group)",
         "",
         hunt="explore groups-drop",
@@ -481,7 +481,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "idle-group-not-logged-again",
         "15: a segment is deleted, and the promise of an idle group in it is not written again",
-        "engine/_prune.pyx:_move",
+        "native/engine/_prune.pyx:_move",
         "        replica_base_again(g.replica, h.now)\n",
         "        pass\n",
         hunt="explore groups-prune",
@@ -489,7 +489,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "force-ignores-groups",
         "44: a forced removal does not wait for the groups",
-        "members/change_requests.py:_check_requests",
+        "group/members/change_requests.py:_check_requests",
         "change.removes and self._groups.hold",
         "change.kind is ChangeKind.REMOVE and self._groups.hold",
         hunt="test cluster/test_group_voters.py::test_a_forced_removal_moves_the_groups_first",
@@ -497,7 +497,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "group-counts-on-dead-voters",
         "44: a group lets a voter go although the others that run are no majority",
-        "members/group_members.py:_keeps_majority",
+        "group/members/group_members.py:_keeps_majority",
         "row.node not in down",
         "True",
         hunt="test cluster/test_group_voters.py::test_a_forced_removal_takes_no_majority_and_does_not_block_the_right_one",
@@ -505,7 +505,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "rescued-only-once",
         "17: a node that fails for a second time takes no checkpoint any more",
-        "group/fetcher.py:rescue",
+        "group/applying/fetcher.py:rescue",
         "(self._searching is None or self._searching.done())",
         "self._searching is None",
         hunt="test cluster/test_rescue.py::test_a_node_is_rescued_each_time_that_it_fails",
@@ -513,7 +513,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "hanging-mirror-holds-up-others",
         "liveness: a mirror that hangs keeps all other large groups from making checkpoints",
-        "node/checkpoint_scheduler.py:_forget_finished",
+        "node/checkpoints/checkpoint_scheduler.py:_forget_finished",
         " and not group.checkpoints.hangs",
         "",
         hunt="test node/test_checkpoint_scheduler.py::test_a_checkpoint_waits_only_for_checkpoints_that_work",
@@ -521,7 +521,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "partly-covered-file-deleted",
         "26: a file of unapplied values is deleted although the checkpoint has only its first values",
-        "checkpoints/unapplied.py:covered",
+        "group/checkpoints/unapplied.py:covered",
         "if end <= instance]",
         "if first < instance]",
         hunt="test checkpoints/test_unapplied.py::test_the_files_have_all_values_between_the_checkpoint_and_the_log",
@@ -529,7 +529,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "upgrade-trusts-old-answers",
         "38: an upgrade returns the old version, because the answers to an earlier call count",
-        "cluster/deploy/versions.py:_raise_versions",
+        "node/cluster/deploy/versions.py:_raise_versions",
         "lambda report: report.asked >= begun",
         "lambda report: True",
         hunt="test cluster/test_upgrade_results.py::test_a_node_with_old_code_refuses_an_upgrade_before_the_new_rows_are_chosen",
@@ -537,7 +537,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "early-handle-follows-a-name",
         "41: a handle that is older than its group moves on to a new group with the same name",
-        "cluster/lookups.py:__getattr__",
+        "node/cluster/lookups.py:__getattr__",
         "self._reference.bind(group.id)",
         "pass",
         hunt="test cluster/test_names.py::test_any_first_call_binds_a_handle_that_is_older_than_its_group",
@@ -545,7 +545,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "waiting-call-joins-another-group",
         "41: a call for a dropped group goes to the new group, together with another call that has waited",
-        "cluster/lookups.py:_find_and_begin",
+        "node/cluster/lookups.py:_find_and_begin",
         " and other.reference.id in (0, group.id)",
         "",
         hunt="test cluster/test_names.py::test_calls_that_wait_at_a_lagging_node_keep_their_order_and_their_groups",
@@ -553,7 +553,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "shared-request-binds-no-handle",
         "41: handles that have shared a request move on to a new group",
-        "client/writes.py:set_result",
+        "remote/client/writes.py:set_result",
         "if self.handles:",
         "if False:",
         hunt="test cluster/test_new_handles.py::test_a_client_gives_up_the_group_that_it_knows_after_a_drop",
@@ -561,7 +561,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-handle-takes-the-known-group",
         "41: a bound handle writes to the group that its client has seen last",
-        "client/link.py:of_handle",
+        "remote/client/link.py:of_handle",
         " or not self._targets[name].fits([handle])",
         "",
         hunt="test cluster/test_new_handles.py::test_a_client_gives_up_the_group_that_it_knows_after_a_drop",
@@ -569,7 +569,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "bound-handle-stays-in-its-batch",
         "41: a write follows the name, although its handle is bound by now",
-        "client/writes.py:_prepare",
+        "remote/client/writes.py:_prepare",
         "not callers.group.fits(callers.handles)",
         "False",
         hunt="test cluster/test_new_handles.py::test_a_handle_that_is_bound_meanwhile_leaves_its_batch",
@@ -577,7 +577,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "bound-handle-reads-a-new-group",
         "41: a read follows the name, although its handle is bound by now",
-        "client/writes.py:_read",
+        "remote/client/writes.py:_read",
         "not callers.handles or",
         "True or",
         hunt="test cluster/test_new_handles.py::test_a_handle_that_is_bound_meanwhile_leaves_its_batch",
@@ -585,7 +585,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "fast-path-binds-no-handle",
         "41: a handle whose first call took the fast path moves on to a new group",
-        "cluster/_lookups.pyx:first_attempt",
+        "node/cluster/_lookups.pyx:first_attempt",
         "call.group_id = group.id",
         "call.group_id = 0",
         hunt="test cluster/test_new_handles.py::test_new_handles_reach_the_new_group_and_used_ones_do_not",
@@ -593,7 +593,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "known-group-is-the-answer",
         "42: a client says that a name is unknown, because the group that it knows was dropped",
-        "client/writes.py:_follow_name",
+        "remote/client/writes.py:_follow_name",
         "if not callers.group.bound:",
         "if True:",
         hunt="test cluster/test_new_handles.py::test_a_client_gives_up_the_group_that_it_knows_after_a_drop",
@@ -601,7 +601,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "epoch-of-the-last-drop",
         "43: the drop of an older group lowers the epoch of the next new group",
-        "system/group_table.py:_drop",
+        "group/system/group_table.py:_drop",
         "max(self._dropped_epoch, row.epoch)",
         "row.epoch",
         hunt="test system/test_group_table.py::test_names_ids_and_epochs_follow_a_model_through_any_creates_drops_and_restarts",
@@ -609,7 +609,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "files-of-newer-groups-deleted",
         "41: a node deletes the files of a group that is newer than its table, as if the group were dropped",
-        "cluster/dropped_files.py:_delete",
+        "node/cluster/dropped_files.py:_delete",
         " <= newest",
         "",
         hunt="test node/test_dropped_files.py::test_only_the_files_of_dropped_groups_go_also_after_errors_and_late_writes",
@@ -617,7 +617,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "wanted-voters-forgotten",
         "liveness: a group that has lost a voter never gets another one",
-        "system/group_table.py:_set_hosts",
+        "group/system/group_table.py:_set_hosts",
         "hosts=tuple(hosts)",
         "hosts=tuple(hosts), wanted=len(hosts)",
         hunt="test cluster/test_group_voters.py::test_a_group_warns_of_missing_voters_and_takes_the_next_node",
@@ -625,7 +625,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-group-holds-up-all",
         "liveness: a group without a majority keeps a node from leaving the first group, and others from leaving",
-        "cluster/member_steps.py:overdue",
+        "node/cluster/group_member_steps.py:overdue",
         "return node in",
         "return False and node in",
         hunt="test cluster/test_group_voters.py::test_a_group_without_a_majority_holds_up_only_itself",
@@ -633,7 +633,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-learner-keeps-its-turn",
         "liveness: a dead learner keeps another one from its vote",
-        "cluster/deploy/versions.py:admit_learner",
+        "node/cluster/deploy/versions.py:admit_learner",
         " if node > self._admitted",
         "",
         hunt="test cluster/test_group_voters.py::test_a_dead_learner_does_not_keep_another_from_its_vote",
@@ -641,7 +641,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-node-becomes-a-host",
         "liveness: a group moves to a dead node although another one runs",
-        "members/group_members.py:wanted_hosts",
+        "group/members/group_members.py:wanted_hosts",
         "node in down, ",
         "",
         hunt="test cluster/test_groups_dead_nodes.py::test_two_dead_nodes_are_removed",
@@ -649,7 +649,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-nodes-wait-for-each-other",
         "liveness: each of two dead nodes stays in a group until the other one votes there",
-        "members/group_members.py:next_members",
+        "group/members/group_members.py:next_members",
         "if spare and ",
         "if False and ",
         hunt="test cluster/test_groups_dead_nodes.py::test_a_dead_voter_does_not_wait_for_a_dead_successor",

@@ -16,7 +16,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-granted-without-a-promise",
         "21: a node grants a lease for a ballot that it has not promised",
-        "protocol/_leadership.pyx:leadership_grant",
+        "native/protocol/_leadership.pyx:leadership_grant",
         "    if ballot_compare(&r.promised, ballot) < 0:\n",
         "    if False:\n",
         hunt="test protocol/test_leadership.py::test_a_lease_is_granted_only_after_a_durable_promise",
@@ -32,7 +32,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-counts-from-the-answer",
         "21: the holder counts its lease from the arrival of the answer, not from the time of the question",
-        "protocol/_leadership.pyx:leadership_answered",
+        "native/protocol/_leadership.pyx:leadership_answered",
         "<int64_t>(body.sent_at + lease - (lease >> DRIFT_SHIFT))",
         "r.now + <int64_t>(lease - (lease >> DRIFT_SHIFT))",
         hunt="idle",
@@ -40,7 +40,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-without-a-share-for-clocks",
         "21: the holder uses the full length of a lease",
-        "protocol/_leadership.pyx:leadership_answered",
+        "native/protocol/_leadership.pyx:leadership_answered",
         "<int64_t>(body.sent_at + lease - (lease >> DRIFT_SHIFT))",
         "<int64_t>(body.sent_at + lease)",
         hunt="idle",
@@ -56,7 +56,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-kept-while-handing-over",
         "21: a leader hands over and still reads under its lease",
-        "protocol/_leadership.pyx:leadership_hand",
+        "native/protocol/_leadership.pyx:leadership_hand",
         "    r.released = True\n",
         "",
         hunt="leases",
@@ -64,7 +64,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-binds-nobody",
         "21: a node promises a Prepare, or stands for election, while another node holds a lease",
-        "protocol/_leadership.pyx:leadership_bound",
+        "native/protocol/_leadership.pyx:leadership_bound",
         "    if r.now >= r.grant_until and r.granting == 0:\n",
         "    if True:\n",
         hunt="leases",
@@ -81,7 +81,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "stands-while-bound",
         "21: as lease-binds-nobody, but only for the node's own candidacy",
-        "protocol/_election.pyx:_bound",
+        "native/protocol/_election.pyx:_bound",
         "    return leadership_bound(r, &own, &r.released_by)\n",
         "    return False\n",
         3000,
@@ -90,7 +90,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "grants-of-an-earlier-reign",
         "21: a leader that gets the leadership back uses grants for its earlier ballot",
-        "protocol/_leadership.pyx:leadership_begin",
+        "native/protocol/_leadership.pyx:leadership_begin",
         "    memset(r.granted_until, 0, sizeof(r.granted_until))\n",
         "",
         hunt="leases",
@@ -98,7 +98,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "grant-of-a-lost-member",
         "21: the grant of a member that has lost its log counts for its new incarnation",
-        "protocol/_membership.pyx:_replaced",
+        "native/protocol/_membership.pyx:_replaced",
         "    r.granted_until[index] = 0\n",
         "",
         hunt=_OVER_CHANGES,
@@ -114,7 +114,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-told-last",
         "21: local reads under the lease see chosen instances later than other nodes",
-        "engine/_effects.pyx:execute_effects",
+        "native/engine/_effects.pyx:execute_effects",
         "    if g != NULL and (g.replica.members.lease or g.leased):\n",
         "    if False:\n",
         hunt="leases",
@@ -122,7 +122,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-leader-takes-the-length-back",
         "21: a new leader restores the length of leases that it knew",
-        "protocol/_leadership.pyx:leadership_chosen",
+        "native/protocol/_leadership.pyx:leadership_chosen",
         "    else:\n",
         "        r.members.lease = body.number\n    else:\n",
         hunt="leases",
@@ -130,14 +130,14 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "leadership-counted-twice",
         "27: take-overs that the beginning of the log already includes are counted again",
-        "protocol/_leadership.pyx:leadership_chosen",
+        "native/protocol/_leadership.pyx:leadership_chosen",
         "    if instance < r.members.leader_as_of:\n        return\n",
         "",
     ),
     Mutant(
         "recovered-versions-begin-anew",
         "27: nodes that join a recovered cluster use leadership versions of the old cluster again",
-        "protocol/_leadership.pyx:leadership_chosen",
+        "native/protocol/_leadership.pyx:leadership_chosen",
         "max(r.members.leadership, body.number) + 1",
         "r.members.leadership + 1",
         hunt="test protocol/test_leadership.py::test_a_take_over_can_raise_the_version_but_never_lower_it",
@@ -145,7 +145,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
     Mutant(
         "leadership-not-in-checkpoints",
         "15: a checkpoint does not say how often the leader has changed",
-        "protocol/_membership.pyx:membership_install",
+        "native/protocol/_membership.pyx:membership_install",
         "        r.members.leadership = m.leadership\n",
         "",
     ),

@@ -12,7 +12,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "mark-chain-is-not-compared",
         "56: a stored state with other values than the log is used",
-        "system/marks.py:check_chain",
+        "group/system/marks.py:check_chain",
         "mark.chain != chain",
         "False",
         hunt="test system/test_marks.py::test_a_checkpoint_shows_a_wrong_chain",
@@ -20,7 +20,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "state-of-another-log-is-used",
         "56: a stored state outlives the log that it came from",
-        "system/marks.py:_misfit",
+        "group/system/marks.py:_misfit",
         "mark.incarnation != self._incarnation",
         "False",
         hunt="test system/test_marks.py::test_a_state_with_a_wrong_mark_is_set_aside",
@@ -28,7 +28,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unproven-state-is-read",
         "56: a state ahead of its log answers stale reads",
-        "system/marks.py:open_all",
+        "group/system/marks.py:open_all",
         "max(self.goal, self._last[id_])",
         "-1",
         hunt="test system/test_marks.py::test_a_state_ahead_of_its_log_serves_nothing",
@@ -36,7 +36,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "wrong-state-is-forgotten",
         "56: a restart forgets that a stored state was found to differ",
-        "group/failures.py:diverge",
+        "group/life_cycle/failures.py:diverge",
         "self._machines.stored() and",
         "False and",
         hunt="test system/test_marks.py::test_a_state_without_marks_that_was_found_to_differ_does_not_go_on",
@@ -44,7 +44,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unreplaced-state-is-deleted",
         "58: a repair deletes a state that may be a last copy",
-        "system/folders.py:remove_replaced",
+        "group/system/folders.py:remove_replaced",
         "/*/replaced",
         "/*/why.txt",
         hunt="test sql/test_lost_writes.py::test_the_scrub_finds_damage_and_repairs_keep_one_old_store",
@@ -52,7 +52,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "half-a-restore-is-a-state",
         "56: the files of a restore that was broken off count as a state",
-        "system/folders.py:prepare",
+        "group/system/folders.py:prepare",
         "_flag(folder).exists()",
         "False",
         hunt="test system/test_marks.py::test_a_restore_that_was_broken_off_is_no_state",
@@ -60,7 +60,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "marks-lack-the-events",
         "57: a restart loses the events of a stored state",
-        "system/marks.py:_emit",
+        "group/system/marks.py:_emit",
         "files.events.append((self.system.events.end, topic, data))",
         "pass",
         hunt="test system/test_marks.py::test_an_upgrade_converts_the_files_once",
@@ -68,7 +68,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "marks-lack-the-results",
         "57: a restart loses the results of keys",
-        "system/agreed.py:applies",
+        "group/system/agreed.py:applies",
         " or has_marks(self._machines[machine])",
         "",
         hunt="test system/test_marks.py::test_the_checksums_of_results_survive_a_restart",
@@ -76,7 +76,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "marks-lack-the-checksum",
         "57: a replay from marks computes another checksum of the results",
-        "system/results.py:add_total",
+        "group/system/results.py:add_total",
         "self.tally.total + total",
         "self.tally.total",
         hunt="test system/test_marks.py::test_the_checksums_of_results_survive_a_restart",
@@ -84,7 +84,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "files-are-converted-again",
         "57: a replay converts files that have the new version",
-        "system/deploy/code_in_force.py:_convert_files",
+        "group/system/deploy/code_in_force.py:_convert_files",
         "choice.kind is not None and self._applies(id_)",
         "choice.kind is not None",
         hunt="test system/test_marks.py::test_an_upgrade_converts_the_files_once",
@@ -92,7 +92,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "repaired-state-is-read-early",
         "58: a stale read sees a state that has gone back",
-        "system/marks.py:start_again",
+        "group/system/marks.py:start_again",
         "max(applied, *begun, self.goal if self._rebuilds else 0)",
         "0",
         hunt="test system/test_marks.py::test_a_damaged_state_is_built_again",
@@ -100,7 +100,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "fast-path-loses-callers-after-damage",
         "58: a caller gets no result if the fast path finds the state damaged",
-        "group/applier.py:raised",
+        "group/applying/applier.py:raised",
         "self._not_applied(instance, error, settled)",
         "self._not_applied(instance, error, ())",
         hunt="test system/test_marks.py::test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one",
@@ -108,7 +108,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "table-goes-back-after-a-full-disk",
         "58: the table of groups goes back when a full disk has room again",
-        "group/repair.py:begin",
+        "group/applying/repair.py:begin",
         "max(applier.applied, self._engine.chosen() - 1)",
         "applier.applied",
         hunt="test system/test_marks.py::test_a_state_goes_on_when_a_full_disk_has_room",
@@ -116,7 +116,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "repairs-never-end",
         "58: a state that is always damaged is built again for ever",
-        "group/repair.py:begin",
+        "group/applying/repair.py:begin",
         "len(marked.repairs) > REPAIRS",
         "len(marked.repairs) > 10 * REPAIRS",
         hunt="test system/test_marks.py::test_repairs_have_an_end",
@@ -124,7 +124,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "caught-damage-is-a-result",
         "58: a command catches DamagedState, and its result counts",
-        "system/marks.py:_raise_caught",
+        "group/system/marks.py:_raise_caught",
         "raise caught",
         "pass",
         hunt="test system/test_marks.py::test_damage_that_the_state_machine_catches_is_no_result",
@@ -132,7 +132,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unread-state-is-deleted",
         "56: a restore deletes a state that a start on a full disk could not compare with the log",
-        "system/marks.py:doubt",
+        "group/system/marks.py:doubt",
         "files.ahead = True",
         "pass",
         hunt="test system/test_marks.py::test_a_group_that_starts_on_a_full_disk_waits_for_room",
@@ -140,7 +140,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restore-deletes-a-state-ahead",
         "56: a restore deletes a state with values that the log lacks",
-        "system/marks.py:restoring",
+        "group/system/marks.py:restoring",
         "files.ahead and",
         "False and",
         hunt="test system/test_marks.py::test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log",
@@ -148,7 +148,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restart-forgets-what-the-log-lacked",
         "56: a restart after a fetch forgets that the state was ahead of the log",
-        "system/marks.py:open_all",
+        "group/system/marks.py:open_all",
         "self._folders.is_ahead(files.folder)",
         "False",
         hunt="test system/test_marks.py::test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log",
@@ -156,7 +156,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "state-ahead-is-forgotten",
         "56: a restart forgets that the state was ahead of the cluster",
-        "group/failures.py:ahead",
+        "group/life_cycle/failures.py:ahead",
         "self._note_wrong(why)",
         "pass",
         hunt="test system/test_marks.py::test_a_state_ahead_of_the_cluster_is_never_deleted",
@@ -164,7 +164,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "damaged-state-is-deleted",
         "58: a damaged state that may be a last copy is deleted",
-        "system/marks.py:empty_folders",
+        "group/system/marks.py:empty_folders",
         "keep=not self._rebuilds",
         "keep=False",
         hunt="test system/test_marks.py::test_repairs_have_an_end",
@@ -172,7 +172,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "damaged-mark-is-used",
         "56: a mark with a wrong checksum counts",
-        "system/marks.py:_read_marks",
+        "group/system/marks.py:_read_marks",
         'checksum(data[4:]).to_bytes(4, "little") != data[:4]',
         "False",
         hunt="test system/test_marks.py::test_a_state_with_a_wrong_mark_is_set_aside",
@@ -180,7 +180,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lost-marks-wait-for-a-restart",
         "57: a state machine that loses its marks applies values",
-        "system/marks.py:_commit",
+        "group/system/marks.py:_commit",
         "files.given is not None",
         "False",
         hunt="test system/test_marks.py::test_wrong_marks_do_not_wait_for_a_restart",
@@ -188,7 +188,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "stored-events-come-after-the-check",
         "57: a replay compares the checksum of an instance before it has added its events",
-        "system/marks.py:_apply",
+        "group/system/marks.py:_apply",
         "if self._due_events:\n            self._emit_stored()",
         "if False:\n            self._emit_stored()",
         hunt="test system/test_marks.py::test_the_checksum_of_an_orderly_close_covers_the_last_event",
@@ -196,7 +196,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "caught-damage-is-an-answer",
         "58: a query catches DamagedState, and its answer counts",
-        "group/repair.py:read_batch",
+        "group/applying/repair.py:read_batch",
         "(caught := caught_damage()) is None",
         "(caught := None) is None",
         hunt="test system/test_marks.py::test_damage_that_a_lazy_answer_catches_is_no_answer",
@@ -204,7 +204,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "late-damage-is-a-result",
         "58: a generator catches DamagedState after the node has looked",
-        "system/marks.py:computed",
+        "group/system/marks.py:computed",
         "results if type(results) is list else list(results)",
         "results",
         hunt="test system/test_marks.py::test_damage_that_a_lazy_answer_catches_is_no_answer",
@@ -212,7 +212,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "damaged-checkpoint-is-not-replaced",
         "58: an idle node keeps no checkpoint for the repair of its state",
-        "checkpoints/manager.py:open",
+        "group/checkpoints/manager.py:open",
         "self._tasks.start(self._replace_lost(lost))",
         "pass",
         hunt="test system/test_marks.py::test_a_checkpoint_that_the_start_finds_damaged_is_replaced",

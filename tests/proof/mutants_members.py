@@ -14,7 +14,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "last-voter-gives-its-log-up",
         "9: the only voter of a cluster sets its damaged log aside, and waits for nodes that do not exist",
-        "engine/known_members.py:decide",
+        "native/engine/known_members.py:decide",
         "    if not others:\n        return Others.NONE\n",
         "    if not others:\n        return Others.MAJORITY\n",
         hunt="test cluster/test_lost_logs.py::test_the_last_voter_of_a_shrunk_cluster_changes_nothing",
@@ -22,14 +22,14 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "formation-told-before-durable",
         "9: a node says that it holds the formation record before this record is durable",
-        "protocol/_formation.pyx:_send",
+        "native/protocol/_formation.pyx:_send",
         "    e.after = f.record\n",
         "    e.after = 0\n",
     ),
     Mutant(
         "forms-with-a-copy",
         "9: an empty node forms a cluster with a copy of an empty directory that runs elsewhere",
-        "protocol/_formation.pyx:formation_try",
+        "native/protocol/_formation.pyx:formation_try",
         "if i != f.self and not starts_proved(&f.starts, f.members.members[i].node):",
         "if False:",
         hunt="test protocol/test_formation.py::test_an_empty_copy_that_runs_elsewhere_does_not_count_for_its_node",
@@ -37,7 +37,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "believes-members-of-copies",
         "30: a node believes a list of members that only running copies have chosen",
-        "engine/_member_gossip.pyx:_is_alone",
+        "native/engine/_member_gossip.pyx:_is_alone",
         "return r.role != ROLE_LEADER and not membership_alone(r) and h.now",
         "return True or h.now",
         hunt="test cluster/test_old_copies.py::test_members_that_copies_have_chosen_are_not_believed",
@@ -45,7 +45,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "removed-nodes-keep-a-node-out",
         "30: a node whose known members were all removed waits for them for ever",
-        "engine/_member_gossip.pyx:members_met",
+        "native/engine/_member_gossip.pyx:members_met",
         "if h.now - h.contact_at >= ALONE * <int64_t>1000000000:",
         "if True:",
         hunt="test cluster/test_old_copies.py::test_a_node_that_is_added_again_does_not_wait_for_a_removed_one",
@@ -53,7 +53,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "removed-leader-keeps-a-node-out",
         "30: each lost connection to its last leader counts as news of it, although that node was removed",
-        "protocol/_election.pyx:election_leader_lost",
+        "native/protocol/_election.pyx:election_leader_lost",
         "min(r.heard_leader, r.now - r.options.election_min - slack(r, index))",
         "r.now - r.options.election_min",
         hunt="test cluster/test_old_copies.py::test_a_node_that_is_added_again_does_not_wait_for_a_removed_one",
@@ -61,7 +61,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "believes-strangers-too-soon",
         "30: a node that has just reached a member again believes a copy before that member can name a leader",
-        "engine/_member_gossip.pyx:members_met",
+        "native/engine/_member_gossip.pyx:members_met",
         "h.met_at = h.now",
         "pass",
         hunt="test cluster/test_old_copies.py::test_members_that_copies_have_chosen_are_not_believed",
@@ -77,7 +77,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "only-voter-does-not-start",
         "31: the only voter refuses to start, because a removed node knows its newest change before its log says so",
-        "protocol/_membership.pyx:membership_alone",
+        "native/protocol/_membership.pyx:membership_alone",
         "if s != NULL and s.value != NULL and s.value.kind == VALUE_CHANGE:",
         "if False:",
         hunt="test cluster/test_old_copies.py::"
@@ -86,7 +86,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-incarnation-does-not-start",
         "31: a node without a vote takes its log for the one of the only voter, and refuses to start",
-        "protocol/_membership.pyx:membership_alone",
+        "native/protocol/_membership.pyx:membership_alone",
         "not votes(r) or ",
         "",
         hunt="test cluster/test_old_copies.py::test_a_node_without_a_vote_does_not_call_itself_the_only_voter",
@@ -94,7 +94,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "only-voter-asks-nobody",
         "31: a copy from before the cluster grew asks no other node, and takes writes alone",
-        "network/_host.pyx:native_ask",
+        "native/network/_host.pyx:native_ask",
         "strangers = _strangers(n)",
         "strangers = 0",
         hunt="test cluster/test_lost_logs.py::test_an_old_copy_from_before_the_cluster_grew_takes_no_writes",
@@ -102,7 +102,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-member-is-not-heard",
         "31: others tell of an earlier start of a new member, and its frames are ignored for ever",
-        "protocol/_starts.pyx:starts_learn",
+        "native/protocol/_starts.pyx:starts_learn",
         "row[0] = met[0]",
         "pass",
         hunt="test cluster/test_old_copies.py::test_a_new_member_is_heard_although_others_know_only_its_first_start",
@@ -110,7 +110,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "members-lost-with-the-log",
         "9: a node sets its log aside, and with it the only table of the present members",
-        "engine/_node_engine.pyx:put_aside",
+        "native/engine/_node_engine.pyx:put_aside",
         "save(folder)",
         "pass",
         hunt="test cluster/test_lost_logs.py::test_a_log_that_is_set_aside_leaves_the_newest_members_behind",
@@ -118,7 +118,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "copy-joins-in-place-of-its-node",
         "10: a copy of an earlier incarnation takes the place of its node, and votes again",
-        "engine/_member_gossip.pyx:members_join",
+        "native/engine/_member_gossip.pyx:members_join",
         " and starts_newest(&h.formation.starts, frame):",
         ":",
         hunt="test cluster/test_old_copies.py::test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node",
@@ -126,7 +126,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "member-calls-itself-empty",
         "9: a node with a formation record calls itself empty until the cluster is formed",
-        "protocol/_formation.pyx:formation_hello",
+        "native/protocol/_formation.pyx:formation_hello",
         "    if f.state != STATE_EMPTY and f.durable >= f.record:\n",
         "    if f.state == STATE_FORMED:\n",
     ),
@@ -134,21 +134,21 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "votes-while-catching-up",
         "10: a replaced node votes before it knows everything below its first instance",
-        "protocol/_membership.pyx:votes",
+        "native/protocol/_membership.pyx:votes",
         "    return (not r.outsider and r.chosen >= r.members.since[r.self] and r.chosen >= r.members.as_of\n",
         "    return (not r.outsider\n",
     ),
     Mutant(
         "wiped-node-keeps-its-incarnation",
         "10: a node with an empty disk uses its former incarnation",
-        "log/_segments.pyx:_allocate",
+        "native/log/_segments.pyx:_allocate",
         "            fresh = self._folder.entropy(16)\n",
         "            fresh = bytes([node_id]) * 16\n",
     ),
     Mutant(
         "incarnation-told-before-durable",
         "10: a node connects to others before its incarnation is durable",
-        "log/_segments.pyx:_identify",
+        "native/log/_segments.pyx:_identify",
         "            error = store_flush(self.store)\n",
         "            error = 0\n",
     ),
@@ -160,12 +160,12 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "    elif False:\n",
         more=(
             (
-                "protocol/_membership.pyx:votes",
+                "native/protocol/_membership.pyx:votes",
                 "    return (not r.outsider and r.chosen >= r.members.since[r.self] and r.chosen >= r.members.as_of\n",
                 "    return (True\n",
             ),
             (
-                "protocol/_replica.pyx:frame_begin",
+                "native/protocol/_replica.pyx:frame_begin",
                 "    if not r.outsider or type == FRAME_LEARN",
                 "    if True or type == FRAME_LEARN",
             ),
@@ -174,14 +174,14 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "a-group-falls-idle-before-its-change-is-in-force",
         "7: an idle group does not propose the no-ops that bring a change into force",
-        "protocol/_proposer.pyx:_propose_waiting",
+        "native/protocol/_proposer.pyx:_propose_waiting",
         "    while r.next_instance < membership_settled(r) and",
         "    while False and",
     ),
     Mutant(
         "nobody-is-taken-in",
         "repair: a node that asks for a place gets none",
-        "protocol/_membership_changes.pyx:_joins",
+        "native/protocol/_membership_changes.pyx:_joins",
         "    if not _free(r):\n",
         "    if True:\n",
     ),
@@ -197,7 +197,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-copy-votes",
         "31: a node votes with an old copy of its log",
-        "protocol/_starts.pyx:starts_copied",
+        "native/protocol/_starts.pyx:starts_copied",
         "    if s.own_count == 0 or claim.inc_hi",
         "    if True or claim.inc_hi",
         hunt="test cluster/test_old_copies.py::test_a_node_sets_an_old_copy_aside_when_it_starts",
@@ -205,7 +205,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "positions-not-told",
         "31: frames do not name the position up to which the log is durable",
-        "engine/_effects.pyx:send",
+        "native/engine/_effects.pyx:send",
         "    if value == NULL:\n",
         "    if False:\n",
         hunt="test cluster/test_old_copies.py::test_a_node_sets_an_old_copy_aside_when_it_starts",
@@ -213,14 +213,14 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "position-told-before-durable",
         "31: frames name a position that the log has not durably reached, so a crash looks like an old copy",
-        "engine/_effects.pyx:send",
+        "native/engine/_effects.pyx:send",
         "(h.store.told // BLOCK)",
         "((h.store.writer.durable + h.store.writer.used + BLOCK - 1) // BLOCK)",
     ),
     Mutant(
         "copies-elsewhere-are-heard",
         "31: a node takes frames from a copy of a member that runs at another address",
-        "protocol/_starts.pyx:starts_newest",
+        "native/protocol/_starts.pyx:starts_newest",
         "                return s.greeted[i] == s.rows[i].number\n",
         "                return True\n",
         hunt="test cluster/test_old_copies.py::test_values_that_copies_choose_do_not_reach_their_cluster",
@@ -228,7 +228,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "takes-a-hello-for-another-node",
         "29: a node accepts a connection that was meant for another node",
-        "protocol/_formation.pyx:_receive_hello",
+        "native/protocol/_formation.pyx:_receive_hello",
         "    if hello.to != f.node:\n",
         "    if False:\n",
         hunt="test testing/test_campaign.py::test_a_wrong_configuration_of_some_nodes_violates_no_guarantee",
@@ -236,7 +236,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "each-start-lengthens-the-log",
         "31: an old copy that is started many times reaches the position that others remember, and votes",
-        "log/_segments.pyx:_end",
+        "native/log/_segments.pyx:_end",
         "            return start.began\n",
         "            return durable\n",
         hunt="test cluster/test_old_copies.py::test_an_old_copy_is_found_after_many_starts",
@@ -244,7 +244,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "quiet-start-tells-its-position",
         "31: a node reports a position after records that do not count, and takes its own log for an old copy",
-        "log/_store.pyx:_written",
+        "native/log/_log_writer.pyx:_written",
         "    if s.counts:\n",
         "    if True:\n",
         hunt="test cluster/test_old_copies.py::test_a_node_that_lost_nothing_keeps_its_log",
@@ -253,7 +253,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "absurd-rounds-taken",
         "32: frames with rounds that no cluster reaches are taken",
-        "protocol/_codec.pyx:_absurd",
+        "native/protocol/_codec.pyx:_absurd",
         "    if _round(frame.type, body) > ROUND_MAX:\n",
         "    if False:\n",
         hunt="test protocol/test_codec.py::test_counters_above_their_bound_are_refused",
@@ -261,7 +261,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "rounds-leap",
         "32: one frame can raise the round so far that no later election is possible",
-        "protocol/_election.pyx:election_leaps",
+        "native/protocol/_election.pyx:election_leaps",
         "frame_round(frame) > known + ROUND_LEAP",
         "False",
         hunt="test protocol/test_acceptor_and_election.py::test_one_forged_ballot_does_not_use_up_the_rounds",
@@ -270,7 +270,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "change-in-force-at-once",
         "7: a change comes into force right after its own instance, not alpha instances later",
-        "protocol/_membership.pyx:membership_chosen",
+        "native/protocol/_membership.pyx:membership_chosen",
         "        next.in_force = instance + r.alpha\n",
         "        next.in_force = instance + 1\n",
         hunt="moves",
@@ -278,25 +278,25 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-voters-choose-above-a-change",
         "7: the old voters still choose values after a change has come into force",
-        "protocol/_proposer.pyx:_count",
+        "native/protocol/_proposer.pyx:_count",
         "    if not s.chosen and is_quorum(&r.members, s.instance, s.acks):\n",
         "    if not s.chosen and is_majority(r.members.before, s.acks):\n",
         hunt="explore grow",
-        imports="from paxos.protocol._types cimport is_majority\n",
+        imports="from paxos.native.protocol._types cimport is_majority\n",
     ),
     Mutant(
         "new-voters-choose-below-a-change",
         "7: the new voters choose values before their change is in force",
-        "protocol/_proposer.pyx:_count",
+        "native/protocol/_proposer.pyx:_count",
         "    if not s.chosen and is_quorum(&r.members, s.instance, s.acks):\n",
         "    if not s.chosen and is_majority(r.members.voters, s.acks):\n",
         hunt="explore shrink",
-        imports="from paxos.protocol._types cimport is_majority\n",
+        imports="from paxos.native.protocol._types cimport is_majority\n",
     ),
     Mutant(
         "elected-by-the-new-voters",
         "8: the new voters elect a leader before their change is in force",
-        "protocol/_election.pyx:election_won",
+        "native/protocol/_election.pyx:election_won",
         "    return is_quorum(&r.members, r.chosen, mask)\n",
         "    return is_majority(r.members.voters, mask)\n",
         hunt="explore shrink",
@@ -304,7 +304,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "takes-over-beyond-alpha",
         "7: a new leader proposes values at instances whose voters are not known yet",
-        "protocol/_proposer.pyx:_propose_waiting",
+        "native/protocol/_proposer.pyx:_propose_waiting",
         "    cdef uint64_t end = min(r.chosen + r.alpha, membership_covers(r))\n",
         "    cdef uint64_t end = membership_covers(r)\n",
         hunt="explore dispute",
@@ -312,7 +312,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "change-forgotten-on-restart",
         "14: a restarted node does not know the changes that it knew to be chosen",
-        "protocol/_learner.pyx:learner_restore",
+        "native/protocol/_learner.pyx:learner_restore",
         "        _advance(r, s)\n",
         "        members = r.members\n        _advance(r, s)\n        r.members = members\n",
         hunt="explore resume",
@@ -320,7 +320,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "ballot-not-promised-by-new-voters",
         "8: a leader continues under a ballot that no majority of the new voters has promised",
-        "protocol/_membership.pyx:membership_covers",
+        "native/protocol/_membership.pyx:membership_covers",
         (
             "    if is_majority(r.members.voters, r.promises | bit(r.self)):\n"
             "        return 0xFFFFFFFFFFFFFFFF\n"
@@ -332,7 +332,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-voters-reports-not-proposed-again",
         "8: the leader does not propose the values that new voters report",
-        "protocol/_election.pyx:election_extend",
+        "native/protocol/_election.pyx:election_extend",
         "    r.takeover_end = max(r.takeover_end, last)\n",
         "",
         hunt="explore replace",
@@ -341,13 +341,13 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "accepts-above-a-change-without-knowing-all-below",
         "23: a node accepts under the new voters without knowing what the old ones chose; then the disks of removed "
         "members are destroyed",
-        "protocol/_acceptor.pyx:acceptor_accept",
+        "native/protocol/_acceptor.pyx:acceptor_accept",
         "    if r.chosen < r.members.in_force <= a.instance or",
         "    if",
         hunt="explore join",
         more=(
             (
-                "protocol/_membership.pyx:membership_covers",
+                "native/protocol/_membership.pyx:membership_covers",
                 ("    if r.chosen < r.members.in_force:\n        return r.members.in_force\n"),
                 "",
             ),
@@ -356,7 +356,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "accepts-where-it-cannot-know-who-votes",
         "23: a node accepts above a change that it does not know; then the disks of removed members are destroyed",
-        "protocol/_acceptor.pyx:acceptor_accept",
+        "native/protocol/_acceptor.pyx:acceptor_accept",
         " or a.instance >= r.chosen + r.alpha:\n",
         ":\n",
         hunt="explore catch-up",
@@ -364,7 +364,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "leaver-gone-before-its-change-is-in-force",
         "7: a removed member stops voting as soon as its removal is chosen",
-        "protocol/_membership.pyx:membership_advance",
+        "native/protocol/_membership.pyx:membership_advance",
         "    if r.chosen < membership_settled(r) or r.members.before == r.members.voters:\n",
         "    if r.members.before == r.members.voters:\n",
         hunt="moves",
@@ -372,7 +372,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "stale-change-holds",
         "7: a change that was based on another membership takes effect",
-        "protocol/_membership.pyx:membership_chosen",
+        "native/protocol/_membership.pyx:membership_chosen",
         "    if change.version != r.members.version or instance",
         "    if instance",
         hunt="test protocol/test_membership.py::test_a_change_based_on_another_version_is_void",
@@ -380,13 +380,13 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "two-changes-at-a-time",
         "24: a change is accepted while another one is not in force",
-        "protocol/_membership_changes.pyx:_free",
+        "native/protocol/_membership_changes.pyx:_free",
         "r.change_at <= r.chosen and r.chosen >= membership_settled(r)",
         "r.change_at <= r.chosen",
         hunt="moves",
         more=(
             (
-                "protocol/_membership.pyx:membership_chosen",
+                "native/protocol/_membership.pyx:membership_chosen",
                 "    if change.version != r.members.version or instance < membership_settled(r):",
                 "    if change.version != r.members.version:",
             ),
@@ -395,7 +395,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "votes-by-a-table-from-the-future",
         "7: a node stands for election although the membership from its checkpoint is not valid yet",
-        "protocol/_membership.pyx:votes",
+        "native/protocol/_membership.pyx:votes",
         "    return (not r.outsider and r.chosen >= r.members.since[r.self] and r.chosen >= r.members.as_of\n",
         "    return (not r.outsider and r.chosen >= r.members.since[r.self]\n",
         hunt="test protocol/test_membership.py::test_a_node_does_not_vote_below_the_instances_of_its_membership",
@@ -403,7 +403,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "table-without-a-watermark",
         "15: the log records a membership, but not that all instances below it are chosen",
-        "protocol/_learner.pyx:_choose",
+        "native/protocol/_learner.pyx:_choose",
         "    elif r.members.as_of == r.chosen:\n",
         "    elif False:\n",
         hunt="test protocol/test_membership.py::test_each_membership_change_is_followed_by_a_watermark_record",
@@ -411,7 +411,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "promise-kept-for-who-is-given-the-place",
         "8: the promise of a former member counts for the new member in its place",
-        "protocol/_membership.pyx:_replaced",
+        "native/protocol/_membership.pyx:_replaced",
         "    r.promises &= others\n",
         "    pass\n",
         hunt="explore replace",
@@ -419,16 +419,16 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-confirmed-by-old-voters-alone",
         "20: while a change is pending, the old voters alone confirm a read",
-        "protocol/_read_index.pyx:_answered",
+        "native/protocol/_read_index.pyx:_answered",
         "    return is_quorum_of_all(&r.members, index, mask)\n",
         "    return is_quorum(&r.members, index, mask)\n",
         hunt="explore read-swap",
-        imports="from paxos.protocol._types cimport is_quorum\n",
+        imports="from paxos.native.protocol._types cimport is_quorum\n",
     ),
     Mutant(
         "read-confirmed-under-a-ballot-that-was-not-extended",
         "20: new voters confirm a read before they have promised the leader's ballot",
-        "protocol/_read_index.pyx:read_index_due",
+        "native/protocol/_read_index.pyx:read_index_due",
         " or not r.leader_settled or not membership_led(r):\n",
         " or not r.leader_settled:\n",
         hunt="explore read-grow",
@@ -436,7 +436,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-under-a-ballot-that-was-not-extended",
         "21: new voters grant a lease before they have promised the leader's ballot",
-        "protocol/_leadership.pyx:leadership_lease",
+        "native/protocol/_leadership.pyx:leadership_lease",
         " or r.members.lease == 0 or not membership_led(r):\n",
         " or r.members.lease == 0:\n",
         hunt="test protocol/test_membership.py::test_new_voters_grant_no_lease_before_they_promise_the_ballot",
@@ -444,7 +444,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-of-before-confirmed-by-who-votes-now",
         "20: the voters after a change confirm a read that began before the change",
-        "protocol/_read_index.pyx:_passed",
+        "native/protocol/_read_index.pyx:_passed",
         "    return asked.round != 0 and asked.index < r.members.in_force <= r.chosen\n",
         "    return False\n",
         hunt="explore read-shrink",
@@ -452,7 +452,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "second-lease-granted-while-one-lasts",
         "21: a node grants a lease while another leader's lease lasts",
-        "protocol/_leadership.pyx:leadership_grant",
+        "native/protocol/_leadership.pyx:leadership_grant",
         "    if leadership_bound(r, ballot, NULL):\n        return 0\n",
         "",
         hunt="test protocol/test_leadership.py::test_no_second_lease_is_granted_while_one_lasts",
@@ -460,7 +460,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "nameless-voter",
         "10: a node votes although it has not reported its incarnation",
-        "protocol/_membership.pyx:membership_follows",
+        "native/protocol/_membership.pyx:membership_follows",
         (
             "        if m.voters & bit(i) and m.members[i].inc_hi == 0 and m.members[i].inc_lo == 0:\n"
             "            return False\n"
@@ -471,7 +471,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-with-a-table-from-the-future",
         "15: a checkpoint holds a membership newer than its instances, which takes votes away",
-        "checkpoints/manager.py:_begin",
+        "group/checkpoints/manager.py:_begin",
         "        if true_from(membership) > applied + 1:\n",
         "        if False:\n",
         hunt="test checkpoints/test_manifest_members.py::test_a_checkpoint_waits_until_its_membership_is_correct",
@@ -480,7 +480,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "learner-is-never-promoted",
         "liveness: a learner never becomes a voter",
-        "protocol/_proposer.pyx:proposer_tick",
+        "native/protocol/_proposer.pyx:proposer_tick",
         "        changes_tick(r)\n",
         "",
         hunt="moves",
@@ -496,7 +496,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "observer-learns-from-anybody",
         "liveness: an observer learns from the node that knows most, not from its configured source",
-        "protocol/_learner.pyx:_source",
+        "native/protocol/_learner.pyx:_source",
         "    for i in range(r.options.follow_count if not votes(r) else 0):\n",
         "    for i in range(0):\n",
         hunt="test protocol/test_membership.py::test_an_observer_learns_from_its_given_sources_first",
@@ -504,14 +504,14 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "formation-not-repeated",
         "liveness: a cluster never forms if a fault takes a frame of its formation",
-        "protocol/_formation.pyx:formation_tick",
+        "native/protocol/_formation.pyx:formation_tick",
         "if f.state != STATE_FORMING:",
         "if True:",
     ),
     Mutant(
         "long-absence-is-for-ever",
         "liveness: a node that knows none of the present members never learns who they are",
-        "protocol/_formation.pyx:formation_members",
+        "native/protocol/_formation.pyx:formation_members",
         "    if f.state != STATE_FORMED or f.durable < f.record or f.members.version == 0:\n",
         "    if True:\n",
         hunt="moves",
@@ -519,7 +519,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-learner-is-promoted",
         "liveness: a learner becomes a voter although the present leader has never heard from it",
-        "protocol/_membership_changes.pyx:changes_tick",
+        "native/protocol/_membership_changes.pyx:changes_tick",
         "r.heard[i] <= r.elected_at\n",
         "r.heard[i] == 0\n",
         hunt="moves",
@@ -527,7 +527,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "change-without-a-row-is-not-told",
         "15: a checkpoint holds an older membership than its instances",
-        "protocol/_membership.pyx:_take",
+        "native/protocol/_membership.pyx:_take",
         "    if not moved | changed:\n",
         "    if False:\n",
         hunt="moves",
@@ -535,7 +535,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "any-answer-is-right",
         "29: frames are sent to any node that answers at the address of a peer",
-        "protocol/_formation.pyx:formation_answered",
+        "native/protocol/_formation.pyx:formation_answered",
         "    if formation_version(hello) == 0:\n",
         "    if f.state == STATE_FORMED:\n        return REFUSE_NONE\n    if formation_version(hello) == 0:\n",
         hunt="test network/test_resolver.py::test_only_a_hello_is_sent_before_the_right_answer",
@@ -543,7 +543,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "all-addresses-stored",
         "29: the first change writes the leader's own cluster= to the membership",
-        "members/member_table.py:_add",
+        "group/members/member_table.py:_add",
         "        return table.put(",
         "        rows = [replace(row, address=situation.address(row)) for row in table.rows]\n"
         "        return replace(table, rows=tuple(rows)).put(",
@@ -552,7 +552,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "removed-without-a-table",
         "30: a node considers itself removed although no table of members says so",
-        "members/own_place.py:_check",
+        "group/members/own_place.py:_check",
         "        if self.removed or not self._engine.replaced():\n",
         "        if self.removed:\n",
         hunt="test group/test_alarms.py::test_a_removed_or_replaced_node_raises_one_alarm",
@@ -560,13 +560,13 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-table-removes-a-member",
         "30: a table of members that is not newer removes a node",
-        "protocol/_formation.pyx:formation_newer",
+        "native/protocol/_formation.pyx:formation_newer",
         "        return m.version > f.members.version or membership_left(&f.members, m, f.node)\n",
         "        return True\n",
         hunt="test network/test_resolver.py::test_only_a_newer_table_of_members_proves_a_removal",
         more=(
             (
-                "protocol/_membership.pyx:membership_install",
+                "native/protocol/_membership.pyx:membership_install",
                 "    if m.version > r.members.version or membership_left(&r.members, m, r.options.node):\n",
                 "    if m.version >= r.members.version:\n",
             ),
@@ -575,7 +575,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "removed-learner-is-not-heard",
         "31: a learner is removed, restarted and added again, and its frames are ignored for ever",
-        "protocol/_starts.pyx:starts_learn",
+        "native/protocol/_starts.pyx:starts_learn",
         "if not known and members",
         "if members",
         hunt="test cluster/test_old_copies.py::test_a_learner_that_is_removed_restarted_and_added_again_is_not_ignored",
@@ -583,7 +583,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "removed-id-joins",
         "62: a removed id joins by itself",
-        "members/member_table.py:_join",
+        "group/members/member_table.py:_join",
         "node in situation.removed if",
         "False if",
         hunt="test cluster/test_joining.py::test_the_cluster_remembers_a_removed_id",
@@ -591,7 +591,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "removal-not-noted",
         "62: a node is removed before the log has its id",
-        "members/change_requests.py:_check_requests",
+        "group/members/change_requests.py:_check_requests",
         "change.goes and not self._groups.note_removal(change.goes)",
         "False",
         hunt="test cluster/test_joining.py::test_the_cluster_remembers_a_removed_id",
@@ -599,7 +599,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "removed-ids-not-in-checkpoints",
         "62: a checkpoint lacks the removed ids",
-        "system/group_table.py:snapshot",
+        "group/system/group_table.py:snapshot",
         "sorted(self.removed)",
         "[]",
         hunt="test cluster/test_joining.py::test_a_checkpoint_has_the_removed_ids",
@@ -607,7 +607,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "joiner-takes-an-id",
         "62: a node at another address is told that it has the place of a member",
-        "members/member_table.py:_join",
+        "group/members/member_table.py:_join",
         "    _at_the_address(row, change.address, situation)\n",
         "",
         hunt="test cluster/test_joining.py::test_a_node_takes_neither_the_id_nor_the_address_of_a_member",
@@ -615,7 +615,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "joins-without-tls",
         "62: a node joins without TLS, although nobody has allowed that",
-        "network/_host.pyx:asked_to_join",
+        "native/network/_host.pyx:asked_to_join",
         "conn.tls == NULL and not n.net.insecure",
         "False",
         hunt="test cluster/test_joining.py::test_without_tls_the_cluster_needs_insecure",
@@ -639,7 +639,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "consent-of-init-lingers",
         "66: the consent of a failed init forms a cluster later",
-        "engine/_init_request.pyx:init_asked",
+        "native/engine/_init_request.pyx:init_asked",
         "f.fresh_hi = f.fresh_lo = 0",
         "pass",
         hunt="test cluster/test_init.py::test_the_coordinator_forgets_a_consent_that_it_cannot_use",

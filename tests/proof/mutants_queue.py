@@ -121,7 +121,7 @@ QUEUE: Final[tuple[Mutant, ...]] = (
     _mutant(
         "outbox-misses-new-groups",
         "a handler does not learn of a new group",
-        "cluster/cluster.py:_tell_of_groups",
+        "node/cluster/cluster.py:_tell_of_groups",
         "self.group_changes.tell(self.groups_mark)",
         "pass",
         "test_group_changes_yields_only_after_a_change",

@@ -12,7 +12,7 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-confirmed-by-a-round-of-before",
         "20: an answer to heartbeats that were sent before the read arrived confirms the read",
-        "protocol/_read_index.pyx:read_index_begin",
+        "native/protocol/_read_index.pyx:read_index_begin",
         "            asked.round = r.round\n",
         "            asked.round = r.round - 1\n",
         hunt="explore read-deposed",
@@ -20,7 +20,7 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-inherits-a-round-under-way",
         "20: a question uses the round of the question before it, which was sent before it arrived",
-        "protocol/_read_index.pyx:_renew",
+        "native/protocol/_read_index.pyx:_renew",
         "    asked.round = 0\n",
         "    asked.round = 0 if asked.answered else asked.round\n",
         hunt="explore read-deposed",
@@ -28,7 +28,7 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-takes-an-earlier-answer",
         "20: the answer to one question also confirms the later questions under way",
-        "group/reads.py:readable",
+        "group/calls/reads.py:readable",
         " and self._asked[0][1] <= token:",
         ":",
         hunt="test group/test_reads.py::test_far_from_the_leader_several_questions_are_under_way",
@@ -36,19 +36,19 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-before-the-take-over",
         "20: a leader answers reads before an instance under its own ballot is chosen",
-        "protocol/_read_index.pyx:read_index_due",
+        "native/protocol/_read_index.pyx:read_index_due",
         "    if r.role != ROLE_LEADER or not r.leader_settled or not membership_led(r):\n",
         "    if r.role != ROLE_LEADER:\n",
     ),
     Mutant(
         "read-without-a-quorum",
         "20: a leader answers reads without waiting for any confirmation",
-        "protocol/_read_index.pyx:_answered",
+        "native/protocol/_read_index.pyx:_answered",
         "    return is_quorum_of_all(&r.members, index, mask)\n",
         "    return True\n",
         more=(
             (
-                "protocol/_read_index.pyx:read_index_pump",
+                "native/protocol/_read_index.pyx:read_index_pump",
                 "        if is_quorum_of_all(&r.members, r.chosen, bit(r.self)):\n",
                 "        if True:\n",
             ),
@@ -57,7 +57,7 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-confirmed-by-half",
         "20: half of the members confirm a read",
-        "protocol/_read_index.pyx:_answered",
+        "native/protocol/_read_index.pyx:_answered",
         "    return is_quorum_of_all(&r.members, index, mask)\n",
         "    return True\n",
         hunt="explore read-deposed",
@@ -96,7 +96,7 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-confirmed-by-who-is-not-in-force",
         "20: a new member confirms reads before its change is in force",
-        "protocol/_read_index.pyx:_answered",
+        "native/protocol/_read_index.pyx:_answered",
         "        if r.answered[i] >= round and r.members.since[i] <= index:\n",
         "        if r.answered[i] >= round:\n",
         hunt="explore read-replace",
@@ -104,21 +104,21 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-from-the-beginning",
         "20: a node answers a read although it has not applied enough instances",
-        "protocol/_read_index.pyx:read_index_begin",
+        "native/protocol/_read_index.pyx:read_index_begin",
         "            asked.index = r.chosen\n",
         "            asked.index = 0\n",
     ),
     Mutant(
         "read-before-it-is-applied",
         "20: a node answers a read after the confirmation, without waiting until it has applied enough",
-        "group/_reads.pyx:answer",
+        "group/calls/_reads.pyx:answer",
         "        while self._ready and self._ready[0][1] <= self.known():\n",
         "        while self._ready:\n",
     ),
     Mutant(
         "read-joins-a-question-under-way",
         "20: a read is answered together with a question that was sent before the read arrived",
-        "group/_reads.pyx:add",
+        "group/calls/_reads.pyx:add",
         "            self._new.append(read)\n",
         "            (self._asked[0][2] if self._asked else self._new).append(read)\n",
         hunt="test group/test_reads.py::test_reads_that_arrive_during_a_question_wait_for_the_next",
@@ -126,7 +126,7 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-answered-for-an-earlier-life",
         "20: an answer to a question of an earlier process of this node is accepted",
-        "protocol/_read_index.pyx:read_index_reply",
+        "native/protocol/_read_index.pyx:read_index_reply",
         (
             "    if (0 < body.read.token <= r.read_token "
             "and body.read.restart_count == r.restart_count\n"
@@ -146,7 +146,7 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "reads-not-asked-again",
         "20: a lost question is not asked again",
-        "protocol/_read_index.pyx:read_index_pump",
+        "native/protocol/_read_index.pyx:read_index_pump",
         "        r.read_due = r.now + r.options.resend + slack(r, leader) + slack_of_voters(r)\n",
         "        r.read_due = 0x7FFFFFFFFFFFFFFF\n",
         hunt="explore read-observer",
@@ -154,7 +154,7 @@ READING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "fresh-since-the-answer",
         "20: the age of the state counts from the answer, not from the question",
-        "group/_reads.pyx:answer",
+        "group/calls/_reads.pyx:answer",
         "            self.fresh_at = asked_at\n",
         "            self.fresh_at = self._engine.now()\n",
         hunt="test group/test_reads.py::test_staleness_is_counted_from_when_the_question_was_sent",

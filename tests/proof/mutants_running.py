@@ -12,7 +12,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "writes-wait-for-a-hanging-checkpoint",
         "liveness: new values wait for a checkpoint that makes no progress",
-        "checkpoints/manager.py:_tell_engine",
+        "group/checkpoints/manager.py:_tell_engine",
         "stalls = self.stalls",
         "stalls = False",
         hunt="test testing/test_campaign.py::test_a_checkpoint_that_hangs_holds_up_no_writes",
@@ -20,14 +20,14 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "scrub-looks-away",
         "repair: the scrub reads a damaged segment and does nothing about it",
-        "checkpoints/scrub.py:_read_log",
+        "group/checkpoints/scrub.py:_read_log",
         "self._on_damaged_segment(number, error)",
         "pass",
     ),
     Mutant(
         "damaged-segment-kept",
         "repair: the log keeps a damaged segment for other nodes",
-        "engine/_prune.pyx:prune_base",
+        "native/engine/_prune.pyx:prune_base",
         "    if not _over_budget(h) and not _damaged(h) and not h.disk_full:\n",
         "    if not _over_budget(h) and not h.disk_full:\n",
         1500,
@@ -35,14 +35,14 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "compared-at-another-instance",
         "19: the chain checksums of two different instances are compared",
-        "group/divergence.py:_on_question",
+        "group/checks/divergence.py:_on_question",
         "self._ask_engine(question.instance,",
         "self._ask_engine(max(question.instance - 1, 0),",
     ),
     Mutant(
         "leader-records-its-own-results",
         "19: the leader writes its checksums into the log without a majority",
-        "group/checks.py:_record_if_agreed",
+        "group/checks/checksum_vote.py:_record_if_agreed",
         "voters.majority",
         "1",
         hunt="explore check-all",
@@ -50,7 +50,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "replay-serves-before-its-records",
         "19: a replay answers stale reads and makes checkpoints before it has reached the checksums in its log",
-        "group/applier.py:begin_replay",
+        "group/applying/applier.py:begin_replay",
         "if chosen and results.revision is not None:",
         "if False:",
         hunt="test cluster/test_checks.py::test_a_replay_with_other_rules_serves_nothing",
@@ -58,7 +58,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "objections-ignored",
         "19: a node serves although a stopped majority has computed other results before its restart",
-        "group/checks.py:_judged",
+        "group/checks/checksum_vote.py:_judged",
         "len(against) >= voters.majority",
         "False",
         hunt="test cluster/test_checks.py::test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority",
@@ -66,7 +66,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failure-stores-no-checksums",
         "19: a failed group forgets the checksums of its last results",
-        "node/shutdown_checksums.py:_follow",
+        "node/checks/shutdown_checksums.py:_follow",
         "change is Change.FAIL",
         "False",
         hunt="test cluster/test_checks.py::test_a_hidden_change_undoes_no_acknowledged_write",
@@ -74,7 +74,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "kill-loses-the-checksums",
         "19: a running node does not store the checksums of its last results",
-        "node/shutdown_checksums.py:_note_recent",
+        "node/checks/shutdown_checksums.py:_note_recent",
         "tail is not None",
         "False",
         hunt="test cluster/test_checks.py::test_a_hidden_change_undoes_no_acknowledged_write",
@@ -82,7 +82,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "close-saves-an-unchecked-replay",
         "19: a closing node makes a checkpoint of a replay that has not passed its checksums",
-        "node/last_checkpoints.py:_obstacle",
+        "node/checkpoints/last_checkpoints.py:_obstacle",
         "applier.unproven()",
         "False",
         hunt="test node/test_last_checkpoints.py::test_the_close_says_why_it_makes_no_checkpoint",
@@ -90,7 +90,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "mirror-not-compared",
         "19: a mirror does not compare its checksums with those of its node",
-        "checkpoints/mirror.py:replayed",
+        "group/checkpoints/mirror.py:replayed",
         "state.compare(job.cut.instance, job.check)",
         "pass",
         hunt="test cluster/test_checks.py::test_the_checkpoint_of_a_mirror_that_differs_is_discarded",
@@ -98,7 +98,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "skip-voids-no-checksum",
         "19: results that were computed with a skipped value accuse a node that has left it out",
-        "system/machines.py:apply",
+        "group/system/machines.py:apply",
         "self.skips.voids(instance)",
         "False",
         hunt="test system/test_results.py::test_a_skip_voids_the_checksums_up_to_its_record",
@@ -114,7 +114,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unfinished-sample-compared",
         "19: a node that has given up a sample has a checksum for it",
-        "system/results.py:_take",
+        "group/system/results.py:_take",
         "None if None in taken else checksum_of(taken)",
         "checksum_of(taken)",
         hunt="test test_samples.py::test_a_state_that_has_grown_too_large_is_not_compared",
@@ -123,7 +123,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "last-report-wins",
         "4: the candidate proposes the value that was reported last, instead of the one with the highest ballot",
-        "protocol/_election.pyx:election_promise_value",
+        "native/protocol/_election.pyx:election_promise_value",
         "    if ballot_compare(&body.accepted, &s.report_ballot) > 0:\n",
         "    if True:\n",
         hunt="test protocol/test_reports.py::test_a_new_leader_proposes_the_highest_ballot_of_all_reports",
@@ -131,7 +131,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "ring-of-proposals-not-emptied",
         "liveness: a leader takes only the first 65,536 proposals of another node",
-        "protocol/_proposer.pyx:_take",
+        "native/protocol/_proposer.pyx:_take",
         "                o.bits[(i % CHUNK_WINDOW) // 64] &= ~(<uint64_t>1 << (i % 64))\n",
         "                pass\n",
         hunt="test protocol/test_first_numbers.py::test_a_leader_takes_more_than_65536_chunks_of_a_node",
@@ -139,7 +139,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "segment-number-cut-off",
         "14: a log with more than 2^32 segments counts as damaged (a real bug, found by this test)",
-        "log/_recovery.pyx:_note",
+        "native/log/_recovery.pyx:_note",
         "    cdef uint64_t oldest = segment >> 32 << 32 | write.oldest\n",
         "    cdef uint64_t oldest = write.oldest\n",
         hunt="test log/test_first_numbers.py::test_a_log_does_not_depend_on_its_first_numbers",
@@ -147,28 +147,28 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "never-leads-after-a-full-disk",
         "liveness: a node whose disk was full never leads again",
-        "engine/_round.pyx:watch_disk",
+        "native/engine/_round.pyx:watch_disk",
         "        queues_log(&h.queues, 40, text)\n        groups_stand(h)\n",
         "        queues_log(&h.queues, 40, text)\n",
     ),
     Mutant(
         "ends-when-python-is-stuck",
         "liveness: a node ends its process when its Python side is stuck",
-        "engine/_round.pyx:watch_python",
+        "native/engine/_round.pyx:watch_python",
         "text)\n    groups_stand(h)\n",
         'text)\n    h.hooks.fatal(h, "the Python side is stuck", 0)\n',
     ),
     Mutant(
         "every-fiftieth-proposal-waits",
         "liveness: one in fifty Accepts is sent only when it is due to be sent again",
-        "protocol/_proposer.pyx:_propose",
+        "native/protocol/_proposer.pyx:_propose",
         "    _send_accept(r, s, _acceptors(r, r.next_instance))\n",
         "    if r.next_instance % 50:\n        _send_accept(r, s, _acceptors(r, r.next_instance))\n",
     ),
     Mutant(
         "read-wakes-nobody",
         "liveness: a read does not wake the native thread, which sees it only at its next timer or frame",
-        "engine/_queues.pyx:queues_order",
+        "native/engine/_queues.pyx:queues_order",
         "    handed_over(d)\n",
         "    unlock(d)\n",
     ),
@@ -176,14 +176,14 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "late-refusal-waits",
         "liveness: a proposal that the old leader refuses after a hand-over is not sent to the new one",
-        "protocol/_proposer.pyx:proposer_forward_refused",
+        "native/protocol/_proposer.pyx:proposer_forward_refused",
         "            if seq < r.pending_scan:\n                r.pending_scan = seq\n",
         "",
     ),
     Mutant(
         "trouble-overrides-priority-0",
         "liveness: a node with priority 0 may lead as soon as its checkpoints fail",
-        "engine/_orders.pyx:_for_group",
+        "native/engine/_orders.pyx:_for_group",
         "min(h.options.priority, 1) if o.node",
         "1 if o.node",
         hunt="test cluster/test_leadership.py::test_a_node_of_priority_0_never_leads",
@@ -191,7 +191,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "damaged-checkpoint-deleted",
         "26: a damaged checkpoint is deleted before another one replaces it",
-        "checkpoints/retention.py:_verify_or_set_aside",
+        "group/checkpoints/retention.py:_verify_or_set_aside",
         "self.store.set_aside(instance)",
         "self.store.remove(instance)",
         hunt="test checkpoints/test_scrub.py::test_a_damaged_checkpoint_stays_until_it_is_replaced",
@@ -199,7 +199,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "doubt-for-ever",
         "repair: after one failed read of a checkpoint, a node makes no more checkpoints",
-        "checkpoints/retention.py:read_again",
+        "group/checkpoints/retention.py:read_again",
         "        self.doubted.remove(instance)\n",
         "        if error is not None or reading.result() is None:\n            self.doubted.remove(instance)\n",
         hunt="test checkpoints/test_scrub.py::test_a_checkpoint_is_kept_after_one_failed_read",
@@ -207,7 +207,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "silence-counted-again",
         "liveness: each pause of a long log write excuses the leader's silence since the beginning of the write",
-        "engine/_alive.pyx:long_write_pause",
+        "native/engine/_alive.pyx:long_write_pause",
         "now - max(h.now, h.paused_at)",
         "now - h.now",
         hunt="test cluster/test_large_values.py::test_time_without_listening_counts_once_during_a_long_write",
@@ -215,7 +215,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "result-before-its-caller",
         "liveness: the result of a system record is lost if it arrives before the call has returned",
-        "group/proposals.py:hand_over",
+        "group/calls/proposals.py:hand_over",
         "            self.waiting[seq] = entry, deadline, begun\n",
         "        self.waiting[seq] = entry, deadline, begun\n",
         hunt="test group/test_group.py::test_a_result_that_arrives_during_the_call_is_not_lost",
@@ -223,7 +223,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-as-long-as-any-grant",
         "21: with five voters, the lease lasts as long as its longest grant, and not as long as those of a majority",
-        "protocol/_leadership.pyx:leadership_lease",
+        "native/protocol/_leadership.pyx:leadership_lease",
         "r.granted_until[k] >= until",
         "r.granted_until[k] > r.now",
         hunt="test protocol/test_leadership.py::test_a_lease_lasts_as_long_as_a_quorum_has_granted_it",
@@ -231,7 +231,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-off-is-not-told",
         "21: a leader still reads under its lease after the cluster has switched leases off",
-        "engine/_effects.pyx:execute_effects",
+        "native/engine/_effects.pyx:execute_effects",
         "(g.replica.members.lease or g.leased)",
         "g.replica.members.lease",
         hunt="test cluster/test_leases_over_changes.py::test_nobody_reads_old_data_under_a_lease_after_a_change",
@@ -239,7 +239,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "round-cut-off",
         "1: above round 2^32, a candidate promises a lower ballot than it has promised before",
-        "protocol/_election.pyx:_own_ballot",
+        "native/protocol/_election.pyx:_own_ballot",
         "uint64_t round)",
         "uint32_t round)",
         hunt="test protocol/test_first_numbers.py::test_a_cluster_does_not_depend_on_its_first_numbers",
@@ -247,14 +247,14 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "parts-not-in-checkpoints",
         "36: a node that starts from a checkpoint lacks the parts of large values",
-        "system/parts.py:restored",
+        "group/system/parts.py:restored",
         'waiting.put(index, take(size) if size else b"")',
         "take(size)",
     ),
     Mutant(
         "parts-of-two-values-joined",
         "36: a value is joined from the parts of an earlier process",
-        "system/parts.py:join",
+        "group/system/parts.py:join",
         "waiting is None or waiting.number != number:",
         "waiting is None:",
         hunt="test group/test_large_values.py::test_parts_of_an_earlier_process_are_not_mixed_in",

@@ -12,7 +12,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-is-missing-at-the-leader",
         "73: a node without the seed leads",
-        "group/state.py:await_seed",
+        "group/life_cycle/state.py:await_seed",
         "self._awaits_seed = waits",
         "pass",
         hunt="test offline/test_seed_simulated.py::test_a_late_node_never_shows_the_empty_state",
@@ -20,7 +20,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-undoes-a-removal",
         "73: the empty group changes its members",
-        "cluster/member_steps.py:follow_cluster",
+        "node/cluster/group_member_steps.py:follow_cluster",
         "if row.restoring:",
         "if False:",
         hunt="test offline/test_seed_simulated.py::test_a_removal_waits_for_the_restore",
@@ -28,7 +28,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-is-missing-in-a-recovery",
         "73: a recovery keeps the empty group",
-        "offline/recover.py:_judge",
+        "offline/recovery/recover.py:_judge",
         "found.kept < row.start or",
         "False or",
         hunt="test offline/test_seed.py::test_a_node_that_has_missed_the_seed_gives_no_empty_group",
@@ -36,7 +36,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-takes-a-living-name",
         "73: a restore goes on with a group that exists",
-        "system/group_table.py:_create",
+        "group/system/group_table.py:_create",
         "there.restoring or isinstance(record, r.RestoreGroup)",
         "there.restoring",
         hunt="test offline/test_seed_simulated.py::test_a_name_that_is_taken_meanwhile_keeps_its_data",
@@ -44,7 +44,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-comes-twice",
         "73: a group takes a second seed",
-        "cluster/seeding.py:offer",
+        "node/cluster/restore_group.py:offer",
         "restore.offered = True",
         "pass",
         hunt="test offline/test_seed_simulated.py::test_a_group_takes_one_seed",
@@ -52,7 +52,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-opens-early",
         "73: the group opens while only one node has the seed",
-        "cluster/seeding.py:finish",
+        "node/cluster/restore_group.py:finish",
         "if running.applied < start:",
         "if False:",
         hunt="test offline/test_seed_simulated.py::test_the_group_opens_only_after_a_majority_has_the_seed",
@@ -60,7 +60,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-is-not-paused",
         "73: the timers of the old state fire again",
-        "offline/seed.py:run",
+        "offline/backups/restore_group.py:run",
         "paused=True",
         "paused=False",
         hunt="test offline/test_seed_simulated.py::test_the_group_has_a_new_epoch_and_its_timer_waits",
@@ -68,7 +68,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-is-not-awaited",
         "73: a call reaches a group that is being restored",
-        "cluster/groups.py:get",
+        "node/cluster/groups.py:get",
         "if row.restoring:",
         "if False:",
         hunt="test offline/test_seed_simulated.py::test_no_call_reaches_an_unfinished_group",
@@ -76,7 +76,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-is-missing-in-a-read",
         "73: a late node shows the empty state",
-        "cluster/groups.py:_lacks_seed",
+        "node/cluster/groups.py:_lacks_seed",
         "group.applied + 1 < row.start",
         "False",
         hunt="test offline/test_seed_simulated.py::test_a_late_node_never_shows_the_empty_state",
@@ -84,7 +84,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-undoes-a-join",
         "73: the empty group takes back a node with a new disk",
-        "cluster/groups.py:_start",
+        "node/cluster/groups.py:_start",
         "if row.restoring and",
         "if False and",
         hunt="test offline/test_seed_simulated.py::test_a_node_that_loses_its_disk_joins_after_the_seed",
@@ -92,7 +92,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-keeps-old-code",
         "73: the tool does not convert the state",
-        "system/agreed.py:move",
+        "group/system/agreed.py:move",
         "= version, newest",
         "= version, version",
         hunt="test offline/test_seed_simulated.py::test_the_state_gets_the_code_in_force",
@@ -100,7 +100,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-stays-after-an-interrupt",
         "73: the tool leaves an unfinished group behind",
-        "offline/seed.py:run",
+        "offline/backups/restore_group.py:run",
         "await self._cancel(error)",
         "pass",
         hunt="test offline/test_seed_simulated.py::test_an_interrupt_drops_the_group",

@@ -14,7 +14,7 @@ SEGMENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "full-segment-called-damaged",
         "14: recovery does not accept a write that leaves only the last block of its segment",
-        "log/_recovery.pyx:recovery_write",
+        "native/log/_recovery.pyx:recovery_write",
         "room - write.length < BLOCK)",
         "room - write.length <= BLOCK)",
         hunt=_AT_THE_END,
@@ -22,7 +22,7 @@ SEGMENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "last-write-of-a-segment-not-written-again",
         "12: recovery repeats the last write only if it is in the newest segment",
-        "log/_recovery.pyx:_judge",
+        "native/log/_recovery.pyx:_judge",
         "            i = at if k.last / k.segment_size == self.numbers[at] else at - 1\n",
         "            if k.last / k.segment_size != self.numbers[at]:\n                return\n            i = at\n",
         hunt=_AT_THE_END,
@@ -30,7 +30,7 @@ SEGMENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "recycled-without-room-to-say-it",
         "14: the log counts its oldest segment as deleted, although it had no room for the write that says so",
-        "log/_store.pyx:store_recycle",
+        "native/log/_log_writer.pyx:store_recycle",
         "        s.writer.oldest = segment\n",
         "        pass\n",
         hunt=_AT_THE_END,

@@ -15,7 +15,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failed-group-has-no-leader",
         "17: a node with a failed state machine never leads",
-        "group/last_resort.py:_stand_in_for_leaders",
+        "group/life_cycle/last_resort.py:_stand_in_for_leaders",
         "lead_as_last_resort(True)",
         "lead_as_last_resort(False)",
         hunt=FAILED + "test_a_group_that_has_failed_everywhere_follows_a_change_of_the_members",
@@ -23,7 +23,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failed-leader-stays",
         "17: a failed leader does not hand over to a node with a working state machine",
-        "group/last_resort.py:_stand_in_for_leaders",
+        "group/life_cycle/last_resort.py:_stand_in_for_leaders",
         "self._engine.transfer(0)",
         "pass",
         hunt=FAILED + "test_a_failed_node_leads_only_while_no_other_node_can",
@@ -31,7 +31,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failed-node-stands-at-once",
         "17: a failed node does not wait for the nodes with a working state machine",
-        "group/last_resort.py:_stand_in_for_leaders",
+        "group/life_cycle/last_resort.py:_stand_in_for_leaders",
         "self._stays(0, self._patience)",
         "self._stays(0, 0)",
         hunt=FAILED + "test_a_failed_node_leads_only_while_no_other_node_can",
@@ -47,7 +47,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dropped-instances-stay-away",
         "17: after a restore, a failed node does not get the instances that it has dropped",
-        "group/applier.py:restored",
+        "group/applying/applier.py:restored",
         "self._engine.deliver_after(self.applied)",
         "pass",
         hunt=RESCUE + "test_a_failed_node_continues_under_writes_with_a_checkpoint_of_another_node",
@@ -55,7 +55,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "late-restore-ends-a-failure",
         "17: a restore that began before the failure lets the group go on",
-        "group/state.py",
+        "group/life_cycle/state.py",
         "State.FAILED: {Change.RETRY:",
         "State.FAILED: {Change.RECOVER: State.RUNNING, Change.RETRY:",
         hunt="test group/test_life_cycle.py::test_no_order_of_changes_lets_a_stopped_group_go_on_by_accident",
@@ -63,7 +63,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "differing-node-takes-a-checkpoint",
         "17: a failed node takes a checkpoint although its results differ",
-        "group/state.py:fail",
+        "group/life_cycle/state.py:fail",
         "        cause = Cause(",
         "        if self.error is not None:\n            return\n        cause = Cause(",
         hunt=RESCUE + "test_a_failed_node_takes_no_checkpoint_that_it_must_not_use",
@@ -87,7 +87,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "skipped-without-a-majority",
         "33: one node alone decides to skip a value",
-        "group/skip_vote.py:_win_majority",
+        "group/checks/skip_vote.py:_win_majority",
         "if len(failed) >= voters.majority:",
         "if failed:",
         hunt="explore skip",
@@ -95,7 +95,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "agrees-without-the-log",
         "33: a node agrees to skip a value, although it has deleted the log before the value",
-        "group/skip_vote.py:_reply",
+        "group/checks/skip_vote.py:_reply",
         "max(self._applier.sure, self._checkpoints.newest)",
         "self._applier.applied + 1",
         hunt="test cluster/test_groups_simulated.py::test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value",
@@ -103,13 +103,13 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "agreed-value-applied",
         "33: a restarted node applies a value that it has agreed to skip",
-        "system/machines.py:_without_skipped",
+        "group/system/machines.py:_without_skipped",
         "        if (value := self.skips.undecided(instance)) is not None:\n",
         "        if (value := self.skips.undecided(instance)) is not None and self.skips.add(value, 0):\n",
         hunt="explore skip",
         more=(
             (
-                "system/skip_list.py:leave_out",
+                "group/system/skip_list.py:leave_out",
                 "        indexes = {value.index for value in self.instances.get(instance, {})}\n",
                 "        indexes = {value.index for value, at in self.instances.get(instance, {}).items() if at}\n",
             ),
@@ -118,7 +118,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-with-skipped-value-restored",
         "34: a node restores a checkpoint with the effects of a skipped value",
-        "system/skip_list.py:contains_skipped",
+        "group/system/skip_list.py:contains_skipped",
         "i < instance <= at",
         "i < instance < i",
         hunt="explore skip",

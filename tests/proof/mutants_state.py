@@ -43,7 +43,7 @@ STATE: Final = (
     Mutant(
         "slots-not-stored",
         "46: a checkpoint lacks the attributes in slots",
-        "codec/classes.py:describe",
+        "machine/codec/classes.py:describe",
         "_slots(kind, container)",
         "{name: each for name, each in _slots(kind, container).items() if container}",
         hunt=_WORKS,
@@ -51,7 +51,7 @@ STATE: Final = (
     Mutant(
         "zone-not-stored",
         "46: a time comes back without its zone",
-        "codec/leaves.py:_datetime_bytes",
+        "machine/codec/leaves.py:_datetime_bytes",
         " + _zone_bytes(at)",
         "",
         hunt=_WORKS,

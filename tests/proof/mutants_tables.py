@@ -68,7 +68,7 @@ TABLES = (
     Mutant(
         "new-default-changes-old-rows",
         "77: the rows that had the old default of a field get the new one",
-        "codec/row_codec.py",
+        "machine/codec/row_codec.py",
         "shared == [*old.fields.items()]",
         "[*dict(shared)] == [*old.fields]",
         hunt=_UPGRADE + "a_new_field_touches_no_row_and_keeps_its_first_default",

@@ -16,7 +16,7 @@ TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "stranger-names-cause",
         "40: a stranger raises the alarm for another cluster",
-        "network/_conn.pyx:note_obstacle",
+        "native/network/_conn.pyx:note_obstacle",
         " and conn.tls != NULL and conn.tls.ready",
         "",
         hunt="test node/test_obstacles.py::test_a_stranger_cannot_forge_a_cause",
@@ -24,7 +24,7 @@ TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "any-authority",
         "40: a certificate of any authority counts",
-        "network/_tls.pyx:_check_peer",
+        "native/network/_tls.pyx:_check_peer",
         "o.X509_verify_cert(check) != 1",
         "False",
         hunt=_ACCEPTS,
@@ -32,7 +32,7 @@ TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "any-cluster",
         "40: a certificate for another cluster counts",
-        "network/_tls.pyx:_check_peer",
+        "native/network/_tls.pyx:_check_peer",
         " or strcmp(cluster, t.context.cluster) != 0",
         "",
         hunt=_ACCEPTS,
@@ -40,7 +40,7 @@ TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "any-sender",
         "40: the certificate of one node counts for another",
-        "network/_net.pyx:net_frame",
+        "native/network/_net.pyx:net_frame",
         "frame.sender != conn.tls.node",
         "False",
         hunt=_ACCEPTS,
@@ -48,7 +48,7 @@ TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "any-node-answers",
         "40: a node greets whoever has a certificate",
-        "network/_tls.pyx:_check_peer",
+        "native/network/_tls.pyx:_check_peer",
         "t.dialled and node != t.dialled",
         "False",
         hunt=_DIALS,
@@ -56,7 +56,7 @@ TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-budget-for-handshakes",
         "40: strangers use up the budget of the members",
-        "network/_gate.pyx:gate_admits",
+        "native/network/_gate.pyx:gate_admits",
         "net.paid_at[conn.familiar]",
         "net.paid_at[False]",
         hunt=_FLOODS,
@@ -64,7 +64,7 @@ TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "plain-accepted",
         "40: a node with TLS takes plain frames",
-        "network/_stream.pyx:stream_read",
+        "native/network/_stream.pyx:stream_read",
         "not net.insecure",
         "False",
         hunt=_ACCEPTS,
@@ -72,7 +72,7 @@ TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "plain-after-silence",
         "40: a flood makes a node with insecure=True give up TLS",
-        "network/_conn.pyx:drop",
+        "native/network/_conn.pyx:drop",
         "conn.tls.obstacle == OBSTACLE_LACKS_TLS",
         "conn.tls.closed and not conn.tls.heard",
         hunt="test network/test_tls.py::test_an_insecure_node_gives_up_tls_only_if_the_peer_says_that_it_has_none",
@@ -80,7 +80,7 @@ TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "plain-dialled",
         "40: a stranger can make a node give up TLS",
-        "network/_conn.pyx:drop",
+        "native/network/_conn.pyx:drop",
         "net.insecure and ",
         "",
         hunt=_DIALS,

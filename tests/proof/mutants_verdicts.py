@@ -12,7 +12,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "answers-before-the-verdict",
         "64: a node in doubt answers its callers",
-        "group/applier.py:_applied",
+        "group/applying/applier.py:_applied",
         "self.failed_calls.doubt is not None and",
         "False and",
         hunt="explore verdict",
@@ -20,7 +20,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "overruled-checkpoint-offered",
         "64: a node offers a checkpoint that a verdict has proved wrong",
-        "group/failures.py:_missed_failure",
+        "group/life_cycle/failures.py:_missed_failure",
         "each.instance > error.instance",
         "False",
         hunt="test cluster/test_failed_calls.py::test_an_overruled_node_keeps_no_wrong_checksum_and_offers_no_wrong_checkpoint",
@@ -28,7 +28,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "reads-before-the-verdict",
         "64: a node in doubt answers linearizable reads",
-        "group/applier.py:readable",
+        "group/applying/applier.py:readable",
         "self.failed_calls.doubt is not None",
         "False",
         hunt="explore verdict",
@@ -36,7 +36,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-before-the-verdict",
         "64: a node in doubt makes checkpoints, and answers stale reads",
-        "group/applier.py:unproven",
+        "group/applying/applier.py:unproven",
         "self.failed_calls.doubt is not None",
         "False",
         hunt="explore verdict",
@@ -44,7 +44,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "events-before-the-verdict",
         "64: a node in doubt publishes events",
-        "group/publisher.py:_publish",
+        "group/events/publisher.py:_publish",
         "self._applier.failed_calls.doubt is not None",
         "False",
         hunt="explore verdict",
@@ -52,7 +52,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "verdict-without-a-majority",
         "64: one node decides that a call has failed",
-        "group/verdicts.py:_count",
+        "group/checks/failed_call_vote.py:_count",
         "voters.majority",
         "1",
         hunt="explore verdict",
@@ -60,7 +60,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "observers-count-for-a-verdict",
         "64: one voter and one observer decide that a call has failed",
-        "group/verdicts.py:_count",
+        "group/checks/failed_call_vote.py:_count",
         "node in voters.nodes",
         "True",
         hunt="explore verdict",
@@ -68,7 +68,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "verdict-without-the-taker",
         "64: a majority does not wait for the node that took the call",
-        "group/verdicts.py:_on_answer",
+        "group/checks/failed_call_vote.py:_on_answer",
         "takers <= round_.heard.keys()",
         "True",
         hunt="explore verdict",
@@ -76,7 +76,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "verdict-ignores-the-state",
         "64: the same exception at another place counts as the same outcome",
-        "group/verdicts.py:_shared",
+        "group/checks/failed_call_vote.py:_shared",
         "own.first if differs else end",
         "end",
         hunt="explore verdict",
@@ -84,7 +84,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "verdict-not-compared",
         "64: a node that has succeeded ignores the verdict",
-        "system/failed_calls.py:apply",
+        "group/system/failed_calls.py:apply",
         "self.compare(verdict, instance)",
         "pass",
         hunt="explore verdict",
@@ -92,7 +92,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "second-verdict-counts",
         "64: a later verdict replaces the first one",
-        "system/failed_calls.py:as_verdict",
+        "group/system/failed_calls.py:as_verdict",
         "judged <= record.first",
         "record.first",
         hunt="explore verdict",
@@ -100,7 +100,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "verdict-on-a-checked-call",
         "64: a call that has succeeded long ago fails in a replay",
-        "system/failed_calls.py:as_verdict",
+        "group/system/failed_calls.py:as_verdict",
         "if end > judged",
         "if False",
         hunt="explore verdict-late",
@@ -108,7 +108,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "verdict-against-the-last-process",
         "64: a call that has succeeded before the close fails in a replay",
-        "group/verdicts.py:_own_answer",
+        "group/checks/failed_call_vote.py:_own_answer",
         "< results.tail_end",
         "< 0",
         hunt="explore verdict-late",
@@ -116,7 +116,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "doubt-outvotes-the-taker",
         "64: nodes in doubt tell their checksums",
-        "group/checks.py:_computed",
+        "group/checks/checksum_vote.py:_computed",
         "each.end <= doubt",
         "True",
         hunt="explore verdict",
@@ -124,7 +124,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "mirror-fails-alone",
         "64: a call fails only in the mirror, and its checkpoint counts",
-        "checkpoints/mirror.py:replayed",
+        "group/checkpoints/mirror.py:replayed",
         "job.failures is not None",
         "False",
         hunt="test cluster/test_failed_calls.py::test_a_mirror_must_have_the_failed_calls_of_its_node",
@@ -132,7 +132,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restore-releases-answers",
         "64: a fetched checkpoint releases the answers of the replaced state",
-        "group/applier.py:restored",
+        "group/applying/applier.py:restored",
         "self.withheld.discard()",
         "pass",
         hunt="explore verdict-late",
@@ -140,7 +140,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "local-error-fails-the-call",
         "64: a MemoryError becomes an outcome",
-        "machine/undeclared.py:_is_local",
+        "machine/failed_calls.py:_is_local",
         "isinstance(error, _LOCAL)",
         "False",
         hunt="explore verdict",
@@ -148,7 +148,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "initial-state-not-recorded",
         "38: each node begins a group with its own arguments",
-        "system/deploy/initial.py:_takes_arguments",
+        "group/system/deploy/initial.py:_takes_arguments",
         "> 1",
         "> 99",
         hunt="service",
@@ -156,7 +156,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "initial-state-not-compared",
         "38: a replay with other arguments changes an acknowledged write",
-        "system/failed_calls.py:compare",
+        "group/system/failed_calls.py:compare",
         "raise OtherInitial(why, instance)",
         "pass",
         hunt="test cluster/test_initial.py::test_other_arguments_are_refused_after_a_kill",
@@ -164,7 +164,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "added-attribute-not-recorded",
         "38: a replay across an upgrade gives a new attribute another value",
-        "system/deploy/initial.py:initial_checksums",
+        "group/system/deploy/initial.py:initial_checksums",
         "new[place] != old.get(place)",
         "not old",
         hunt="test cluster/test_initial.py::test_a_replay_across_an_upgrade_compares_only_new_attributes",
@@ -172,7 +172,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "initial-state-of-a-minority",
         "38: one node with other arguments stops the majority",
-        "group/verdicts.py:_own_answer",
+        "group/checks/failed_call_vote.py:_own_answer",
         "each.key",
         "each[:2]",
         hunt="test cluster/test_initial.py::test_the_majority_decides_and_a_checkpoint_helps_the_other_node",

@@ -13,10 +13,10 @@ from libc.stdint cimport uint64_t
 from libc.stdio cimport fprintf, printf, stderr
 from libc.stdlib cimport atoi, exit
 from libc.string cimport strncmp
-from paxos.log._disk cimport DISK_CREATE, DISK_WRITE, Disk, disk_real
-from paxos.log._log cimport SEGMENT_MIN
-from paxos.log._reserve cimport RESERVE, reserve_close, reserve_open
-from paxos.log._segment_pool cimport (
+from paxos.native.log._disk cimport DISK_CREATE, DISK_WRITE, Disk, disk_real
+from paxos.native.log._log_format cimport SEGMENT_MIN
+from paxos.native.log._reserve cimport RESERVE, reserve_close, reserve_open
+from paxos.native.log._segment_pool cimport (
     NAME, SegmentPool, Spare, pool_free, pool_full, pool_give, pool_grow, pool_init, pool_prepare, pool_stop, pool_supply,
     pool_take, pool_wanted, pool_written, segment_name, spare_name,
 )

@@ -16,10 +16,10 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fprintf, printf, stderr
 from libc.stdlib cimport exit, free
 from libc.string cimport memset
-from paxos._kernel cimport wake_clear
-from paxos.engine._admission cimport admission_done, admission_refuses
-from paxos.engine._pending_proposals cimport pend, settle
-from paxos.engine._queues cimport (
+from paxos.native._kernel cimport wake_clear
+from paxos.native.engine._admission cimport admission_done, admission_refuses
+from paxos.native.engine._pending_proposals cimport pend, settle
+from paxos.native.engine._queues cimport (
     EVENT_CHOSEN, EVENT_LEADER, EVENT_SETTLED, Event, GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_PEER_MESSAGE,
     ORDER_READ, Order, Queues, Status, Submission, clock_now, pthread_mutex_t, queues_add, queues_chosen,
     queues_disk_full, queues_event, queues_free, queues_gather, queues_group, queues_init, queues_lease, queues_leased,
@@ -27,8 +27,8 @@ from paxos.engine._queues cimport (
     queues_ping, queues_poke, queues_pop, queues_publish, queues_put, queues_remove, queues_room, queues_sleep,
     queues_status, queues_stop, queues_take, queues_tell,
 )
-from paxos.protocol._membership cimport MEMBERSHIP_MAX
-from paxos.protocol._types cimport VALUE_BATCH, ChunkHead, Value, value_new, value_unref, xzalloc
+from paxos.native.protocol._membership cimport MEMBERSHIP_MAX
+from paxos.native.protocol._types cimport VALUE_BATCH, ChunkHead, Value, value_new, value_unref, xzalloc
 
 cdef extern from "<pthread.h>" nogil:
     ctypedef unsigned long pthread_t

@@ -25,9 +25,9 @@ __all__ = ["LEFT_OUT", "check_fields"]
 
 TOP: Final = Path(__file__).resolve().parent.parent.parent
 SAVED: Final = "tests/proof/_saved.pyx"
-REPLICA: Final = "paxos/protocol/_replica.pxd"
-TYPES: Final = "paxos/protocol/_types.pxd"
-MEMBERSHIP: Final = "paxos/protocol/_membership.pyx"
+REPLICA: Final = "paxos/native/protocol/_replica.pxd"
+TYPES: Final = "paxos/native/protocol/_types.pxd"
+MEMBERSHIP: Final = "paxos/native/protocol/_membership.pyx"
 
 
 @dataclass(frozen=True)

@@ -12,17 +12,22 @@ import tsan
 pytestmark = [pytest.mark.tsan, pytest.mark.proof]
 
 QUEUES = [
-    "paxos/engine/_queues.pyx",
-    "paxos/engine/_pending_proposals.pyx",
-    "paxos/protocol/_codec.pyx",
+    "paxos/native/engine/_queues.pyx",
+    "paxos/native/engine/_pending_proposals.pyx",
+    "paxos/native/protocol/_codec.pyx",
     "tests/proof/queue_threads.pyx",
 ]
-POOL = ["paxos/log/_segment_pool.pyx", "paxos/log/_reserve.pyx", "paxos/log/_disk.pyx", "tests/proof/pool_threads.pyx"]
+POOL = [
+    "paxos/native/log/_segment_pool.pyx",
+    "paxos/native/log/_reserve.pyx",
+    "paxos/native/log/_disk.pyx",
+    "tests/proof/pool_threads.pyx",
+]
 
 
 def compiled(modules: list[str], folder: Path) -> list[Path]:
     """The compiled modules, each beside its C file."""
-    sources = [tsan.TOP / module for module in (*modules, "paxos/_kernel.pyx")]
+    sources = [tsan.TOP / module for module in (*modules, "paxos/native/_kernel.pyx")]
     return [tsan.compile_c(source) for source in tsan.translate(sources, folder)]
 
 

@@ -11,7 +11,7 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
-from paxos.protocol._codec import checksum
+from paxos.native.protocol._codec import checksum
 from paxos.testing.contradictory_logs import BLOCK, RECORD, seal, seed_of, writes_of
 
 __all__ = ["BODY", "FILES", "HEADERS", "WRITES", "Newest", "seal_header", "substitute"]

@@ -46,7 +46,7 @@ from frames import (
     row,
     table,
 )
-from paxos.protocol._codec import checksum
+from paxos.native.protocol._codec import checksum
 from proof._bare_core import Core, FormationCore, check_frame, highest_common_version
 
 TOP = Path(__file__).resolve().parent.parent.parent

@@ -1,4 +1,4 @@
-"""One test for each transition of a group that sleeps: see protocol/_sleep."""
+"""One test for each transition of a group that sleeps: see native/protocol/_sleep."""
 
 from __future__ import annotations
 

@@ -23,9 +23,9 @@ import paxos
 from cancelling import at_every_await, cancel_at
 from marks import proofs
 from nodes import DEADLINE, book
+from paxos.group.events.cursors import cursor_text, parse_cursor
 from paxos.recipes import Counter, Lock, LockBusy, LockLost
 from paxos.recipes.lock import ANSWER
-from paxos.tasks.cursors import cursor_text, parse_cursor
 from paxos.testing import SimCluster, simulate
 
 

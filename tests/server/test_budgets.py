@@ -17,11 +17,11 @@ import paxos
 from kv_wire import until
 from nodes import DEADLINE, book, story
 from paxos.errors import ValueTooLarge
+from paxos.group.tasks.retry import Retry
 from paxos.kv import KvServer
 from paxos.kv.connection import Clients
-from paxos.rpc.channels import Added, Request
-from paxos.server import budgets, server, waves
-from paxos.tasks.retry import Retry
+from paxos.remote.rpc.events import Added, Request
+from paxos.remote.server import budgets, server, waves
 
 LARGE = bytes(100_000)
 

@@ -26,12 +26,12 @@ from nodes import book, free_port
 from paxos import Access
 from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
-from paxos.network.credentials import Credentials, Sources, read_for_clients
+from paxos.native.network.credentials import Credentials, Sources, read_for_clients
 from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms, NodeCertificates
-from paxos.node.overview import take_overview
-from paxos.rpc.tls_contexts import client_context
-from paxos.server import tls_transport
+from paxos.node.status.overview import take_overview
+from paxos.remote.rpc.tls_contexts import client_context
+from paxos.remote.server import tls_transport
 from process_cluster import wait_until
 
 DAY = 86_400

@@ -15,7 +15,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, Journal, book
 from paxos.config import parse_address
-from paxos.server.budgets import budgets_of
+from paxos.remote.server.budgets import budgets_of
 from process_cluster import wait_until
 
 LARGE = bytes(400_000)
@@ -59,7 +59,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 
 def test_calls_count_until_the_node_lets_go_of_them(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.server.life_signs.EVERY", 0.0001)  # its look at a call lets go of nothing
+    monkeypatch.setattr("paxos.remote.server.life_signs.EVERY", 0.0001)  # its look at a call lets go of nothing
     site.budgets.bytes.resize(8 << 20)
     read = "", "READ", "", "", "linearizable", "", 1
     for call in (read, ("unknown", "PROPOSE", "", ""), ("unknown", "EVENTS")):

@@ -21,12 +21,12 @@ from paxos.kv.access import RedisGate
 from paxos.kv.batcher import error_reply
 from paxos.kv.server import KvServer
 from paxos.recipes import Dict
-from paxos.rpc.channels import Added, Request
-from paxos.rpc.replies import Outcomes
-from paxos.rpc.verbs import VERBS
-from paxos.server import server
-from paxos.server.endpoint import ServeGate
-from paxos.server.permits import error_without_data
+from paxos.remote.rpc.events import Added, Request
+from paxos.remote.rpc.replies import Outcomes
+from paxos.remote.rpc.verbs import VERBS
+from paxos.remote.server import server
+from paxos.remote.server.endpoint import ServeGate
+from paxos.remote.server.permits import error_without_data
 
 USERS = """
 user admin on >pw ~* +@all
@@ -217,11 +217,11 @@ def test_patterns_that_would_mislead_are_refused(tmp_path: Path) -> None:
 
 
 def test_a_group_beyond_the_share_is_refused_without_a_proposal(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.system.group_table.USER_GROUPS", 1)
+    monkeypatch.setattr("paxos.group.system.group_table.USER_GROUPS", 1)
     tenant = site.client("acme")
     for _ in range(2):
         tenant.create_group("acme-1", kind="dict")
     site.client("admin").create_group("acme-2", kind="dict")
-    monkeypatch.delattr("paxos.cluster.cluster.CreateGroup")
+    monkeypatch.delattr("paxos.node.cluster.cluster.CreateGroup")
     with pytest.raises(paxos.ChangeRefused, match="the user acme has its share of 1 groups"):
         tenant.create_group("acme-3", kind="dict")

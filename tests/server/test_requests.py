@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.server._resp_parser import ProtocolError, RequestReader
+from paxos.remote.server._resp_parser import ProtocolError, RequestReader
 
 LIMIT = 1 << 20
 

@@ -13,9 +13,9 @@ import pytest
 
 import paxos
 from bare_database import Bare, Stage, page
+from paxos.group.system.folders import is_full_disk
 from paxos.sql import open_stores
 from paxos.sql.protocol import ZEROS, pack
-from paxos.system.folders import is_full_disk
 from stored_pages import seen_in
 
 

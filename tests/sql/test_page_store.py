@@ -19,13 +19,13 @@ import zstandard
 
 import paxos
 from bare_database import Bare, page
+from paxos.group.system.folders import is_full_disk
 from paxos.sql import page_store, protocol
 from paxos.sql._tree import hash64
 from paxos.sql.page_store import Reader, Store
 from paxos.sql.protocol import PAGE, ZEROS, Outcome, following, pack, unpack
 from paxos.sql.session import _located
 from paxos.sql.store_file import StoreFile
-from paxos.system.folders import is_full_disk
 from stored_pages import damage_page, read_slot, seen_in, slots_of, write_slot
 
 

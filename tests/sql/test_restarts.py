@@ -16,9 +16,9 @@ import paxos
 from bare_database import Stage
 from nodes import DEADLINE
 from paxos.api.waiting import STUCK
-from paxos.group import own_thread
-from paxos.group.own_thread import StoringApplier
-from paxos.node import last_checkpoints
+from paxos.group.applying import own_thread
+from paxos.group.applying.own_thread import StoringApplier
+from paxos.node.checkpoints import last_checkpoints
 from paxos.sql import MayBeCommitted, NotCommitted, Unavailable
 from process_cluster import wait_until
 from sql_site import Site

@@ -11,10 +11,10 @@ import pytest
 import paxos
 from bare_database import Bare, Stage, page
 from nodes import DEADLINE
-from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.node.room_to_grow import RESERVE, Room
+from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.tasks.messages import RoomLeft
+from paxos.node.status.room_to_grow import RESERVE, Room
 from paxos.sql.protocol import PAGE, ZEROS, Outcome, following, pack
-from paxos.tasks.messages import RoomLeft
 from process_cluster import wait_until
 from sql_site import Site
 
@@ -50,7 +50,7 @@ def test_a_full_database_refuses_to_grow_but_can_shrink(site: Site, limit: str) 
 
 @pytest.mark.proof
 def test_an_alarm_comes_before_the_refusal_which_names_the_size(site: Site) -> None:
-    site.patch.setattr("paxos.node.room_to_grow.largest_states", lambda *_: 5 * MIB // 2)
+    site.patch.setattr("paxos.node.status.room_to_grow.largest_states", lambda *_: 5 * MIB // 2)
     (db := site.connect()).execute("create table t as select zeroblob(2100000) x")
     wait_until(lambda: "state-warning" in site.node.status().alarms, "the node warns")
     db.execute("insert into t values (zeroblob(300000))")

@@ -15,8 +15,8 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, PATIENT, book
-from paxos.cluster.groups import Groups
 from paxos.metrics import Collector
+from paxos.node.cluster.groups import Groups
 from paxos.sql import Database, MayBeCommitted, NotCommitted, session, write_lock
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS
 from paxos.sql.session import Session

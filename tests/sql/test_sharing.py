@@ -24,10 +24,10 @@ import paxos
 import paxos.sql
 from nodes import DEADLINE, book
 from paxos.cli.app import cli
-from paxos.cli.node_settings import load
+from paxos.cli.run_settings import load
+from paxos.group.system.shared_folders import SharedFolder, prepare_shared
 from paxos.sql import Database, Unavailable, presence, session
 from paxos.sql.session import Session
-from paxos.system.shared_folders import SharedFolder, prepare_shared
 from process_cluster import wait_until
 from sql_nodes import SqlNodes
 from sql_site import Site, in_child

@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 
 from paxos import Tuning
-from paxos.checkpoints.backup_format import END, MAGIC, BackupHead, Framer, GroupHead
-from paxos.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
+from paxos.group.backups.backup_format import END, MAGIC, BackupHead, Framer, GroupHead
+from paxos.group.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
+from paxos.native.protocol._codec import checksum
 from paxos.offline.log_records import membership_bytes
-from paxos.protocol._codec import checksum
 
 SMALL: dict[str, Any] = {
     "tuning": Tuning(segment_bytes=1 << 20, batch_bytes=1 << 16),

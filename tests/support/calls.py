@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from campaign.callback import Callback
-from paxos.members.member_table import ChangeKind, Members, MembershipChange
+from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.testing.cluster import Cluster, Replica
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping
 
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.manifest import Manifest
-from paxos.log._files import Files
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.native.log._python_files import Files
 
 SIGNATURE = bytes(range(16))
 MEMBERSHIP = b"members"

@@ -7,10 +7,10 @@ from typing import cast
 
 from nodes import table
 from paxos.alarm import Alarms
-from paxos.engine._node_engine import GroupEngine
 from paxos.errors import Diverged
-from paxos.group.divergence import Divergence
-from paxos.tasks.peers import Peers
+from paxos.group.checks.divergence import Divergence
+from paxos.group.tasks.peers import Peers
+from paxos.native.engine._node_engine import GroupEngine
 from stub_engine import StubEngine
 from virtual_time import VirtualTime
 

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from paxos.engine.engine_events import Chosen, ChunkFailed, Event, LogLine
-from paxos.members.member_table import HEAD, ROW, VOTER
-from paxos.network._engine import Engine
+from paxos.group.members.member_table import HEAD, ROW, VOTER
+from paxos.native.engine.engine_events import Chosen, ChunkFailed, Event, LogLine
+from paxos.native.network._engine import Engine
 from ports import free_ports
 
 T = TypeVar("T")

@@ -10,7 +10,7 @@ from typing import Any
 import hiredis
 
 from nodes import until
-from paxos.rpc.replies import Limits, encode
+from paxos.remote.rpc.replies import Limits, encode
 
 Answer = Callable[[list[bytes]], bytes | None]
 

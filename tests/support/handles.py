@@ -6,7 +6,7 @@ from concurrent.futures import Future
 from typing import Any
 
 import paxos
-from paxos.tasks.completion import ThreadFuture
+from paxos.group.tasks.completion import ThreadFuture
 
 
 def leads(group: paxos.Group | paxos.SyncGroup) -> bool:

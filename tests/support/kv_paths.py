@@ -11,7 +11,7 @@ from paxos.kv.access import RedisGate
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import dispatch
 from paxos.kv.values import OP_GET, READ_ONLY, encode_key
-from paxos.server._resp_parser import RequestReader
+from paxos.remote.server._resp_parser import RequestReader
 
 SESSION = Session(SimpleNamespace(gate=RedisGate(), node=None), 1, "")
 

@@ -13,16 +13,16 @@ from typing import Any
 import pytest
 
 from frames import CHANGE, chunk, membership, row
-from paxos.checkpoints.checkpoint import CheckpointStore, CheckpointWriter
-from paxos.checkpoints.manifest import Manifest
-from paxos.checkpoints.snapshot import TABLE_FILE
 from paxos.errors import RecoveryRefused
-from paxos.log._segments import LogStore
+from paxos.group.checkpoints.checkpoint import CheckpointStore, CheckpointWriter
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checkpoints.snapshot import TABLE_FILE
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.records import SYSTEM
+from paxos.group.system.system_machine import SystemMachine
+from paxos.native.log._segments import LogStore
+from paxos.native.protocol._codec import checksum
 from paxos.offline import Recovery, RecoveryReport
-from paxos.protocol._codec import checksum
-from paxos.system.group_table import GroupTable
-from paxos.system.records import SYSTEM
-from paxos.system.system_machine import SystemMachine
 
 SEGMENT = 1 << 16
 SIGNATURE = (0x1122334455667788, 0x99AABBCCDDEEFF00)

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from paxos.engine.engine_events import Chosen, ChunkFailed, FellBehind, ReadAnswer
 from paxos.errors import PaxosError, StorageError
-from paxos.members.member_table import HEAD, ROW, VOTER, Table, true_from
+from paxos.group.members.member_table import HEAD, ROW, VOTER, Table, true_from
+from paxos.native.engine.engine_events import Chosen, ChunkFailed, FellBehind, ReadAnswer
 from paxos.testing._sim import SimEngine, World
 
 if TYPE_CHECKING:
-    from paxos.engine._node_engine import GroupEngine
+    from paxos.native.engine._node_engine import GroupEngine
 
 MS, SECOND = 10**6, 10**9
 UNKNOWN = 3  # the outcome of a proposal that may have been executed

@@ -8,7 +8,7 @@
 - A frame named a new cluster before the formation was durable.
 - An Accept left only after the leader's own write of that instance had begun. It should leave before.
 
-``paxos/protocol/_types.pxd`` defines the formats.
+``paxos/native/protocol/_types.pxd`` defines the formats.
 """
 
 from __future__ import annotations

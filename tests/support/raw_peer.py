@@ -7,7 +7,7 @@ import socket
 import struct
 
 from engines import PATIENCE, Engines
-from paxos.protocol._codec import checksum
+from paxos.native.protocol._codec import checksum
 
 HELLO, REFUSE, FORM, PIECE, ACCEPT, HEARTBEAT = 1, 2, 3, 6, 22, 24
 ANSWER = 456  # bytes of the HELLO with which a node answers a good HELLO

@@ -11,13 +11,13 @@ from unittest.mock import Mock
 from nodes import Journal, merged, table
 from paxos import Tuning
 from paxos.alarm import Alarms
-from paxos.checkpoints.policy import CheckpointPolicy
-from paxos.cluster.kinds import Kinds
 from paxos.config import Options
-from paxos.engine.engine_events import Chosen
-from paxos.engine.engine_status import Recovered
+from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.group import Group
+from paxos.native.engine.engine_events import Chosen
+from paxos.native.engine.engine_status import Recovered
 from paxos.node.assemble import assemble
+from paxos.node.cluster.kinds import Kinds
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from stub_engine import StubEngine

@@ -15,11 +15,11 @@ import hiredis
 import msgspec
 import pytest
 
-from paxos.client.link import Link, Target
-from paxos.client.remote import RemoteGroup
-from paxos.rpc.cluster_identity import ClusterIdentity, Identity
-from paxos.rpc.login import Login
-from paxos.rpc.replies import encode
+from paxos.remote.client.link import Link, Target
+from paxos.remote.client.remote import RemoteGroup
+from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity
+from paxos.remote.rpc.login import Login
+from paxos.remote.rpc.replies import encode
 
 START = 100.0
 DOWN = OSError(errno.ECONNREFUSED, "refused")
@@ -169,7 +169,9 @@ class Net(asyncio.BaseEventLoop):
 
 @pytest.fixture
 def net(monkeypatch: pytest.MonkeyPatch) -> Iterator[Net]:
-    monkeypatch.setattr("paxos.client.link.keep_alive", lambda socket, *times: setattr(socket, "keep_alive", times))
+    monkeypatch.setattr(
+        "paxos.remote.client.link.keep_alive", lambda socket, *times: setattr(socket, "keep_alive", times)
+    )
     made = Net()
     try:
         yield made

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from paxos.log._segments import LogStore
+from paxos.native.log._segments import LogStore
 
 DEADLINE = 60.0
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Self
 
-from paxos.engine._meter import Meter
-from paxos.engine.engine_status import EngineLink
+from paxos.native.engine._meter import Meter
+from paxos.native.engine.engine_status import EngineLink
 
 
 class StubEngine:

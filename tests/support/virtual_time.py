@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Callable
 from typing import Any, NoReturn
 
-from paxos.tasks.runner import Tasks
+from paxos.group.tasks.runner import Tasks
 
 SECOND = 1_000_000_000
 

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from paxos.errors import ConfigError
-from paxos.members.member_table import MAX_NAME, Table
-from paxos.system.group_names import checked_name
-from paxos.system.group_table import GroupTable
-from paxos.system.records import (
+from paxos.group.members.member_table import MAX_NAME, Table
+from paxos.group.system.group_names import checked_name
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.records import (
     BeginDrop,
     CreateGroup,
     DropGroup,
@@ -203,7 +203,7 @@ def test_each_user_leaves_groups_to_the_others_and_to_operators(monkeypatch: pyt
         return table.newest - before
 
     for name, value in {"MAX_GROUPS": 30, "USER_GROUPS": 16, "RESERVED": 4}.items():
-        monkeypatch.setattr(f"paxos.system.group_table.{name}", value)
+        monkeypatch.setattr(f"paxos.group.system.group_table.{name}", value)
     table = table_with("ledger")
     assert table.limits() == [("groups", 0, 30), ("user-groups", 0, 12)]
     assert fill("greedy") == 12

@@ -10,13 +10,13 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from paxos.group.system import keys
+from paxos.group.system._keystore import KeyStore
+from paxos.group.system.answers import Step, Verdict
+from paxos.group.system.callers import LEFT_OUT
+from paxos.group.system.keys import KeyTable
+from paxos.group.system.records import AbandonKey, KeyedCalls
 from paxos.machine._fingerprints import key_checksum
-from paxos.system import keys
-from paxos.system._keystore import KeyStore
-from paxos.system.answers import Step, Verdict
-from paxos.system.callers import LEFT_OUT
-from paxos.system.keys import KeyTable
-from paxos.system.records import AbandonKey, KeyedCalls
 
 SAME = bytes(16)
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.protocol._codec import checksum
-from paxos.system.machines import Machines
-from paxos.system.records import SYSTEM, KeyedCalls
-from paxos.system.skip_list import SkipList, ValueId
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import SYSTEM, KeyedCalls
+from paxos.group.system.skip_list import SkipList, ValueId
+from paxos.native.protocol._codec import checksum
 
 POISON = b"poison"
 

@@ -23,11 +23,11 @@ import paxos
 from disk_machines import Added, Notes, Table, ThreadNotes, ThreadTable
 from marks import proofs
 from nodes import DEADLINE, book
-from paxos.checkpoints import maker, retention
+from paxos.group.checkpoints import maker, retention
+from paxos.group.system import marks
+from paxos.group.system.folders import Folders
+from paxos.native.protocol._codec import checksum
 from paxos.offline import verify
-from paxos.protocol._codec import checksum
-from paxos.system import marks
-from paxos.system.folders import Folders
 from paxos.testing import SimCluster, cluster
 from process_cluster import wait_until
 from proof.wrongwriter import substitute
@@ -1208,7 +1208,7 @@ def test_a_failed_repair_names_the_file(monkeypatch: pytest.MonkeyPatch) -> None
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (paxos.DamagedState,)
         group = await sim.node(1).create_group("g", kind="damaged", timeout=WAIT)
-        monkeypatch.setattr("paxos.system.marks.MarkedMachines.empty_folders", refuse)
+        monkeypatch.setattr("paxos.group.system.marks.MarkedMachines.empty_folders", refuse)
         with pytest.raises(paxos.StateMachineFailed, match="data/set-aside"):
             await group.execute(b"a", timeout=WAIT)
 

@@ -9,10 +9,10 @@ from typing import Any, get_args
 import pytest
 
 import paxos
-from paxos.system import records as r
-from paxos.system.answers import MALFORMED
-from paxos.system.group_table import GroupTable
-from paxos.system.system_machine import SystemMachine
+from paxos.group.system import records as r
+from paxos.group.system.answers import MALFORMED
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.system_machine import SystemMachine
 
 MEMBER = 1, "01" * 16
 

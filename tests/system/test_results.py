@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from failing import Sum
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import SYSTEM, Check
+from paxos.group.system.results import OtherResults, Results
+from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.machine._checksums import Tally, checksum_of
-from paxos.system.machines import Machines
-from paxos.system.records import SYSTEM, Check
-from paxos.system.results import OtherResults, Results
-from paxos.system.skip_list import SkipList, ValueId
 
 DIFFERENT: list[object] = [
     None, True, False, 0, 1, -1, 1 << 70, -1 << 70, 10**5000, 1.0, 0.0, -0.0, float("nan"), Decimal(1), Decimal("1.0"), b"", b"1",

@@ -12,13 +12,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import paxos
-from paxos.checkpoints.checkpoint import CheckpointStore
-from paxos.checkpoints.snapshot import Cut, Writing, restore_machines
-from paxos.log._data_dir import DataDir
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines
+from paxos.group.system.answers import Answer, Verdict
+from paxos.group.system.records import SYSTEM, AbandonKey, Calls, KeyedCalls, KeyLimit
+from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import RESERVED, make_machines
-from paxos.system.answers import Answer, Verdict
-from paxos.system.records import SYSTEM, AbandonKey, Calls, KeyedCalls, KeyLimit
-from paxos.system.system_machine import SystemMachine
+from paxos.native.log._data_dir import DataDir
 
 FOREVER = 1 << 40
 Runs = list[tuple[int, list[bytes]]]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from paxos.engine._timeline import Timeline
+from paxos.group.system.records import Stamp
 from paxos.machine.context import Context
-from paxos.system.records import Stamp
+from paxos.native.engine._timeline import Timeline
 
 SECOND = 10**9
 

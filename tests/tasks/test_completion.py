@@ -7,7 +7,7 @@ from itertools import pairwise, product
 from typing import Any
 
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, Overloaded, PartialOutcome
-from paxos.tasks.completion import BatchRefused, cuts, in_batches
+from paxos.group.tasks.completion import BatchRefused, cuts, in_batches
 
 
 def test_each_batch_is_as_long_as_the_limits_allow() -> None:

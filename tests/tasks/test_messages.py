@@ -12,8 +12,8 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from paxos.tasks import messages
-from paxos.tasks.messages import (
+from paxos.group.tasks import messages
+from paxos.group.tasks.messages import (
     ALL,
     Answer,
     AskChain,
@@ -26,7 +26,7 @@ from paxos.tasks.messages import (
     decode,
     encode,
 )
-from paxos.tasks.peers import Peers
+from paxos.group.tasks.peers import Peers
 from sources import TOP
 from virtual_time import SECOND, VirtualTime
 

@@ -14,7 +14,7 @@ import uvloop
 
 import paxos
 from nodes import DEADLINE, book
-from paxos.tasks._pending import pending
+from paxos.group.tasks._pending import pending
 from paxos.testing import SimCluster
 
 Call = Coroutine[Any, Any, Any]

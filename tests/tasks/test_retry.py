@@ -8,7 +8,7 @@ import pytest
 
 from paxos import errors
 from paxos.errors import NotAvailable, OutcomeUnknown
-from paxos.tasks.retry import Retry
+from paxos.group.tasks.retry import Retry
 
 #: The error of an attempt, whether it is repeated, and whether it still holds if an earlier attempt may have been executed.
 TABLE = [

@@ -13,9 +13,9 @@ from concurrent.futures import Future as Outcome
 import pytest
 
 from paxos.errors import NodeClosed, NotAvailable, OutcomeUnknown
-from paxos.tasks.background import Shared, Threads
-from paxos.tasks.completion import FOREVER, NOBODY, ThreadFuture, complete, complete_raised
-from paxos.tasks.runner import Future, Signal, Tasks, run_call
+from paxos.group.tasks.background import Shared, Threads
+from paxos.group.tasks.completion import FOREVER, NOBODY, ThreadFuture, complete, complete_raised
+from paxos.group.tasks.runner import Future, Signal, Tasks, run_call
 from virtual_time import SECOND, VirtualTime, raise_it
 
 

@@ -17,8 +17,8 @@ from campaign.runner import Outcome, Plan, run, schedule_of, shrink
 from campaign.workload import Probe, Registers, Workload
 from marks import nightly, proofs
 from paxos import Leader
-from paxos.checkpoints.manifest import Manifest
 from paxos.errors import ConfigError, StorageError
+from paxos.group.checkpoints.manifest import Manifest
 from paxos.testing._sim import World
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Replica, Violation
 from paxos.testing.faults import ENDS, GROUPS, KINDS, Fault, Faults
@@ -279,7 +279,7 @@ def test_a_log_opens_after_a_crash_while_its_torn_end_was_erased() -> None:
     start. Simulated logs found this.
     """
     from paxos.errors import DamagedLog, StorageError
-    from paxos.log._segments import LogStore
+    from paxos.native.log._segments import LogStore
 
     torn_twice = 0
     for seed in range(40 if CHECKED else 400):
@@ -324,7 +324,7 @@ def test_a_spare_segment_whose_sync_failed_is_not_used() -> None:
     a power loss the segment was too short, which counted as damage. Simulated logs found this.
     """
     from paxos.errors import StorageError
-    from paxos.log._segments import LogStore
+    from paxos.native.log._segments import LogStore
 
     disk = MemoryDisk(3)
     log = LogStore(disk.folder(), 1, segment_size=65536)

@@ -15,8 +15,8 @@ import pytest
 
 import paxos
 from marks import proofs
-from paxos.children import environment
 from paxos.errors import ConfigError, StateMachineFailed
+from paxos.group.tasks.children import environment
 from paxos.testing import Nondeterministic, SimCluster, UnsupportedResult, check_determinism
 from paxos.testing.determinism import canonical
 

@@ -17,7 +17,7 @@ from msgspec import msgpack
 from typing_extensions import override
 
 import paxos
-from paxos.system.folders import Folders
+from paxos.group.system.folders import Folders
 from paxos.testing import Nondeterministic, SimCluster, SimulationFailed, check_determinism, simulate
 from sources import TOP
 from support.alarm_causes import causes

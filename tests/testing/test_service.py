@@ -66,7 +66,7 @@ def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: p
     outcome = run(plan, seed, schedule=[])
     assert outcome.violation is None
     assert outcome.operations["values copied out of a log"]
-    monkeypatch.setattr("paxos.checkpoints.unapplied.Unapplied.begin", lambda *arguments: None)
+    monkeypatch.setattr("paxos.group.checkpoints.unapplied.Unapplied.begin", lambda *arguments: None)
     assert "needs its oldest part" in str(run(plan, seed, schedule=[]).violation)
 
 

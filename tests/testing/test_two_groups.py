@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 from msgspec.structs import replace
 
-from paxos.members.member_table import LEAVING, Table
+from paxos.group.members.member_table import LEAVING, Table
 from proof.bare_nodes import Nodes
 
 PREPARE = 18

@@ -10,12 +10,19 @@ import types
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from paxos.codec.caching import cached
-from paxos.codec.classes import is_foreign, is_immutable, own_classes, written_defaults
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import is_foreign, is_immutable, own_classes, written_defaults
 
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
 #: The classes of these modules make equal objects on all nodes.
-_DETERMINISTIC: Final = ("builtins", "collections", "decimal", "fractions", "functools", "paxos.codec.ordered_set")
+_DETERMINISTIC: Final = (
+    "builtins",
+    "collections",
+    "decimal",
+    "fractions",
+    "functools",
+    "paxos.machine.codec.ordered_set",
+)
 
 
 class Uses(NamedTuple):

@@ -16,9 +16,9 @@ from collections.abc import Collection
 from types import ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
-from paxos.codec.caching import cached
-from paxos.codec.classes import is_immutable, type_name
-from paxos.codec.leaves import leaf_of
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import is_immutable, type_name
+from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.deploy.imported import original
 from paxos.machine.deploy.program import TABLES, Module, Program, Target, is_instrument, parts_of
 from paxos.machine.deploy.syntax import (

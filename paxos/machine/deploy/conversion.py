@@ -19,15 +19,15 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from paxos.codec._objects import attributes
-from paxos.codec.annotations import Place
-from paxos.codec.caching import cached
-from paxos.codec.class_codec import resets_of
-from paxos.codec.classes import describe, is_foreign, type_name
-from paxos.codec.errors import Malformed, Undeclared
-from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
-from paxos.codec.texts import path_to
-from paxos.hints import annotations_of, signature_of
+from paxos.machine.codec._objects import attributes
+from paxos.machine.codec.annotations import Place
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.class_codec import resets_of
+from paxos.machine.codec.classes import describe, is_foreign, type_name
+from paxos.machine.codec.errors import Malformed, Undeclared
+from paxos.machine.codec.hints import annotations_of, signature_of
+from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.machine.codec.texts import path_to
 from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.bytecode import is_own_function, named_by, uses_of
 from paxos.machine.deploy.old_state import OldReader, OldWriter, can_hold, fill

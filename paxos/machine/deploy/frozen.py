@@ -24,9 +24,9 @@ from typing import Final, cast
 
 import msgspec
 
-from paxos.codec.caching import cached
 from paxos.errors import ConfigError, error_text
-from paxos.hints import parsed
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.hints import parsed
 from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.borrowed import Borrowed, Borrower
 from paxos.machine.deploy.imported import FROZEN, defining_file, is_standard, original

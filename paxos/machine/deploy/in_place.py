@@ -14,11 +14,11 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any, Final
 
-from paxos.codec._objects import attributes
-from paxos.codec._owned import Owned, can_become
-from paxos.codec.class_codec import ClassCodec, resets_of, setter_of
-from paxos.codec.classes import FIELDS_SET, describe, type_name
-from paxos.codec.errors import Malformed, Unstorable
+from paxos.machine.codec._objects import attributes
+from paxos.machine.codec._owned import Owned, can_become
+from paxos.machine.codec.class_codec import ClassCodec, resets_of, setter_of
+from paxos.machine.codec.classes import FIELDS_SET, describe, type_name
+from paxos.machine.codec.errors import Malformed, Unstorable
 from paxos.machine.deploy.conversion import surprise
 from paxos.machine.deploy.old_state import OldReader, can_hold, fill
 from paxos.machine.deploy.old_tables import stays

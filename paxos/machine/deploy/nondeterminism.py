@@ -16,12 +16,12 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from paxos.codec.caching import cached
-from paxos.codec.classes import class_constants, describe, own_classes
-from paxos.codec.ordered_set import OrderedSet
 from paxos.errors import ConfigError
-from paxos.hints import annotated_names
 from paxos.logger import logger
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import class_constants, describe, own_classes
+from paxos.machine.codec.hints import annotated_names
+from paxos.machine.codec.ordered_set import OrderedSet
 from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.constants import Constants, Variable, is_settings_class
 from paxos.machine.deploy.flow import ALLOW, Flow, Storage, called

@@ -9,13 +9,13 @@ import operator
 from collections.abc import Callable, Hashable
 from typing import Any, cast
 
-from paxos.codec._objects import attributes
-from paxos.codec._values import Layout, set_attribute
-from paxos.codec.class_codec import ClassCodec, read_layout, resets_of, setter_of
-from paxos.codec.classes import FIELDS_SET, describe, is_foreign, type_name
-from paxos.codec.errors import Unstorable
-from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
-from paxos.codec.texts import exact
+from paxos.machine.codec._objects import attributes
+from paxos.machine.codec._values import Layout, set_attribute
+from paxos.machine.codec.class_codec import ClassCodec, read_layout, resets_of, setter_of
+from paxos.machine.codec.classes import FIELDS_SET, describe, is_foreign, type_name
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
 from paxos.machine.state import State, value_checksum
 

@@ -20,11 +20,11 @@ from pathlib import Path
 from types import CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from paxos.codec.caching import cached
-from paxos.codec.ordered_set import OrderedSet
 from paxos.errors import ConfigError, error_text
-from paxos.hints import parsed
 from paxos.kernel import process_start
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.hints import parsed
+from paxos.machine.codec.ordered_set import OrderedSet
 from paxos.machine.deploy.imported import (
     FROZEN,
     File,

@@ -13,12 +13,12 @@ from typing import Any, Final
 import msgspec
 import typing_extensions
 
-from paxos.codec.annotations import Annotations
-from paxos.codec.caching import cached
-from paxos.codec.class_codec import names_for
-from paxos.codec.classes import describe, is_foreign, type_name
-from paxos.codec.texts import exact
-from paxos.hints import annotated_names
+from paxos.machine.codec.annotations import Annotations
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.class_codec import names_for
+from paxos.machine.codec.classes import describe, is_foreign, type_name
+from paxos.machine.codec.hints import annotated_names
+from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.schema_changes import notes
 from paxos.machine.deploy.steps import Conversions
 from paxos.machine.inspection import of_library

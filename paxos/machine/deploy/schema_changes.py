@@ -16,14 +16,22 @@ from typing import Any, Final, TypeVar, get_args
 
 from typing_extensions import is_typeddict
 
-from paxos.codec.annotations import Place
-from paxos.codec.caching import cached
-from paxos.codec.classes import FIELDS_SET, TABLE, describe, is_foreign, is_immutable, type_name, written_defaults
-from paxos.codec.containers import CONTAINERS
-from paxos.codec.errors import Unstorable
-from paxos.codec.ordered_set import FrozenOrderedSet, OrderedSet
-from paxos.codec.texts import exact
-from paxos.hints import parsed
+from paxos.machine.codec.annotations import Place
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import (
+    FIELDS_SET,
+    TABLE,
+    describe,
+    is_foreign,
+    is_immutable,
+    type_name,
+    written_defaults,
+)
+from paxos.machine.codec.containers import CONTAINERS
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.hints import parsed
+from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.bytecode import is_deterministic, set_by_constructor
 from paxos.machine.state import State
 

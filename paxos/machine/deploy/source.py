@@ -19,10 +19,10 @@ from dataclasses import dataclass, field
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from paxos.codec.caching import cached
-from paxos.codec.classes import is_foreign, type_name
 from paxos.errors import ConfigError
-from paxos.hints import is_type
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import is_foreign, type_name
+from paxos.machine.codec.hints import is_type
 from paxos.machine.declarations import rules_of, subclasses
 from paxos.machine.deploy.imported import defining_file, files_at, is_standard
 from paxos.machine.deploy.program import Module, Program, Target, Trail, functions_in, parts_of

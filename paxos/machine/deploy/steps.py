@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from paxos.hints import signature_of
+from paxos.machine.codec.hints import signature_of
 
 #: Without a number, the method is the first conversion.
 CONVERT: Final = "upgrade_from"

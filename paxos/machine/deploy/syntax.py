@@ -11,8 +11,8 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, Literal, NamedTuple, TypeGuard, cast
 
-from paxos.codec.caching import cached
-from paxos.hints import parsed
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.hints import parsed
 
 FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)

@@ -8,7 +8,7 @@ from libc.string cimport memcpy
 from datetime import UTC, date, datetime, time, timedelta
 from uuid import UUID
 
-from paxos.codec.texts import brief
+from paxos.machine.codec.texts import brief
 
 cdef enum:
     STR, BYTES, INT, FLOAT, DATE, DATETIME, TIME, ID, MORE

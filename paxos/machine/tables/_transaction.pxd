@@ -1,6 +1,6 @@
 cimport cython
 from libc.stdint cimport uint64_t
-from paxos.codec._values cimport Codec
+from paxos.machine.codec._values cimport Codec
 
 # The stub _transaction.pyi explains the class.
 @cython.final

@@ -3,7 +3,7 @@ from typing import Any, Final, Self, TypeVar, final
 
 from typing_extensions import disjoint_base
 
-from paxos.codec.row_codec import RowCodec
+from paxos.machine.codec.row_codec import RowCodec
 from paxos.machine.tables._rows import Rows
 
 _T = TypeVar("_T")

@@ -10,7 +10,7 @@ from cpython.dict cimport PyDict_GetItemWithError
 from cpython.list cimport PyList_SetSlice
 from cpython.object cimport PyObject
 from libc.stdint cimport uint64_t
-from paxos.codec._values cimport Codec, is_scalar
+from paxos.machine.codec._values cimport Codec, is_scalar
 from paxos.machine._checksums cimport joined_checksum
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.machine.tables._keys cimport decode_key, encode_key
@@ -19,8 +19,8 @@ from paxos.machine.tables._rows cimport Rows
 import zlib
 from functools import partial
 
-from paxos.codec.errors import Unstorable
-from paxos.codec.texts import brief, path_to
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.texts import brief, path_to
 from paxos.machine.tables._keys import check_zones, encode_bound, has_datetimes
 
 cdef extern from "Python.h":

@@ -5,9 +5,9 @@ from __future__ import annotations
 import inspect
 import weakref
 
-from paxos.codec.caching import cached
-from paxos.codec.classes import describe, is_table, object_annotations
-from paxos.codec.row_codec import RowCodec
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import describe, is_table, object_annotations
+from paxos.machine.codec.row_codec import RowCodec
 from paxos.machine.declarations import rules_of
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import in_transaction

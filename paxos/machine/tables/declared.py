@@ -10,10 +10,18 @@ import typing
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
-from paxos.codec._shapes import Shape
-from paxos.codec.annotations import Annotations, Place
-from paxos.codec.classes import MISPLACED_TABLE, TABLE, describe, is_table, is_transient, is_value, object_annotations
-from paxos.hints import alias_value, annotated_names, choices_of, is_alias
+from paxos.machine.codec._shapes import Shape
+from paxos.machine.codec.annotations import Annotations, Place
+from paxos.machine.codec.classes import (
+    MISPLACED_TABLE,
+    TABLE,
+    describe,
+    is_table,
+    is_transient,
+    is_value,
+    object_annotations,
+)
+from paxos.machine.codec.hints import alias_value, annotated_names, choices_of, is_alias
 from paxos.machine.inspection import of_library
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables._keys import CODES, DOTS

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from paxos.codec.class_codec import ClassCodec
-from paxos.codec.row_codec import Form, RowCodec
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.row_codec import Form, RowCodec
 from paxos.machine.tables._keys import decode_key
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, Store, store_of

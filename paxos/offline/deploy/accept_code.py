@@ -6,11 +6,11 @@ import os
 
 from msgspec.structs import replace
 
-from paxos.checkpoints.checkpoint import CheckpointStore
 from paxos.errors import ConfigError, kind_title
-from paxos.log._files import Files
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.system.deploy.schemas import GUIDE, Accepted, Schemas, Stop
+from paxos.native.log._python_files import Files
 from paxos.offline.stopped_node import StoppedNode
-from paxos.system.deploy.schemas import GUIDE, Accepted, Schemas, Stop
 
 
 def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:

@@ -13,7 +13,7 @@ from typing import Final, cast
 import msgspec
 
 from paxos.errors import ConfigError
-from paxos.hints import is_type
+from paxos.machine.codec.hints import is_type
 from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.borrowed import Borrowed, definition_of
 from paxos.machine.deploy.constants import Constants, Variable, is_settings_class

@@ -11,9 +11,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from paxos.archive.archive_format import Archive
-from paxos.codec.classes import type_name
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
+from paxos.machine.codec.classes import type_name
 from paxos.machine.declarations import Rules
 from paxos.machine.deploy.conversion import check_conversion, needed_drops
 from paxos.machine.deploy.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
@@ -32,8 +31,9 @@ from paxos.machine.deploy.schema import (
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.state import State
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
-from paxos.offline.archive_catalog import Catalog, choose_cluster, is_archive
-from paxos.offline.backup_reader import group_in_backup
+from paxos.node.archive.archive_format import Archive
+from paxos.offline.backups.archive_catalog import Catalog, choose_cluster, is_archive
+from paxos.offline.backups.backup_reader import group_in_backup
 from paxos.offline.deploy.extract import Extract
 from paxos.offline.stopped_node import silent
 from paxos.status import GroupInfo

@@ -1,0 +1,277 @@
+"""Events, and the subscriptions that give them, for asyncio and for threads."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+from collections.abc import Callable
+from types import TracebackType
+from typing import Any, Final, Self
+
+from paxos.api.backend import GroupCalls
+from paxos.api.waiting import GRACE, STUCK, Waiter, blocking
+from paxos.errors import ConfigError, EventsLost, NodeClosed, NotAvailable, VersionRefused
+from paxos.group.events.cursors import cursor_text
+from paxos.group.events.feeds import Entry, Feed
+from paxos.group.tasks.completion import NOBODY, nanoseconds
+from paxos.group.tasks.runner import Future, run_call
+from paxos.logger import logger
+from paxos.machine.choice import machine_id
+from paxos.machine.events import LONGEST_TOPIC, event_value, topic_bytes, topic_text
+from paxos.machine.replicated import Replicated
+
+_UNREAD: Final = object()
+#: Seconds for which a subscriber bears a blocked node, at least. A node that works shows this once in a second.
+_LEAST_PATIENCE: Final = 2.0
+
+
+class Event:
+    """An event that a state machine has emitted; see :meth:`Replicated.emit`. All nodes give the same events."""
+
+    __slots__ = ("_class_of", "_entry", "_origin", "_value")
+
+    def __init__(self, entry: Entry, origin: str, class_of: Callable[[int], type]) -> None:
+        self._entry, self._origin, self._class_of = entry, origin, class_of
+        self._value = _UNREAD
+
+    @property
+    def topic(self) -> str:
+        """The topic that was given to ``emit``."""
+        return topic_text(self._entry[3])
+
+    @property
+    def value(self) -> Any:
+        """A copy of the object that was given to ``emit``. Each subscriber has its own copy.
+
+        :raises TypeError: this process has not imported the class of the state machine.
+        :raises VersionRefused: the code of this process does not fit the event.
+        """
+        if self._value is _UNREAD:
+            self._value = event_value(self._class_of(self._entry[2]), self._entry[4])
+        return self._value
+
+    @property
+    def cursor(self) -> str:
+        """The place after this event, for ``after`` of :meth:`Group.events`. It is ASCII text of at most 45 characters."""
+        return cursor_text(self._origin, self._entry[0])
+
+    def __repr__(self) -> str:
+        try:
+            value = repr(self.value)
+        except (TypeError, VersionRefused):
+            value = "<unknown>"
+        return f"Event(topic={self.topic!r}, value={value}, cursor={self.cursor!r})"
+
+
+async def _call_after(change: Future[None], call: Callable[[], object]) -> None:
+    await change
+    try:
+        call()
+    except Exception:
+        logger.exception("the function of when_ready() has raised an error")
+
+
+class _AnySubscription:
+    """The base of the subscriptions for asyncio and for threads. The arguments are those of :meth:`Group.events`."""
+
+    def __init__(
+        self,
+        calls: GroupCalls,
+        waiter: Waiter,
+        prefix: str,
+        after: str | None,
+        timeout: float,
+        machine: int | type[Replicated] | None,
+    ) -> None:
+        if not isinstance(prefix, str):
+            raise TypeError(f"events() takes the beginning of the topics as a str, not {prefix!r:.80}")
+        if len(topic_bytes(prefix)) > LONGEST_TOPIC:
+            raise ConfigError(
+                f"the prefix {prefix!r:.80} is longer than any topic: the limit is {LONGEST_TOPIC:,} bytes"
+            )
+        if nanoseconds(timeout) <= 0:
+            raise ConfigError(f"timeout={timeout!r} must be a number of seconds above 0")
+        if machine is not None and not (isinstance(machine, type) and issubclass(machine, Replicated)):
+            machine = machine_id(machine)
+        self._calls, self._waiter = calls, waiter
+        self._process = os.getpid()
+        self._last_cursor: str | None = None
+        self._feed = Feed(topic_bytes(prefix), machine, after, timeout)
+        waiter.check()
+        self._feed.attach(calls.subscribe)
+
+    def __del__(self) -> None:
+        with contextlib.suppress(AttributeError):  # the constructor has refused an argument
+            self._feed.close()
+
+    async def _change(self, seconds: float, *, for_start: bool = False) -> None:
+        """Waits at most ``seconds`` for an event, or for the start. May return earlier. Raises the error of the source."""
+        feed = self._feed
+        if self._process != os.getpid():
+            raise NodeClosed("this subscription belongs to the parent process. Subscribe again, after its cursor")
+        done = self._waiter.expect_within(seconds)
+        feed.waiters.append(done)  # first, so that no change is missed
+        try:
+            attached = feed.attached  # before the events, because the source adds these before it detaches the feed
+            if feed.entries or feed.closed or (for_start and feed.started):
+                return
+            if not attached:
+                if (error := feed.take_error()) is not None:
+                    raise error
+                feed.attach(self._calls.subscribe)
+            await done
+        finally:
+            if done in feed.waiters:  # otherwise the source has ended the wait
+                done.cancel()
+                with contextlib.suppress(ValueError):
+                    feed.waiters.remove(done)
+
+    async def _started(self) -> Self:
+        # The source ends a start in time, unless it runs on an applying thread that is blocked.
+        until = self._waiter.now() + (self._feed.timeout + GRACE if self._calls.in_process else math.inf)
+        while not (self._feed.started or self._feed.closed):
+            if (left := until - self._waiter.now()) <= 0 and self._feed.attached:
+                raise NotAvailable(STUCK)
+            await self._change(max(left, 0), for_start=True)
+        return self
+
+    def _watch_node(self) -> float:
+        """Returns the seconds after which a waiting caller must call this again. Raises NotAvailable."""
+        return math.inf
+
+    def _event(self, entry: Entry) -> Event:
+        feed = self._feed
+        if not entry[4]:
+            raise EventsLost(
+                f"an event of the topic {topic_text(entry[3])!r:.200} was refused, perhaps because it was too large or "
+                "its class was not declared. The state has changed nevertheless, so read it again. This subscription goes on "
+                f"after that event, at the cursor {cursor_text(feed.origin, entry[0])!r}"
+            )
+        machine = feed.machine
+        return Event(entry, feed.origin, (lambda _: machine) if isinstance(machine, type) else feed.class_of)
+
+    @property
+    def cursor(self) -> str | None:
+        """The place before the next event, for ``after`` of :meth:`Group.events`.
+
+        It also advances while only other topics get events. At a client it may then be a few seconds old. It is None only
+        until a subscription without ``after`` has begun.
+        """
+        return self._last_cursor if self._feed.closed else self._feed.cursor()
+
+    def when_ready(self, call: Callable[[], object]) -> None:
+        """Calls ``call`` once, as soon as ``get(0)`` may have an event or an error. So one thread can serve many subscriptions.
+
+        Call ``get(0)`` until it returns None, and then this method. ``call`` may run at once, or on a thread of the library. It
+        must not block. Its exceptions are logged.
+        """
+        feed = self._feed
+        change: Future[None] = Future()
+        run_call(_call_after(change, call), NOBODY)
+        feed.waiters.append(change)  # first, so that no change is missed
+        if not feed.attached or feed.entries or feed.closed:
+            feed.wake()
+
+    def close(self) -> None:
+        """Ends the subscription and its iterations. It also ends when nothing refers to it any more."""
+        feed = self._feed
+        if not feed.closed:
+            self._last_cursor = feed.cursor()
+            feed.close()
+            feed.wake()
+
+
+class Subscription(_AnySubscription):
+    """The events of some topics, for asyncio: ``async for event in subscription``. :meth:`Group.events` returns it.
+
+    ``async with`` waits until the subscription has begun, and closes it at the end. Use it in the event loop of its group.
+
+    A cancelled wait loses no event, so ``asyncio.timeout`` is safe. Neither does an error: the next wait tries again.
+    """
+
+    async def get(self, timeout: float | None = None) -> Event | None:
+        """Returns the next event. Returns None after ``timeout`` seconds without one, or if the subscription is closed.
+
+        For the errors, see :meth:`Group.events`.
+        """
+        feed = self._feed
+        left = math.inf if timeout is None else nanoseconds(timeout) / 1e9
+        until = self._waiter.now() + left
+        while not feed.closed:
+            if (entry := feed.take()) is not None:
+                return self._event(entry)
+            if left < 0:
+                break
+            await self._change(min(left, self._watch_node()))
+            if (left := until - self._waiter.now()) <= 0:
+                left = -1
+        return None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event:
+        feed = self._feed
+        while not feed.closed:
+            if feed.entries and (entry := feed.take()) is not None:
+                return self._event(entry)
+            await self._change(math.inf)
+        raise StopAsyncIteration
+
+    async def __aenter__(self) -> Self:
+        try:
+            return await self._started()
+        except BaseException:
+            self.close()
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    async def aclose(self) -> None:
+        """Is :meth:`close`, for ``contextlib.aclosing``."""
+        self.close()
+
+
+class SyncSubscription(_AnySubscription):
+    """The events of some topics, for threads: ``for event in subscription``. :meth:`SyncGroup.events` returns it.
+
+    ``with`` closes it at the end. Only one thread at a time may take events, but any thread may call :meth:`close`. An error
+    loses no event: the next wait tries again.
+    """
+
+    _checked: tuple[int | None, float] = -1, 0.0  # `checks` of the feed, and since when it has this value
+
+    get = blocking(Subscription.get)
+
+    def _watch_node(self) -> float:
+        # An applying thread that is blocked cannot tell its subscribers so.
+        if not self._calls.in_process:
+            return math.inf
+        feed, now = self._feed, self._waiter.now()
+        patience = max(feed.timeout, _LEAST_PATIENCE)
+        if (checks := feed.checks()) != self._checked[0] or not feed.attached:
+            self._checked = checks, now
+        elif now - self._checked[1] > patience + GRACE:
+            self._checked = checks, now
+            raise NotAvailable(STUCK)
+        return patience / 4
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Event:
+        if (event := self.get()) is None:
+            raise StopIteration
+        return event
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()

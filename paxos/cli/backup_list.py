@@ -1,0 +1,187 @@
+"""``paxos backup list``, and the parts of ``paxos inspect verify`` for archives and trial restores."""
+
+from __future__ import annotations
+
+import json
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import redirect_stdout, suppress
+from dataclasses import asdict
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+
+import click
+
+from paxos import ConfigError, PaxosError, UnknownGroup
+from paxos.cli.config_option import app_of, config_options, revision_of, setting, settings
+from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
+from paxos.cli.params import json_option
+from paxos.cli.target import PATIENCE, NotRunning, Operator, RequestFailed, Target, own_node
+from paxos.errors import group_title, listed
+from paxos.offline import ArchiveInfo, StoppedNode, StoredGroup, id_of, list_archive
+from paxos.offline.backups import restore
+from paxos.offline.backups.archive_catalog import choose_cluster, has_cluster
+from paxos.offline.moments import time_text
+from paxos.offline.rehearsal import Rehearsal, replayed
+
+#: Seconds in which a chosen value must reach the archive, and in which it shows in the archive lag of its nodes.
+ARRIVES_WITHIN, NOTICED_WITHIN = 10.0, 2.0
+
+
+@click.command("list", epilog="\b\nExamples:\n  paxos backup list -c node.toml\n  paxos backup list s3://backups/shop")
+@click.argument("archive", required=False)
+@config_options
+@json_option
+def list_(archive: str | None, as_json: bool) -> None:
+    """Show the clusters and groups in an ARCHIVE, and the moments that can be restored.
+
+    The times are those of the first and the last write. The command needs no running node, and changes nothing.
+    """
+    with refusing(), showing_progress() as progress:
+        found = list_archive(archive or setting("archive", "ARCHIVE"), progress=progress)
+    print_archive(found, as_json)
+
+
+def print_archive(clusters: Sequence[ArchiveInfo], as_json: bool) -> None:
+    if as_json:
+        click.echo(json.dumps({"clusters": [asdict(each) for each in clusters]}))
+        return
+    for cluster in clusters:
+        click.echo(f"cluster {cluster.cluster_id}, made {time_text(cluster.made)}" + " as a COPY" * cluster.copy)
+        for group in cluster.groups:
+            periods = [*map(str, group.periods)] + ["newer writes, which cannot be restored yet"] * (not group.current)
+            click.echo(
+                f"  {group_title(group.name)}{', dropped' * group.dropped}: " + "\n    after a GAP: ".join(periods)
+            )
+        for text in cluster.damage:
+            click.echo(f"  DAMAGED: {text}")
+
+
+def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: bool) -> None:
+    """Raises PaxosError if an object is damaged, or a newest state cannot be restored."""
+    with refusing(), showing_progress() as progress:
+        running, doubt = _compare_with_node(archive, cluster_id)
+        if trial:  # it needs one cluster, so ask for that before hours of reading
+            cluster_id = choose_cluster(archive, cluster_id or running)
+        found = list_archive(archive, cluster_id=cluster_id, verify=True, progress=progress)
+    print_archive(found, as_json)
+    if any(each.damage for each in found):
+        raise PaxosError("the archive is damaged. Make a single backup now: paxos backup create")
+    if not all(group.current for each in found for group in each.groups):
+        raise PaxosError("the archive cannot restore the newest state of each group. `paxos status` says why")
+    click.echo("all objects verify", err=True)
+    for each in found:
+        verdict = (
+            "the archive has all that the node knew as chosen"
+            if each.cluster_id == running and not doubt
+            else _age(each)
+        )
+        click.echo(f"cluster {each.cluster_id}: {verdict}", err=True)
+    if trial:  # also beside a cluster that is down, because its operator may soon need the restore
+        try_restore(archive, cluster_id)
+    if doubt:
+        raise PaxosError(doubt)
+
+
+def _age(cluster: ArchiveInfo) -> str:
+    newest = max((period.last_time for group in cluster.groups for period in group.periods), default=0)
+    age = timedelta(seconds=max(time.time_ns() - newest, 0) // 10**9)
+    return (f"the newest write is {age} old" if newest else "no writes") + ". Only its nodes know of later writes"
+
+
+def _compare_with_node(archive: str, cluster_id: str | None) -> tuple[str | None, str]:
+    """Returns the cluster of the node in the settings, and why the archive may lack its writes."""
+    running = None
+    try:
+        if not (settings().path or settings().options.get("serve")):
+            raise NotRunning("give -c FILE with the settings of one")
+        running = id_of((node := own_node()).run(Operator.signature))
+        if not running or cluster_id not in (None, running):
+            return None, ""
+        lacking = listed([*map(group_title, _lacking(archive, node, running))])
+    except (RequestFailed, ConfigError, click.UsageError) as error:
+        if running or not isinstance(error, NotRunning):
+            return running, f"the archive may lack writes, because the node cannot say what is chosen: {error}"
+        click.echo(f"the archive is not compared with a node: {str(error).partition('. ')[0]}", err=True)
+        return None, ""
+    doubt = (
+        f"after {ARRIVES_WITHIN:g} s, the archive is not known to have all writes of {lacking}. `paxos status` says why"
+    )
+    return running, doubt if lacking else ""
+
+
+def _lacking(archive: str, node: Target, cluster_id: str) -> list[str]:
+    """Returns the names of the groups whose chosen values do not reach the archive in time."""
+    chosen, begun = node.run(_chosen), time.monotonic()
+    while True:
+        is_last = time.monotonic() - begun >= ARRIVES_WITHIN
+        if has_cluster(archive, cluster_id):
+            unconfirmed = node.run(partial(_unconfirmed, begun))
+            (found,) = list_archive(archive, cluster_id=cluster_id)
+            ends = {each.id: each.periods[-1].last for each in found.groups if each.periods}
+            living = {0: ""} | {each.id: each.name for each in node.run(Operator.groups)}
+            lacking = [
+                name for id_, name in living.items() if ends.get(id_, 0) < chosen.get(id_, 0) or id_ in unconfirmed
+            ]
+            if is_last or not lacking:
+                return lacking
+        elif is_last:
+            raise PaxosError(
+                f"the archive has nothing of the running cluster {cluster_id}. If that cluster should use it, "
+                "`paxos status` says why. To check another cluster, give --cluster-id"
+            )
+        time.sleep(ARRIVES_WITHIN / 20)
+
+
+async def _chosen(client: Operator) -> dict[int, int]:
+    """Returns a chosen watermark for the id of each group. It is 1 for the groups of other nodes."""
+    await client.ask("CATCHUP")  # a node that is cut off may know as little as the archive
+    chosen = {0: (await client.status()).chosen}
+    for each in await client.groups():
+        chosen[each.id], group = 1, client.group(each.name)
+        if each.instance is not None:
+            with suppress(UnknownGroup):  # it has just been dropped
+                await group.wait_ready(PATIENCE)  # it may lack a majority, although the first group has one
+                chosen[each.id] = (await group.status()).chosen
+    return chosen
+
+
+async def _unconfirmed(begun: float, client: Operator) -> set[int]:
+    """Returns the groups of other nodes for which no voter says that it has seen its writes from before ``begun`` archived."""
+    if not (elsewhere := [each for each in await client.groups() if each.instance is None]):
+        return set()
+    waited = time.monotonic() - begun - NOTICED_WITHIN
+    lags = {
+        each["node_id"]: each["archive_lag"] for each in (await client.ask("OVERVIEW", every_group=False))["members"]
+    }
+    current = {node for node, lag in lags.items() if lag is not None and lag <= waited}
+    return {each.id for each in elsewhere if current.isdisjoint(each.voters)}
+
+
+def try_restore(place: str, cluster_id: str | None) -> None:
+    """Restores the newest state to a temporary folder, and builds each group with the code in the settings. No node starts."""
+    with (
+        exit_on_sigterm(),
+        redirect_stdout(sys.stderr),  # the user's code may print
+        showing_progress() as progress,
+        tempfile.TemporaryDirectory(prefix="paxos-trial-") as folder,
+    ):
+        code = partial(app_of, required=False)
+        made = restore(
+            place, to=Path(folder, "new"), nodes=[1], copy=True, cluster_id=cluster_id, code=code, progress=progress
+        )
+        with StoppedNode(made.directories[1]) as node:
+            first = StoredGroup(node, "", progress)
+            for name in [""] * (code("") is not None or "" in first.schemas.bound or not first.kinds) + [*first.kinds]:
+                source = StoredGroup(node, name, progress, first) if name else first
+                if (app := code(source.kind)) is None:
+                    raise ConfigError(f"the trial needs the code of {group_title(name)}: give -c FILE with its class")
+                try:
+                    with replayed(source, app, revision_of(None), None, Rehearsal(name)) as copy:
+                        copy.require_code()
+                except PaxosError as error:
+                    raise PaxosError(f"the trial restore of {group_title(name)} has failed: {error}") from error
+                click.echo(f"{group_title(name)}: the trial restore has succeeded", err=True)

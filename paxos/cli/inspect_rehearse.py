@@ -1,0 +1,219 @@
+"""``paxos inspect rehearse``: tries new code on the data of a node or of a backup."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import sys
+from collections import Counter
+from collections.abc import Generator, Iterator
+from contextlib import closing, redirect_stdout, suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from paxos import PaxosError, UnknownGroup
+from paxos.cli.app_option import app_option, revision_option
+from paxos.cli.config_option import app_of, given_again, revision_of, settings
+from paxos.cli.files import refusing, showing_progress
+from paxos.cli.inspect_sources import group_at, node_options
+from paxos.cli.output import printable
+from paxos.cli.params import json_option
+from paxos.errors import group_title, kind_title, listed
+from paxos.offline.backups.backup_reader import groups_in_backup
+from paxos.offline.rehearsal import Rehearsal, rehearse
+from paxos.offline.replay import GroupSource, StoredGroup, known_name, machines_of
+from paxos.offline.stopped_node import Progress
+
+_STATUS: Final = {"passed": 0, "failed": 1, "not compared": 3}
+
+
+def _named_groups(
+    first: GroupSource, places: dict[str, Any], names: list[str], progress: Progress
+) -> Generator[GroupSource]:
+    """Yields these groups, from the place of the first one."""
+    if places["backup"] is not None:
+        yield from groups_in_backup(places["backup"], set(names), progress)
+    elif isinstance(first, StoredGroup):
+        yield from (StoredGroup(first.node, name, progress, first) for name in names)
+    else:
+        for name in names:
+            with group_at(places, ["ALL", name], progress) as source:
+                yield source
+
+
+def _rehearse(
+    first: GroupSource, places: dict[str, Any], app: Any, revision: int, kind: str, names: tuple[str, ...]
+) -> list[Rehearsal]:
+    if not (kind or names):
+        return [rehearse(first, app or app_of("", here_first=True), revision)]
+    wanted = [known_name(first.kinds, name) for name in dict.fromkeys(names)]
+    wanted += [name for name, each in first.kinds.items() if kind and each == kind and name in first.held]
+    reports: list[Rehearsal] = []
+    # One bar for all groups, because there may be thousands.
+    with closing(
+        _named_groups(first, places, wanted, lambda _, at, of: first.progress("this group", at, of))
+    ) as sources:
+        for source in sources:
+            first.progress("groups", len(reports), len(wanted))
+            reports.append(rehearse(source, app or app_of(source.kind, here_first=True), revision))
+    if lacking := set(names) - {each.group for each in reports}:
+        raise UnknownGroup(f"the backup lacks {group_title(min(lacking))}. Use a backup of a node that holds it")
+    if not reports:
+        known = listed([repr(each) for each in sorted(set(first.kinds.values()))]) or "none"
+        raise UnknownGroup(f"there is no group of {kind_title(kind)} here. The kinds of the cluster: {known}")
+    return reports
+
+
+def _classes(app: Any, kinds: set[str]) -> Iterator[tuple[str, Path]]:
+    """Yields the rehearsed classes with their files, because the old and the new code have the same names."""
+    for kind in kinds:
+        with suppress(PaxosError):  # the report has this error
+            for each in map(type, machines_of(app or app_of(kind, here_first=True)).values()):
+                yield (
+                    each.__name__,
+                    Path(getattr(sys.modules.get(each.__module__), "__file__", None) or each.__module__),
+                )
+
+
+def _refuse_hidden_code(file: Path) -> None:
+    """Raises UsageError if ``file``, which has the code in force, hides other code beside the settings."""
+    if (folder := settings("state_machine").folder) and file.is_relative_to(Path.cwd()):
+        other = folder / file.relative_to(Path.cwd())
+        with suppress(OSError):
+            if other.read_bytes() != file.read_bytes():
+                raise click.UsageError(
+                    f"{file} has the commands that are in force, and {other} differs from it. To rehearse the second file, "
+                    f"run this command in {folder}. To rehearse the first one, add --app MODULE:CLASS"
+                )
+
+
+def _findings(reports: list[Rehearsal]) -> Iterator[str]:
+    problems: dict[str, list[Rehearsal]] = {}
+    for report in reports:
+        if report.problem is not None:
+            problems.setdefault(report.problem, []).append(report)
+    for problem, same in problems.items():
+        yield f"{listed([group_title(each.group) for each in same])}: {problem}"
+    if differing := [(each.group, each.difference) for each in reports if each.difference is not None]:
+        group, found = differing[0]
+        start = "a new object" if found.checkpoint is None else f"checkpoint {found.checkpoint}"
+        yield f"The replay of {group_title(group)} began with {start}."
+        if found.what == "results":
+            yield (
+                f"The instances {found.first} to {found.last} share one checksum, so the log cannot say which value differs. "
+                f"Replayed instances with values among them: {found.with_values:,}."
+            )
+        else:
+            yield "A sample of the state has differed. The cause may lie in earlier instances, or in the restore."
+        given = click.get_current_context().params | {"group": group}
+        words = given_again() + [
+            word for key in ("at", "path", "group") if given[key] for word in (f"--{key}", str(given[key]))
+        ]
+        yield f"`paxos inspect history {shlex.join(words)} --from {found.first} --to {found.last}` shows the commands."
+        yield "The cause may also be an installed library or a setting: see docs/how-to/repair.md."
+
+
+def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
+    replayed, compared = sum(each.replayed for each in reports), sum(each.compared for each in reports)
+    yield f"groups: {len(reports):,}; instances with values replayed: {replayed:,}"
+    samples = sum(each.samples for each in reports)
+    yield f"found equal: the results of {compared:,} instances, and {samples:,} samples of the state"
+    if lacking := [each for each in reports if each.problem is None and each.compared < each.replayed]:
+        counts = [f"{each.replayed - each.compared:,} in {group_title(each.group)}" for each in lacking]
+        yield f"instances not compared, because no checksum covers them: {listed(counts)}"
+    if idle := [group_title(each.group) for each in reports if each.problem is None and not each.replayed]:
+        yield f"no values to replay after the checkpoints of {listed(idle)}"
+    if revisions := {number for each in reports for number in each.other_revisions}:
+        yield f"the log has checksums of another revision: --results-revision {max(revisions)} compares them"
+    if any(each.lacks_code for each in reports):
+        yield "the code has no frozen copy of the version in force: stop all nodes in order first, or run `paxos freeze --from`"
+    if upgrades := [(each.upgrade, each.group) for each in reports if each.upgrade is not None]:
+        longest, group = max(upgrades, key=lambda each: each[0].seconds)
+        total = f", and {sum(each.seconds for each, _ in upgrades):.3f} s in all {len(upgrades):,} groups"
+        yield (
+            f"the conversion from version {longest.old} to {longest.new} takes {longest.seconds:.3f} s in "
+            f"{group_title(group)}{total if len(upgrades) > 1 else ''}"
+        )
+    elif all(each.problem is None for each in reports):
+        yield "no conversion: this code is in force"
+    if others:
+        kinds = [f"{count:,} of {kind_title(kind)}" if kind else group_title("") for kind, count in others.items()]
+        yield f"groups not rehearsed (see --kind and --group): {listed(kinds)}"
+
+
+@click.command(
+    "rehearse",
+    epilog="""\b
+Examples:
+  paxos inspect rehearse -c node.toml
+  paxos inspect rehearse --app shop:Shop --at 10.0.0.1:7201 --kind shop
+  paxos inspect rehearse --app shop:Shop --backup monday.paxos --group berlin --json | jq '.groups[].upgrade.seconds'
+""",
+)
+@app_option
+@click.option("--kind", default="", metavar="KIND", help="Rehearse all groups of this kind that the node holds.")
+@click.option("--group", "names", multiple=True, metavar="NAME", help="Rehearse this group. May be repeated.")
+@click.option("--backup", metavar="FILE", type=click.Path(dir_okay=False), help="A file of `paxos backup create`.")
+@revision_option
+@json_option
+@node_options
+def command(
+    app: Any, kind: str, names: tuple[str, ...], results_revision: int | None, as_json: bool, **places: Any
+) -> None:
+    """Try new code on the data of a running node, a stopped node or a backup. The command changes nothing.
+
+    It checks the code as a starting node does. It replays the log with the frozen copies, and compares the results with those of
+    the nodes. Then it converts the state, and measures the time. It also writes and restores checkpoints, in a temporary folder.
+    Without --kind and --group, it rehearses the main state machine. At a running node, the user needs the right +backup.
+    It looks for the code in the current folder first, and then beside the file of -c.
+
+    \b
+    Exit status:
+      0  passed: some results were compared, and nothing differs
+      1  failed: a node would refuse this code, or stop
+      2  the data or the code cannot be used
+      3  nothing has failed, but no result could be compared, as with each backup
+    """
+    if kind and names:
+        raise click.UsageError("give either --kind or --group")
+    words = ["LOG", "", "0", "0"] if kind or names else ["ALL", ""]
+    try:
+        # The user's code may print, and stdout belongs to the report.
+        with (
+            refusing(),
+            showing_progress() as progress,
+            redirect_stdout(sys.stderr),
+            group_at(places, words, progress) as first,
+        ):
+            reports = _rehearse(first, places, app, revision_of(results_revision), kind, names)
+            classes = sorted({*_classes(app, {first.kinds.get(each.group, "") for each in reports})})
+    except PaxosError as error:  # the errors of the code are in the reports
+        raise click.UsageError(str(error)) from error
+    if not app and not any(each.upgrade or each.problem for each in reports):
+        for _, file in classes:
+            _refuse_hidden_code(file)
+    code = [f"{name} in {file}" for name, file in classes]
+    done = {each.group for each in reports}
+    others = Counter(each for name, each in {"": "", **first.kinds}.items() if name not in done)
+    verdict = "passed" if any(each.compared for each in reports) else "not compared"
+    if any(each.problem is not None for each in reports):
+        verdict = "failed"
+    if as_json:
+        groups = [asdict(each) for each in reports]
+        click.echo(json.dumps({"verdict": verdict, "code": code, "groups": groups, "not_rehearsed": others}))
+    else:
+        last = (
+            "NOT COMPARED: nothing has failed, but no result could be compared"
+            if verdict == "not compared"
+            else verdict.upper()
+        )
+        if verdict == "failed" and others and not (kind or names or reports[0].replayed):
+            click.echo(
+                "Only the main state machine was rehearsed. If this class belongs to named groups, add --kind KIND."
+            )
+        for line in (*_findings(reports), *_summary(reports, others), *(f"code: {each}" for each in code), last):
+            click.echo(printable(line))
+    raise SystemExit(_STATUS[verdict])

@@ -1,0 +1,458 @@
+"""Applies the chosen instances of a group in order, and knows how far its state machines are."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+from collections.abc import Callable, MutableMapping, Sequence
+from functools import partial
+from types import MethodType
+from typing import ClassVar, Final, TypeVar
+
+from paxos.alarm import Alarms
+from paxos.errors import DamagedState
+from paxos.group.calls.proposals import SKIPPED, Proposals
+from paxos.group.calls.reads import GRACE
+from paxos.group.calls.withheld import ANY_NODE, Withheld
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.life_cycle.failures import FailureHandler
+from paxos.group.life_cycle.state import Change, GroupState
+from paxos.group.system.answers import Runs
+from paxos.group.system.failed_calls import OtherOutcome
+from paxos.group.system.machines import Machines
+from paxos.group.system.marks import MarkedMachines, apply_watched, watched
+from paxos.group.system.records import Check
+from paxos.machine.replicated import expect_replay
+from paxos.machine.statemachine import StateMachine, unwrapped
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine._receiver import Receiver
+from paxos.native.engine.engine_events import UNKNOWN, Event, Settled
+
+T = TypeVar("T")
+
+#: A mirror exists so that the node does not pause. So the node takes a sample for it only if this takes fewer ns.
+QUICK_SAMPLE: Final = 25_000_000
+
+LEFT_BEHIND: Final = (
+    "the node closes, but %s has not returned within %g s. It still runs in its thread: do not use this state "
+    "machine again"
+)
+
+
+class Applier(Receiver):
+    """Runs the state machines of one group on the applying thread. Use it on that thread only.
+
+    ``last`` has the last instance that each state machine had applied at its start. :mod:`paxos.group.applying.own_thread` has the
+    other kinds of appliers.
+    """
+
+    #: Whether the methods of the state machines run on other threads.
+    own_thread: ClassVar[bool] = False
+    #: Whether ``run_apart`` uses another thread.
+    restores_apart: ClassVar[bool] = False
+
+    # A node may have thousands of groups. With slots, the attributes share few cache lines.
+    __slots__ = (
+        "_alarms", "_claimed", "_engine", "_proof", "_proposals", "_rewinding", "_unanswered",
+        "failed_calls", "failures", "machines", "marked", "restores", "state", "suspended", "thread", "withheld",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        state: GroupState,
+        machines: Machines,
+        last: MutableMapping[int, int],
+        proposals: Proposals,
+        alarms: Alarms,
+    ) -> None:
+        typed = proposals.machines[proposals.machine].commands_of is not None
+        agreed = machines.agreed
+        marked = machines if isinstance(machines, MarkedMachines) else None
+        after_values = self._commit if marked is not None else agreed.plan_wake if agreed.has_timers else None
+        super().__init__(proposals, agreed.times, machines.results.tally, typed, after_values)
+        self._engine = engine
+        self.state = state
+        self.machines = machines
+        self._proposals = proposals
+        self._alarms = alarms
+        self.failures = FailureHandler(engine, state, machines, alarms)
+        self.failed_calls = machines.system.failed_calls
+        self.withheld = Withheld(proposals)
+        # The highest instance that a state machine claims to have applied before this process started.
+        self._claimed = max(last.values())
+        self.applied = min(last.values())
+        # None after the replay has passed all checksums; see `unproven`. Else: the instances that the log had at the start,
+        # those that the first leader has reported, and the time until which the group waits for the latter.
+        self._proof: tuple[int, float, int] | None = None
+        #: How often the state machines were restored from a checkpoint.
+        self.restores = 0
+        self._rewinding = False  # whether the engine may still deliver instances from before the order to go back
+        self._unanswered: dict[int, Settled] = {}  # the proposals of this node in the instances that were passed over
+        #: Whether the group applies nothing that the engine delivers; see :mod:`paxos.group.applying.recovery`.
+        self.suspended = False
+        #: The other thread on which a method of the state machines runs now, or None.
+        self.thread: threading.Thread | None = None
+        #: The same object as ``machines`` if a state machine has marks, else None.
+        self.marked = marked
+        if len(proposals.machines) == 1:
+            machine = proposals.machines[self.machine]
+            self.apply_batch = machine.apply_batch if marked is None else MethodType(apply_watched, machine)
+
+    # -- the thread of the state machines
+
+    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+        """Calls ``work``, which uses the state machines, and then ``done``. An error of ``work`` is raised here."""
+        done(work(), None)
+
+    def run_apart(
+        self,
+        work: Callable[[], T],
+        done: Callable[[T | None, BaseException | None], object],
+        progress: Callable[[], int] = int,
+    ) -> None:
+        """Like ``run``, for work that replaces the whole state. It does not hang as long as ``progress()`` changes."""
+        self.run(work, done)
+
+    def when_idle(self, call: Callable[[], object]) -> None:
+        """Runs ``call`` as soon as no method of the state machines runs. This kind of applier runs it now."""
+        call()
+
+    def before_next_instance(self, first: Callable[[], object], last: Callable[[], object]) -> None:
+        """Like ``when_idle``, but ``first`` comes before all calls of that method, and ``last`` comes after them."""
+        first()
+        last()
+
+    def admit(self, events: Sequence[Event]) -> Sequence[Event]:
+        """Takes new events. Returns the events that the group must handle now."""
+        return events
+
+    def keep(self, event: Event) -> None:
+        """Takes back an event that must wait for the end of a hang. ``admit`` returns it then."""
+        raise NotImplementedError("only a method on its own thread can hang while the group handles events")
+
+    # -- instances that are applied later
+
+    def suspend(self) -> None:
+        """Stops applying what the engine delivers, because the next instances may leave the log, or have left it."""
+        self.suspended, self.fast_path = True, False
+        self._engine.poke()
+
+    def pass_over(self, instance: int, settled: Settled) -> None:
+        """Remembers the callers of an instance that is applied later. The engine names them only in its first delivery."""
+        if settled:
+            self._unanswered[instance] = settled
+            waiting = self._proposals.waiting
+            if len(self._unanswered) > 2 * len(waiting):  # most time limits end during a long hang
+                entries = self._unanswered.items()
+                self._unanswered = {at: each for at, each in entries if any([seq in waiting for seq, *_ in each])}
+
+    def continue_from(self, instance: int) -> None:
+        """Ends a suspension. The engine delivers the values again from ``instance`` on."""
+        self.suspended, self._rewinding = False, True
+        self._engine.deliver_after(instance - 1)
+
+    # -- a state on disk
+
+    def go_to_marks(self, *, at_start: bool = False) -> None:
+        """Continues where the stored states are, after they were opened."""
+        last = self.machines.last.values()
+        self.applied, self.chained = min(last), False
+        self._claimed = max(last) if at_start else min(self._claimed, max(last))
+        self.machines.results.jump_to(self.applied + 1)
+
+    def load_system(self) -> None:
+        """Prepares the system state for a replay from marks. Raises SchemaPending."""
+        if self.machines.load_system():
+            self.restores += 1
+
+    def readable(self) -> int:
+        """Returns the number of instances that a read may count on. -1: it must wait."""
+        waits = self.failed_calls.doubt is not None or self.machines.agreed.typed.waits
+        return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
+
+    def _lacks_goal(self) -> bool:
+        return self.machines.damage is not None or self.machines.goal >= 0
+
+    def _note_progress(self) -> None:
+        if 0 <= self.machines.goal <= self.applied and self.machines.reach_goal():
+            self.restores += 1
+
+    def damaged(self, error: BaseException) -> bool:
+        """Takes an error of a state machine. Returns whether it says that the state is damaged, and a repair follows."""
+        if self.marked is None or not isinstance(error, DamagedState) or self.stopped:
+            return False
+        if self.marked.damage is None:
+            self.marked.note_damage(error)
+            self.state.change(Change.LOSE_STATE)
+            self.suspend()
+        return True
+
+    # -- the fast path
+
+    def open_fast_path(self) -> None:
+        """Lets the engine apply the next instances itself, if they need no work of the library; see Receiver."""
+        if (
+            self.apply_batch is not None
+            and self.state.serves
+            and self.machines.agreed.fast_path
+            and not self._rewinding
+        ):
+            if self.suspended or self._unanswered or (self.marked is not None and not self.marked.fast_path):
+                return
+            self.since = max(self.machines.last.values())
+            system = self.machines.system
+            self.calls = None if system.parts else system.callers  # on the general path, a batch lets old parts expire
+            agreed = system.agreed
+            if agreed.has_timers:
+                pass_time = agreed.pass_time
+                self.after_stamp = pass_time if self.marked is None else partial(watched, pass_time)
+            else:
+                self.after_stamp = agreed.keys.forget if agreed.keys else None  # only the general path adds keys
+            self.fast_path = not self.machines.skips.instances
+
+    def close_fast_path(self) -> None:
+        """Makes the next instances arrive as events."""
+        self.fast_path = False
+
+    def _commit(self, instance: int, chain: int, values: list[bytes], results: list[object]) -> None:
+        """Ends an instance of a state machine with marks on the fast path."""
+        assert self.marked is not None
+        if not self.marked.commit_applied(instance, chain, values, results):
+            self.fast_path = False
+
+    def raised(
+        self, instance: int, values: list[bytes], index: int | None, error: BaseException, settled: Settled
+    ) -> None:
+        if index is not None:
+            self.machines.blame(instance, index, values[index])
+        if self.marked is not None:
+            self.marked.note_begun(instance)
+        self.machines.results.note_failure(instance, self.machines.results.tally.total)
+        self.machines.complete_table(instance, ())  # an instance on the fast path has no records about the cluster
+        self._engine.poke()  # the fast path brings no event, but the group must do its due work after a failure
+        self._not_applied(instance, error, settled)
+
+    # -- the general path
+
+    def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
+        """Applies an instance, and answers the callers whose proposals it contains."""
+        if instance <= self.applied:
+            self._end_without_results(settled)
+            return
+        if self._rewinding and instance > self.applied + 1:
+            self.pass_over(instance, settled)  # the engine delivers this instance again
+            return
+        self.applying = True
+        try:
+            if instance != self.applied + 1:
+                raise RuntimeError(f"instance {instance} was delivered after instance {self.applied}")
+            apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
+            results = self.timed(apply, instance, runs)
+        except BaseException as error:
+            self._not_applied(instance, error, settled)
+            return
+        finally:
+            self.applying = False
+        self._applied(instance, chain, results, settled)
+
+    def _end_without_results(self, settled: Settled, code: int = UNKNOWN) -> None:
+        """Ends the proposals in an instance whose results this node never learns, such as one in a restored checkpoint."""
+        for seq, *_ in settled:
+            self._proposals.settle(seq, code)
+
+    def _applied(self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled) -> None:
+        self.applied = instance
+        self._rewinding = False
+        self.checksum, self.chained = chain, True
+        if self.marked is not None:
+            self._note_progress()
+        if self._unanswered:
+            settled = self._unanswered.pop(instance, settled)
+        if not settled:
+            return
+        # This instance contains a proposal of this process. So no state machine can have applied it before the process
+        # started.
+        self.check_claim(instance)
+        if instance in self.machines.skips.instances:
+            # A skipped value has no result, and `results` does not have the places that `settled` names (rule 34).
+            self._end_without_results(settled, SKIPPED)
+        elif self.failed_calls.doubt is not None and self._has_calls(instance):
+            self.withheld.add(instance, results, settled)
+        else:
+            self._proposals.answer_all(results, settled, self)
+
+    # -- calls that wait for a verdict (rule 64); see :mod:`paxos.group.checks.failed_call_vote`
+
+    @property
+    def sure(self) -> int:
+        """The number of instances whose outcomes may leave this node."""
+        return self.failed_calls.sure(self.applied + 1)
+
+    def _has_calls(self, instance: int) -> bool:
+        """Returns False if only records of the library wait for an instance. A repair may need their answers."""
+        return bool(self.withheld.takers_since(instance) & {ANY_NODE, self.state.node_id})
+
+    def withhold(
+        self, instance: int, takers: Sequence[int], results: Sequence[Sequence[object]], settled: Settled
+    ) -> None:
+        """Ends an instance on the fast path in which a call has failed."""
+        self.withheld.note_takers(instance, takers)
+        self.withheld.add(instance, results, settled)
+        self._engine.poke()
+
+    # -- failures
+
+    def apply_cluster_records(self, instance: int, runs: Runs, settled: Settled) -> None:
+        """Takes an instance while the group is stopped. The table of groups goes on, so that the other groups can change."""
+        state, system = self.state, self.machines.system
+        if state.table_at is None or state.differs or instance <= state.table_at:
+            return
+        is_next = instance == state.table_at + 1  # not if the log continues after a checkpoint that was not restored
+        state.set_table_at(None)
+        if is_next:
+            results = system.apply_cluster_records(instance, runs)
+            if not system.torn:
+                state.set_table_at(instance)
+                self._proposals.answer_all(results, self._unanswered.pop(instance, settled))
+
+    @property
+    def table_applied(self) -> int:
+        """The last instance whose records the table of groups has."""
+        return self.applied if self.state.table_at is None else self.state.table_at
+
+    def _not_applied(self, instance: int, error: BaseException, settled: Settled) -> None:
+        if self.damaged(error):
+            self.pass_over(instance, settled)
+        elif isinstance(error, OtherOutcome):
+            self.failures.overruled(self.applied, error)
+        else:
+            self.failures.apply_failed(instance, error)
+
+    def check_claim(self, instance: int) -> None:
+        """Stops applying if a state machine claims this instance, which was not chosen when this process started."""
+        if instance <= self._claimed:
+            self.fail_ahead(instance)
+
+    def check_watermark(self, chosen: int) -> None:
+        """Stops applying if the state machines have instances from ``chosen`` on, although none of those was chosen."""
+        if max(self.applied, self._claimed) >= chosen:
+            self.fail_ahead(chosen)
+
+    def fail_ahead(self, chosen: int) -> None:
+        """Stops applying, because the state machines have instances that were never chosen (rule 16)."""
+        self.failures.ahead(chosen, self.applied, self._claimed)
+
+    def fail(self, error: BaseException) -> None:
+        """Stops applying values, because the state machines cannot continue with the next instance."""
+        self.failures.fail(self.applied + 1, error)
+
+    def report_left_behind(self, seconds: float) -> None:
+        """Logs that the node closes although the applying thread has not ended within ``seconds``."""
+        what = f"apply() of instance {self.applied + 1}" if self.applying else "a call of a function of this program"
+        self._alarms.log(logging.ERROR, LEFT_BEHIND, what, seconds)
+
+    # -- the applied state, as checkpoints see it
+
+    @property
+    def by_id(self) -> dict[int, StateMachine]:
+        """The state machines, including those of the library."""
+        return self.machines.machines
+
+    @property
+    def chain(self) -> int | None:
+        """The chain checksum after the last applied instance. None: the checksum is not known."""
+        return self.checksum if self.chained else None
+
+    def unproven(self) -> bool:
+        """Returns whether checksums or a verdict may still prove the state wrong (rules 19, 64). Any thread may ask.
+
+        After a crash, the log may not say that its last record was chosen. A leader knows. But stale reads and checkpoints need
+        no other node, so they wait for a leader only for ``GRACE``.
+        """
+        if self.failed_calls.doubt is not None or (self.marked is not None and self._lacks_goal()):
+            return True
+        if self.machines.agreed.typed.waits:  # for its code to come into force
+            return True
+        if (proof := self._proof) is None:
+            return False
+        (own, heard, until), end = proof, self.applied + 1
+        if end < own or (end < heard and self._engine.now() < until and self.machines.results.unrecorded):
+            return True
+        self._proof = None
+        return False
+
+    def own_check(self) -> Check | None:
+        """Returns the checksums of the present state, for a mirror. None: this node computes none."""
+        results, end = self.machines.results, self.applied + 1
+        if results.revision is None:
+            return None
+        return self.machines.own_check(end, results.choose(self.checksum) if results.cost < QUICK_SAMPLE else [])
+
+    @property
+    def stopped(self) -> bool:
+        """Whether the group applies no more values."""
+        return self.state.stopped
+
+    @property
+    def hangs(self) -> bool:
+        """Whether a method of the state machines hangs on its own thread."""
+        return self.state.hangs
+
+    @property
+    def differs(self) -> bool:
+        """Whether the values or results of this node differ from those of other nodes (rule 19)."""
+        return self.state.differs
+
+    def last(self) -> dict[int, int]:
+        """Returns the last instance that each state machine has applied."""
+        return {id_: max(instance, self.applied) for id_, instance in self.machines.last.items()}
+
+    def begin_replay(self, chosen: int) -> None:
+        """Notes the number of instances that the log has at the start."""
+        for machine in self.by_id.values():
+            expect_replay(unwrapped(machine), chosen)
+        results = self.machines.results
+        if chosen and results.revision is not None:
+            orderly = results.tail_end == chosen
+            self._proof = chosen, chosen if orderly else math.inf, self._engine.now() + int(GRACE * 1e9)
+
+    def leader_found(self) -> None:
+        """Call this when a leader has taken over."""
+        if (proof := self._proof) is not None and proof[1] == math.inf:
+            self._proof = proof[0], max(self._engine.chosen(), self._engine.backlog()[0]), proof[2]
+
+    def started(self, chain: int) -> None:
+        """Takes the chain checksum after the last applied instance from the log. 0: the log does not know it."""
+        if chain:
+            self.checksum, self.chained = chain, True
+
+    def restored(self, manifest: Manifest) -> None:
+        """Call this after the state machines have restored a checkpoint."""
+        last = manifest.instance - 1
+        self.machines.last.update({id_: max(instance, last) for id_, instance in self.machines.last.items()})
+        self.fast_path = False
+        if min(self.machines.last.values()) == last:
+            self.applied, self.checksum, self.chained = last, manifest.chain, True
+        for instance in [instance for instance in self._unanswered if instance <= self.applied]:
+            self._end_without_results(self._unanswered.pop(instance))
+        self.withheld.discard()
+        self.machines.results.jump_to(self.applied + 1)
+        self.restores += 1
+        self.state.change(Change.RECOVER)
+        if self.state.cause.resumes_from is not None:
+            self._alarms.log(
+                logging.WARNING, "a checkpoint has replaced the failed state, so this node applies values again"
+            )
+            self._rewinding = True
+            self.machines.forget_failure()
+            self.state.change(Change.RESUME)
+            self._engine.deliver_after(self.applied)  # the failed group has dropped the later instances
+        self._engine.poke()  # reads may wait for these instances
+        try:
+            self.machines.check_chain(last, manifest.chain)
+        except DamagedState as error:
+            self.damaged(error)
+        else:
+            self._note_progress()

@@ -1,0 +1,336 @@
+"""Gets checkpoints from other nodes, and answers their requests. A group fetches a checkpoint in three cases:
+
+- No log has the instances that it needs. If no checkpoint has them either, see ``unapplied_transfer``. This also holds for a
+  failed group, which could otherwise not vote.
+- It cannot make one, and holds back the log of the other groups. For example, ``snapshot`` raises, or a method hangs.
+- It has failed, and a checkpoint brings it past that instance (rule 17). The other nodes may have skipped the value while this
+  node was down. Or the instance needs old rules that the code of this node no longer has. The node does not ask the others to
+  make a checkpoint for this. So if only a minority could apply a value, the operator usually has time to skip it.
+
+A group that differs from other nodes fetches nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from paxos.alarm import Alarms
+from paxos.errors import StorageError, UnknownVersion
+from paxos.group.applying.applier import Applier
+from paxos.group.applying.recovery import Recovery
+from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checkpoints.transfer import Fetch
+from paxos.group.checkpoints.unapplied_transfer import fetch_copy, send_copy
+from paxos.group.members.member_table import true_from
+from paxos.group.tasks.messages import AskCopy, AskOffer, Offer
+from paxos.group.tasks.peers import Peers
+from paxos.group.tasks.runner import Future, Signal, Task, Tasks
+from paxos.native.engine._node_engine import GroupEngine
+
+#: Seconds until the node tries again to fetch a checkpoint, if no other node had a useful one.
+FETCH_AGAIN: Final = 2.0
+#: A node that needs a checkpoint asks all other nodes repeatedly. The leader ignores the first requests, so that
+#: another node can make a new checkpoint. This is the number of ignored requests.
+LEADER_WAITS: Final = 2
+#: Seconds until the first search of a failed group. Each later pause is twice as long, up to ``LONGEST_PAUSE``.
+FIRST_PAUSE: Final = 0.5
+LONGEST_PAUSE: Final = 4.0
+
+
+class Fetcher:
+    """Fetches the checkpoints of one group, with ``rate`` bytes per second. Use it on the applying thread only.
+
+    The steps of ``group_tasks`` wait for the state machines. Those of ``tasks`` do not.
+    """
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        peers: Peers,
+        tasks: Tasks,
+        group_tasks: Tasks,
+        applier: Applier,
+        checkpoints: CheckpointManager,
+        recovery: Recovery,
+        rate: float,
+        alarms: Alarms,
+    ) -> None:
+        self._engine = engine
+        self._peers = peers
+        self._tasks, self._group_tasks = tasks, group_tasks
+        self._applier, self._skips = applier, applier.machines.skips
+        self._checkpoints, self._retention = checkpoints, checkpoints.retention
+        self._recovery = recovery
+        self._rate = rate
+        self._alarms = alarms
+        self._catching_up: Task | None = None  # fetches a checkpoint, or waits for the next attempt
+        self._in_vain = 0  # number of consecutive fetches that found no useful checkpoint
+        self._first_of_others = 0  # the logs of the other nodes begin here
+        self._changed = Signal()
+        self._searching: Task | None = None
+        peers.on(AskOffer, self._offer)
+        peers.on(AskCopy, self._send_copy)
+        checkpoints.when_unable(self._replace_making)
+
+    def close(self) -> None:
+        """Ends the fetch that is under way. Close the manager first, so that no other one begins."""
+        if self._catching_up is not None:
+            self._catching_up.cancel()
+
+    # -- the three cases
+
+    def catch_up(self) -> None:
+        """Fetches a checkpoint from another node, because this node needs instances that no log has any more."""
+        applier = self._applier
+        if self._may_fetch() and (not applier.stopped or (applier.hangs and not applier.differs)):
+            self._catching_up = self._tasks.start(self._fetch_while_needed())
+
+    def _may_fetch(self) -> bool:
+        return not self._checkpoints.closed and (self._catching_up is None or self._catching_up.done())
+
+    async def _fetch_while_needed(self) -> None:
+        def needed() -> int:
+            return self._engine.first_instance() if self._log_lacks_next_instance() else self._engine.chosen() + 1
+
+        # If the log only lacks newer instances, the engine reports that again. So the loop need not repeat for them.
+        while not await self._fetch(needed):
+            await self._tasks.sleep(FETCH_AGAIN)
+            if self._applier.stopped or not self._log_lacks_next_instance():
+                return
+
+    def _log_lacks_next_instance(self) -> bool:
+        """Returns whether the next instance that the state machines need is missing in the log of this node.
+
+        A suspended group gets this instance from its files.
+        """
+        return not self._applier.suspended and self._applier.applied + 1 < self._engine.first_instance()
+
+    def _replace_making(self, applies: bool) -> bool:
+        if self._may_fetch():
+            self._catching_up = self._tasks.start(self._fetch_instead_of_making(applies))
+        return not self._in_vain
+
+    async def _fetch_instead_of_making(self, applies: bool) -> None:
+        # Another node makes a checkpoint when it is asked. Under writes, it could never meet a demand that rises each time.
+        needed = self._applier.applied + 1 if applies else self._engine.chosen()
+        if (rescue := self._needed_for_rescue()) is not None and rescue > self._checkpoints.newest:
+            # This fetch takes the place of the search. Perhaps no node can make a later checkpoint.
+            needed = rescue
+        if self._checkpoints.running and (self._applier.hangs or self._checkpoints.pinned):
+            needed = max(needed, self._applier.applied + 2)  # a snapshot that hangs occupies the files of its instance
+        for _ in range(LEADER_WAITS + 2):
+            if self._checkpoints.newest >= needed or await self._fetch(lambda: needed):
+                break
+            await self._tasks.sleep(FETCH_AGAIN)
+
+    def rescue(self) -> None:
+        """Call this after the group has failed."""
+        if (self._searching is None or self._searching.done()) and not self._applier.differs:
+            self._searching = self._group_tasks.start(self._search())
+        self._changed.notify()
+
+    def fell_behind(self, first_instance: int) -> None:
+        """Call this if the engine reports that a log begins only at ``first_instance``."""
+        self._first_of_others = max(self._first_of_others, first_instance)
+        self._changed.notify()
+
+    def _is_behind(self) -> bool:
+        return self._engine.chosen() < self._first_of_others
+
+    async def _search(self) -> None:
+        state, pause = self._applier.state, FIRST_PAUSE
+        # The log and the checkpoints of a node that differs are needed to find out who is right (rule 19).
+        while state.stopped and not state.differs:
+            await self._changed.until(lambda: state.cause.resumes_from is not None or self._is_behind())
+            await self._group_tasks.sleep(pause)
+            pause = min(2 * pause, LONGEST_PAUSE)
+            if (needed := self._needed_for_rescue()) is not None and self._may_fetch():
+                await self._fetch_once(needed)
+
+    def _needed_for_rescue(self) -> int | None:
+        """Returns the lowest instance of a checkpoint that lets a failed group apply or vote again. None: there is none."""
+        state, behind = self._applier.state, self._is_behind()
+        if not state.stopped or state.differs or (state.cause.resumes_from is None and not behind):
+            return None
+        first = self._first_of_others if behind else self._engine.first_instance()
+        return self._skips.first_without_skipped(max(state.cause.resumes_from or 0, first))
+
+    async def _fetch_once(self, needed: int) -> None:
+        ended: Future[bool] = Future()
+        self._catching_up = self._tasks.start(self._fetch(lambda: needed, urgent=self._is_behind()), ended)
+        await ended
+
+    # -- a group that is being restored (rule 73)
+
+    def look_for(self, start: int) -> None:
+        """Fetches the seed, if another node has it by now."""
+        if self._may_fetch():
+            self._catching_up = self._tasks.start(self._fetch(lambda: start, urgent=False))
+
+    def take(self, seed: Manifest) -> None:
+        """Installs the seed that a tool has sent."""
+        self._install_if_new(seed)
+
+    # -- one fetch
+
+    async def _fetch(self, needed: Callable[[], int], urgent: bool = True) -> bool:
+        """Fetches and installs a checkpoint of instance ``needed()`` or later. Returns False if no node has a useful one.
+
+        If ``urgent``, another node may make one.
+        """
+        transfer = self._transfer(needed)
+        self._checkpoints.note_fetching(True)
+        try:
+            manifest = await transfer.run(sorted(self._engine.node.peers()), self._in_vain if urgent else None)
+            for source, offer in sorted(transfer.offers.items()) if manifest is None else ():
+                if await self._fetch_copies(source, offer):
+                    return True
+        finally:
+            self._checkpoints.note_fetching(False)
+        if self._applier.differs:
+            return True
+        manifest = self._unless_skipped(manifest)
+        if manifest is None and not urgent:
+            return False
+        if manifest is None:
+            self._in_vain += 1
+            return False
+        self._in_vain = 0
+        self._install(manifest)
+        return True
+
+    def _room(self) -> int:
+        return self._engine.node.log_room() - self._engine.node.log_used()
+
+    def _transfer(self, needed: Callable[[], int]) -> Fetch:
+        return Fetch(self._peers, self._tasks, self._checkpoints.store, needed, self._room, self._rate)
+
+    def _unless_skipped(self, manifest: Manifest | None) -> Manifest | None:
+        """Returns a fetched checkpoint, unless it may contain the effects of a skipped value (rule 34)."""
+        if manifest is not None and self._skips.contains_skipped(manifest.instance):
+            self._alarms.log(
+                logging.WARNING,
+                "refused a checkpoint with the effects of a skipped value (instance %d)",
+                manifest.instance,
+            )
+            self._retention.discard(manifest)
+            return None
+        return manifest
+
+    async def _fetch_copies(self, source: int, offer: Offer) -> bool:
+        """Fetches values that another node has copied out of its log, if this node lacks them. Returns whether it did."""
+        engine, applier, unapplied = self._engine, self._applier, self._checkpoints.unapplied
+
+        def covered() -> int:
+            return unapplied.end(
+                self._checkpoints.newest
+            )  # the own log does not count, because the installation replaces it
+
+        if applier.differs or not (
+            offer.copied > engine.chosen() or covered() < engine.first_instance() <= offer.copied
+        ):
+            return False
+        if covered() < offer.instance:
+            manifest = self._unless_skipped(await self._transfer(lambda: offer.instance).run([source], None))
+            if manifest is None or applier.differs:
+                return False
+            applier.suspend()  # so the checkpoint counts at once, however long its restore takes
+            self._install(manifest)
+        try:
+            while (first := covered()) < offer.copied:
+                await fetch_copy(self._peers, self._tasks, unapplied, source, first, self._room, self._rate)
+            if self._checkpoints.newest >= offer.copied:
+                return True
+            chain = await self._tasks.submit(unapplied.chain_reader(offer.copied - 1))
+            if applier.differs or covered() < offer.copied:
+                return False
+            engine.install(offer.copied, chain, offer.table)
+        except (OSError, StorageError) as error:
+            self._alarms.log(
+                logging.WARNING,
+                "the values that node %d has copied out of its log cannot be fetched: %s",
+                source,
+                error,
+            )
+            return False
+        applier.suspend()
+        self._alarms.log(
+            logging.WARNING,
+            "fetched the values below instance %d, which no checkpoint has, from node %d",
+            offer.copied,
+            source,
+        )
+        return True
+
+    def _install(self, manifest: Manifest) -> None:
+        """Restores the state machines from a fetched checkpoint, and lets the log continue after it."""
+        signature = self._engine.node.signature()
+        if manifest.signature.hex() != signature:
+            self._alarms.sound(
+                "other-cluster", "refused a fetched checkpoint of another cluster (instance %d)",
+                manifest.instance, instance=manifest.instance,
+            )  # fmt: skip
+            self._retention.discard(manifest)
+            return
+        applier, resumes_from = self._applier, self._applier.state.cause.resumes_from
+        resumes = resumes_from is not None and manifest.instance >= resumes_from
+        if self._checkpoints.pinned and not applier.stopped:
+            applier.suspend()  # the function may hang, and the log must go on meanwhile
+        if applier.suspended or (
+            applier.stopped and not resumes
+        ):  # the replay or the next start restores the checkpoint
+            self._checkpoints.failures.clear()
+            self._continue_after(manifest, None)
+        elif applier.applying:
+            applier.when_idle(partial(self._install_if_new, manifest))
+        elif not self._checkpoints.release(partial(self._install_if_new, manifest)):
+            return
+        elif self._recovery.older(manifest):
+            self._recovery.restore(manifest, partial(self._continue_after, manifest))
+        else:
+            self._continue_after(manifest, None)
+
+    def _install_if_new(self, manifest: Manifest) -> None:
+        if manifest.instance > self._checkpoints.newest and not (
+            self._checkpoints.closed or self._applier.differs or self._skips.contains_skipped(manifest.instance)
+        ):
+            self._install(manifest)
+
+    def _continue_after(self, manifest: Manifest, error: BaseException | None) -> None:
+        """Lets the log continue after a fetched checkpoint, unless its restore has ended with ``error``."""
+        if isinstance(error, UnknownVersion) and manifest.instance != self._checkpoints.newest:
+            self._retention.discard(manifest)  # otherwise the node could not start again with the same code
+        if error is not None or (self._applier.suspended and manifest.instance < self._checkpoints.newest):
+            return
+        self._checkpoints.adopt(manifest)
+
+    # -- requests of other nodes
+
+    def _offer(self, node: int, question: AskOffer) -> None:
+        leader = self._engine.leader_id() == self._engine.node.node_id
+        others = leader and any(up for peer, up in self._engine.node.peers().items() if peer != node)
+        if (
+            self._retention.server.newest < question.needed <= self._applier.applied + 1
+            and question.number > (LEADER_WAITS if others else 0)
+            and self._checkpoints.able
+            and self._checkpoints.may_make()
+        ):
+            # Perhaps no node has a useful checkpoint. In an idle cluster no checkpoint becomes due, so the asking node
+            # would wait forever. So this node makes a checkpoint now.
+            self._checkpoints.make(lambda manifest, error: None)
+        newest, chosen = self._retention.server.newest, self._engine.chosen()
+        copied = min(self._checkpoints.unapplied.end(newest), chosen)
+        table = self._engine.membership() if copied > newest and not self._applier.differs else b""
+        # The other node votes only when it has all instances up to these members. So this node must be able to send them.
+        if table and true_from(table) <= chosen:
+            self._peers.send(node, Offer(question, leader, newest, copied, table))
+        else:
+            self._peers.send(node, Offer(question, leader, newest))
+
+    def _send_copy(self, node: int, question: AskCopy) -> None:
+        if not self._applier.differs:
+            send_copy(self._peers, self._tasks.background, self._checkpoints.unapplied, node, question)

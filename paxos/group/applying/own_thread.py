@@ -1,0 +1,366 @@
+"""Runs the state machines of a group on other threads than the rest of the node; see :attr:`StateMachine.own_thread`.
+
+Only ``apply_batch``, and the methods that write or restore a snapshot, run there. While such a method runs, the events and
+callbacks of its group wait until it has returned. So no other code of the group uses its state machines, keys and
+results at the same time. The other groups go on.
+
+Time limits hold meanwhile. Only the applier notices that its state machine is slow. So the applier tells the engine when to
+pause the delivery of values.
+
+After ``stuck_limit``, the method *hangs*. The group then does the work of a failed group until the method returns: it leads
+only as a last resort, follows changes of the members, and frees the log. See :mod:`paxos.group.applying.recovery` for the way back.
+A restore hangs only after ``stuck_limit`` without progress.
+
+A state on disk may take minutes to restore. So its restores run on these threads also without ``own_thread``.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, MutableMapping, Sequence
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from queue import SimpleQueue
+from typing import Any, Final, TypeVar
+
+from paxos.alarm import Alarms
+from paxos.errors import group_title
+from paxos.group.applying.applier import Applier
+from paxos.group.calls.proposals import Proposals
+from paxos.group.life_cycle.state import GroupState
+from paxos.group.system.answers import Runs
+from paxos.group.system.machines import Machines
+from paxos.group.tasks.background import Background, Guard, Workers
+from paxos.logger import logger
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine.engine_events import Chosen, ChunkFailed, Event, Settled
+
+T = TypeVar("T")
+
+#: The largest number of state machines that run at the same time. The methods of further ones wait for a thread.
+MOST: Final = 32
+#: A method that has run for this many seconds does not count for ``MOST``, because it may never return.
+LONG: Final = 0.1
+#: A group that has not applied this number of bytes gets no more values from the engine.
+DEFERRED_BYTES: Final = 16 << 20
+#: Each event counts as this many bytes, in addition to its values.
+EVENT_BYTES: Final = 4096
+#: After a restore, the applying thread handles this number of waiting events before it does other work.
+AFTER_RESTORE = 256
+#: Within ``stuck_limit``, the progress of a restore is measured at most this many times.
+LOOKS: Final = 10
+
+
+class WorkerThreads:
+    """The threads of one node that run methods of state machines. ``background`` leads back to the applying thread.
+
+    A method may hang for ever. So these threads do not keep the process alive, and a slow method keeps no other one waiting.
+    A group runs one method and one copy of its state at a time, so there are at most two threads for each group.
+    """
+
+    def __init__(self, background: Background) -> None:
+        self._background = background
+        self._work: SimpleQueue[tuple[Callable[[], Any], Callable[[Any, BaseException | None], object]] | None]
+        self._work = SimpleQueue()
+        self._lock = threading.Lock()  # protects the fields below
+        self._threads: set[threading.Thread] = set()
+        self._busy = 0  # how many calls run, or wait for a thread
+        self._begun: dict[threading.Thread, float] = {}  # the time at which each running method began
+        self._timer = False  # whether a timer checks the waiting calls
+
+    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+        """Runs ``work`` on a thread. Then runs ``done(result, None)`` or ``done(None, error)`` on the applying thread.
+
+        If the system refuses a new thread, ``work`` waits for another one. If there is none, ``done`` gets the error.
+        """
+        with self._lock:
+            self._busy += 1
+            if (error := self._add_threads(MOST)) is not None and not self._threads:
+                self._busy -= 1
+                self._background.soon(partial(done, None, error))
+                return
+        self._work.put((work, done))
+
+    def _add_threads(self, most: int) -> Exception | None:
+        """Starts threads for the waiting calls, up to ``most`` in all. Returns the error if the system refuses one."""
+        try:
+            while len(self._threads) < min(self._busy, most):
+                thread = threading.Thread(
+                    target=copy_context().run, args=(self._run,), name="paxos-state-machine", daemon=True
+                )
+                thread.start()
+                self._threads.add(thread)
+        except Exception as error:
+            return error
+        finally:
+            if 0 < len(self._threads) < self._busy and not self._timer:
+                self._timer = True
+                self._background.later(LONG, self._replace_slow_threads)
+        return None
+
+    def _replace_slow_threads(self) -> None:
+        with self._lock:
+            self._timer, now = False, time.monotonic()
+            if self._threads:  # otherwise the node has closed
+                self._add_threads(MOST + sum([now - begun >= LONG for begun in self._begun.values()]))
+
+    def _run(self) -> None:
+        thread = threading.current_thread()
+        while (task := self._work.get()) is not None:
+            work, done = task
+            result: object = None
+            error: BaseException | None = None
+            with self._lock:
+                self._begun[thread] = time.monotonic()
+            try:
+                result = work()
+            except BaseException as caught:
+                error = caught
+            with self._lock:
+                self._busy -= 1
+                del self._begun[thread]
+                if surplus := len(self._threads) > self._busy + MOST:
+                    self._threads.discard(thread)
+            self._background.soon(partial(done, result, error))
+            del task, work, done, result, error  # an idle thread must not keep a group alive
+            if surplus:
+                return
+
+    def close(self, seconds: float) -> None:
+        """Ends the threads. Waits up to ``seconds`` for the methods that are running."""
+        until = time.monotonic() + min(seconds, threading.TIMEOUT_MAX)
+        with self._lock:
+            threads, self._threads = self._threads, set()
+        for _ in threads:
+            self._work.put(None)
+        for thread in threads:
+            thread.join(max(until - time.monotonic(), 0))
+
+    def run_all(self, calls: Sequence[Callable[[], object]], seconds: float) -> None:
+        """Runs calls at the same time, also after ``close``. Waits up to ``seconds`` for them, and begins none later."""
+        until, waiting, threads = time.monotonic() + min(seconds, threading.TIMEOUT_MAX), deque(calls), []
+
+        def work() -> None:
+            while time.monotonic() < until:
+                with self._lock:
+                    if not waiting:
+                        return
+                    call = waiting.popleft()
+                call()
+
+        with suppress(RuntimeError):  # the system may refuse a thread, and Python does so at its exit
+            for _ in calls[:MOST]:
+                thread = threading.Thread(target=copy_context().run, args=(work,), name="paxos-close", daemon=True)
+                thread.start()
+                threads.append(thread)
+        if not threads:
+            work()
+        for thread in threads:
+            thread.join(max(until - time.monotonic(), 0))
+
+
+class ThreadApplier(Applier):
+    """An applier whose state machines run on ``workers``. After ``stuck_limit`` seconds in one method, another node should
+    lead the group. For the other parameters, see :class:`Applier`."""
+
+    own_thread = restores_apart = True
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        state: GroupState,
+        machines: Machines,
+        last: MutableMapping[int, int],
+        proposals: Proposals,
+        alarms: Alarms,
+        workers: Workers,
+        guard: Guard,
+        stuck_limit: float,
+    ) -> None:
+        super().__init__(engine, state, machines, last, proposals, alarms)
+        if self.own_thread:
+            self.apply_batch = None  # the fast path would use the applying thread
+        self._workers = workers
+        self._guard = guard
+        self._stuck_ns = int(stuck_limit * 1e9)
+        self._begun = 0  # time when the present method began, or last made progress
+        self._progress: Callable[[], int] | None = None  # that of the present method; None: no method runs
+        self._seen = self._looked = 0  # its last result, and the time of that call
+        self._deferred: list[Event] = []  # events that have arrived during the present method
+        self._deferred_bytes = 0
+        self._paused = False  # whether the engine keeps the chosen values back
+        self._calls: deque[Callable[[], object]] = deque()  # callbacks that wait for the end of the present method
+        self._first: Callable[[], object] | None = None  # comes before these callbacks
+        self._continue: Callable[[], object] | None = None  # comes after these callbacks
+
+    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+        """Calls ``work``, which uses the state machines, on a worker. Then calls ``done`` on the applying thread.
+
+        Until then the group does nothing else.
+        """
+        self.run_apart(work, done)
+
+    def run_apart(
+        self,
+        work: Callable[[], T],
+        done: Callable[[T | None, BaseException | None], object],
+        progress: Callable[[], int] = int,
+    ) -> None:
+        self.applying, self.fast_path = True, False
+        self._progress = progress
+        self._begun = self._engine.now()
+
+        def call() -> T:
+            self.thread = threading.current_thread()
+            try:
+                with self.machines.held():
+                    return work()
+            finally:
+                self.thread = None
+
+        def returned(result: T | None, error: BaseException | None) -> None:
+            self.applying, self._progress = False, None
+            if self.state.closed:
+                # The checksum may have the results of an instance that `applied` will never count. No replay would match it.
+                self.machines.results.void()
+                return
+            try:
+                done(result, error)
+            finally:
+                self._catch_up()
+
+        self._workers.run(call, returned)
+
+    def when_idle(self, call: Callable[[], object]) -> None:
+        if self._progress is None:
+            call()
+        elif call not in self._calls:
+            self._calls.append(call)
+
+    def before_next_instance(self, first: Callable[[], object], last: Callable[[], object]) -> None:
+        self._first, self._continue = first, last
+
+    def _catch_up(self) -> None:
+        """Does everything that had to wait for a method of a state machine."""
+        if self.state.hangs:
+            self.state.set_hanging(False)
+        # The node must notice the applied instance before its callers do. A waiting callback may begin a long snapshot.
+        if self._first is not None and not self.applying:
+            call, self._first = self._first, None
+            call()
+        # The next values come last. Otherwise reads and checkpoints would wait as long as there are new values.
+        while self._calls and not self.applying:
+            self._guard(self._calls.popleft())
+        if self._continue is not None and not self.applying:
+            call, self._continue = self._continue, None
+            call()
+        if not self.applying and not self.state.closed:
+            self._end_pause()
+            if self.suspended:
+                self._engine.poke()
+
+    def _end_pause(self) -> None:
+        if self._paused:
+            self._paused = False
+            applies = not (self.stopped or self.suspended)  # otherwise the log may lack the next instance
+            self._engine.deliver_after(
+                self.applied if applies else max(self.applied, self._engine.first_instance() - 1)
+            )
+
+    def keep(self, event: Event) -> None:
+        self._deferred.append(event)
+
+    def admit(self, events: Sequence[Event]) -> Sequence[Event]:
+        if self.state.hangs:
+            return events
+        if not self.applying or self._begins_to_hang():
+            deferred, self._deferred, self._deferred_bytes = self._deferred, [], 0
+            return [*deferred, *events] if deferred else events
+        for event in events:
+            if type(event) is ChunkFailed:
+                self._proposals.settle(event.number, event.code)  # a time limit has passed
+                continue
+            self._deferred.append(event)
+            self._deferred_bytes += EVENT_BYTES
+            if type(event) is Chosen:
+                self._deferred_bytes += sum([len(value) for _, values in event.runs for value in values])
+        if self._deferred_bytes > DEFERRED_BYTES and not self._paused:
+            self._paused = True
+            self._engine.pause_delivery()
+        return ()
+
+    def _begins_to_hang(self) -> bool:
+        now = self._engine.now()
+        if self._progress is not None and now - max(self._begun, self._looked) >= self._stuck_ns // LOOKS:
+            seen, self._seen, self._looked = self._seen, self._progress(), now
+            if self._seen not in (0, seen):
+                self._begun = now
+        if (waited := self._engine.now() - self._begun) <= self._stuck_ns:
+            return False
+        self._alarms.sound(
+            "stuck",
+            "a method of the state machine has not returned for %.1f s (stuck_limit): this node gives up the "
+            "leadership of the group until it returns, unless no other node can lead. Other groups go on", waited / 1e9,
+        )  # fmt: skip
+        self.state.set_hanging(True)
+        self.suspend()
+        self._end_pause()  # the group must see a tombstone, and the engine deletes only delivered values
+        return True
+
+    def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
+        if instance != self.applied + 1:  # there is nothing to apply
+            super().apply(instance, chain, runs, settled)
+            return
+
+        def done(results: list[Sequence[object]] | None, error: BaseException | None) -> None:
+            if self.state.error is not None:
+                return  # the group has stopped in the meantime, and has ended all calls
+            if results is not None:
+                self._applied(instance, chain, results, settled)
+                return
+            assert error is not None
+            self._not_applied(instance, error, settled)
+
+        apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
+        self.run(partial(self.timed, apply, instance, runs, apart=True), done)
+
+    def report_left_behind(self, seconds: float) -> None:
+        if self.thread is None:  # only the applying thread hangs
+            super().report_left_behind(seconds)
+            return
+        logger.error(
+            "the node closes, but a method of %s has not returned within %g s. It still runs in its thread: do "
+            "not use this state machine again", group_title(self.state.name), seconds,
+        )  # fmt: skip
+
+
+class StoringApplier(ThreadApplier):
+    """The applier of a state on disk without ``own_thread``. Only its restores leave the applying thread."""
+
+    own_thread = False
+    run = Applier.run
+    apply = Applier.apply
+    _behind = False  # whether `admit` gives the waiting events in pieces
+
+    def admit(self, events: Sequence[Event]) -> Sequence[Event]:
+        """Hours of values may have arrived during a restore. Applied at once, they would block the node."""
+        if self._behind and not (self._deferred or self.applying):
+            self._behind = False
+            self._end_pause()
+        most, admitted = len(events) + AFTER_RESTORE, super().admit(events)
+        if len(admitted) > most and not (self.applying or self.suspended):
+            admitted, self._deferred, self._behind = admitted[:most], [*admitted[most:]], True
+        if self._behind and not self.applying:
+            self._engine.poke()
+        return admitted
+
+    def open_fast_path(self) -> None:
+        if not self._behind:
+            super().open_fast_path()
+
+    def _end_pause(self) -> None:
+        if not self._behind or self.state.hangs:
+            super()._end_pause()

@@ -1,0 +1,336 @@
+"""Brings the state machines of a group to the instance from which the log of the node continues.
+
+At the start, they restore a checkpoint if this is necessary, or faster than a replay of the log.
+
+The values of a group may leave the log before its state machines have applied them, for example while a method hangs. They are
+then in a fetched checkpoint, or in the files of :mod:`paxos.group.checkpoints.unapplied`. Such a group is *suspended*: it applies
+nothing that the engine delivers. It first restores the checkpoint, and applies the files. Then the engine delivers the later
+instances again. A group is also suspended while it waits for a schema, and before a damaged state is built again.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from paxos.alarm import Alarms, ends_process
+from paxos.errors import DamagedCheckpoint, WrongDirectory
+from paxos.group.applying.applier import Applier
+from paxos.group.applying.repair import Repair
+from paxos.group.calls.withheld import ANY_NODE
+from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checkpoints.progress import FolderWatch
+from paxos.group.checkpoints.snapshot import bytes_below
+from paxos.group.life_cycle.state import Change
+from paxos.group.system.answers import Runs
+from paxos.group.system.deploy.schemas import SchemaPending
+from paxos.group.system.folders import STATE, is_full_disk
+from paxos.group.system.records import SYSTEM
+from paxos.group.system.wrong_state import refuse_if_wrong, why_wrong
+from paxos.group.tasks.background import Background
+from paxos.native.engine._node_engine import GroupEngine
+
+#: A group logs a warning after it has waited for a schema for this many ns.
+LONG_WAIT: Final = 5 * 10**9
+
+#: Gets each instance of the files before the state machines do, and also if the group has stopped.
+ReadRecords = Callable[[int, Runs], object]
+
+
+class Recovery:
+    """Restores the state machines of one group, and ends its suspensions. Use it on the applying thread only."""
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        background: Background,
+        applier: Applier,
+        checkpoints: CheckpointManager,
+        repair: Repair | None,
+        directory: Path,
+        alarms: Alarms,
+    ) -> None:
+        self._engine = engine
+        self._background = background
+        self._applier, self._machines, self._state = applier, applier.machines, applier.state
+        self._checkpoints, self._retention = checkpoints, checkpoints.retention
+        self.repair = repair  # only a group with marks has one
+        self._directory = directory
+        self._alarms = alarms
+        self._foreign: Manifest | None = None  # checkpoint that was restored before the cluster was formed
+        self._values: deque[tuple[int, int, Runs]] | None = None  # instances that were read from a file
+        self._next = 0  # the instance after the last one that was taken from `_values`
+        #: The version whose schema this named group waits for, because it is ahead of the first group. 0: none.
+        self.awaited = 0
+        #: The chosen watermark of the log at the start. The status of the engine has none before its first step.
+        self.chosen_at_start = 0
+        self._warns_at: int | None = None
+        self._unopened_at: int | None = None  # where the log began when a full disk broke off the start
+
+    # -- the start
+
+    def open_files(self) -> None:
+        """Opens the stored states, and finds out how far they are. Raises StorageError if one must not be used."""
+        if (marked := self._applier.marked) is not None:
+            wrong = why_wrong(self._engine.files())
+            try:
+                marked.open_all(wrong)
+            except Exception as error:
+                # Only a start sets a wrong state aside.
+                suspect = wrong is not None or marked.skips.stored_in(sys.maxsize) is not None
+                if not is_full_disk(error) or suspect or marked.has_memory:
+                    raise
+                self._unopened_at = self._engine.recovered().first_instance
+                self._applier.fail(error)  # the repair waits for room
+            else:
+                self._applier.go_to_marks(at_start=True)
+                self._load_system()
+        self.chosen_at_start = self._engine.recovered().chosen
+        self._machines.skips.begin(self._applier.last())
+        if self._machines.stored():
+            refuse_if_wrong(self._engine.files(), self._machines.last)
+
+    @property
+    def unopened(self) -> bool:
+        """Whether a full disk has kept the stored states closed since the start."""
+        return self._unopened_at is not None
+
+    def _reopened(self) -> None:
+        """Continues after a repair has opened the files. Does the checks that a start on a full disk has left out."""
+        first_instance, self._unopened_at = self._unopened_at, None
+        if first_instance is not None and (marked := self._applier.marked) is not None:
+            self._applier.go_to_marks(at_start=True)
+            marked.doubt(range(first_instance, self._checkpoints.newest))
+            marked.ask_log(first_instance)
+        self._load_system()
+
+    def open_checkpoints(self, *, restore: bool) -> Manifest | None:
+        """Restores the newest undamaged checkpoint if this is necessary or saves time. Returns its manifest, or None.
+
+        Without ``restore``, or if the group now waits for a schema, the caller must then call ``restore_newest``.
+        """
+        log, last = self._engine.recovered(), self._applier.last()
+        first_instance = self._checkpoints.open(last, restore)
+        needed, chosen = min(last.values()) + 1 < first_instance, self._retention.newest
+        if chosen is None or chosen.instance < first_instance:
+            if needed and self._engine.alone and not self._applier.stopped:
+                raise self._no_checkpoint(first_instance)
+            return None
+        if self._applier.stopped:
+            return None  # these state machines only stand in for those that could not be made, or restored
+        # Restoring a checkpoint is faster than replaying the whole log. But the restore is unnecessary if a state
+        # machine stores its own state, and the log has all instances after that state.
+        # If all such states are as new as the checkpoint, only the state in memory is restored.
+        older = [id_ for id_, instance in last.items() if instance < chosen.instance - 1]
+        if (
+            not needed
+            and log.formed
+            and chosen.instance <= log.chosen
+            and (not older or (any(last[id_] >= 0 for id_ in older if id_ != SYSTEM) and self._machines.reach_back()))
+        ):
+            return None
+        if restore:
+            try:
+                self._checkpoints.restore(chosen, older)
+            except SchemaPending as pending:
+                self._await_schema(pending.version)
+        if not log.formed:
+            self._foreign = chosen
+        return chosen
+
+    def _no_checkpoint(self, first_instance: int) -> DamagedCheckpoint:
+        damaged, stored = self._retention.damaged, self._machines.stored()
+        return DamagedCheckpoint(
+            f"the log begins at instance {first_instance}, but no checkpoint with the earlier instances verifies "
+            f"({'damaged: ' + ', '.join(map(str, damaged)) if damaged else 'none is damaged'}). No "
+            "other node has the data: restore a backup, or repair the disk"
+            + (". Keep this directory: its stored state may be newer than the backup" if stored else "")
+        )
+
+    def formed(self) -> None:
+        """Checks that a restored checkpoint belongs to this cluster.
+
+        Call this method after the cluster was formed, or after this node has joined.
+        """
+        signature = self._engine.node.signature()
+        manifest, self._foreign = self._foreign, None
+        if manifest is None:
+            return
+        if manifest.signature.hex() != signature:
+            self._applier.fail(
+                WrongDirectory(
+                    f"the checkpoint of instance {manifest.instance} in this data directory belongs to another cluster "
+                    f"(signature {manifest.signature.hex()}) than this node (signature {signature}). Start the node "
+                    "with its own data directory. Keep this one, because it may hold the last data of the other cluster: "
+                    "`paxos recover` shows what can be read"
+                )
+            )
+            return
+        self._engine.install(manifest.instance, manifest.chain, manifest.membership)
+
+    # -- a restore
+
+    def restore_newest(self) -> None:
+        """Restores the state machines from the newest checkpoint of this node. They may do so on their own thread."""
+        assert self._retention.newest is not None
+        self.restore(self._retention.newest, lambda error: None)
+
+    def older(self, manifest: Manifest) -> list[int]:
+        """Returns the state machines that need a checkpoint. One that stores its own state may be newer, and keeps it."""
+        return [id_ for id_, instance in self._applier.last().items() if instance < manifest.instance - 1]
+
+    def restore(self, manifest: Manifest, then: Callable[[BaseException | None], object]) -> None:
+        """Restores the state machines. Afterwards, calls ``then`` with the error or with None."""
+        older = self.older(manifest)
+        unread = manifest in self._retention.unverified and not self._machines.stored().isdisjoint(older)
+        folders = FolderWatch(self._background)
+
+        def progress() -> int:
+            grown = folders.changes(partial(bytes_below, self._directory / STATE))
+            return self._checkpoints.store.reading.steps + grown + self._machines.freeing_steps()
+
+        def work() -> BaseException | None:
+            nonlocal unread
+            try:
+                if unread:  # the state machines must stay as they are if the checkpoint is damaged
+                    self._checkpoints.store.verify_data(manifest)
+                    unread = False
+                self._checkpoints.restore(manifest, older)
+            except BaseException as error:  # the state machine may be restored only in part
+                return error
+            return None
+
+        def done(raised: BaseException | None, no_thread: BaseException | None) -> None:
+            if (error := raised or no_thread) is None:
+                self._applier.restored(manifest)
+            elif unread and isinstance(error, DamagedCheckpoint):
+                self._restore_another(manifest, str(error))
+            elif isinstance(error, SchemaPending):
+                self._await_schema(error.version)  # afterwards the replay restores the checkpoint
+                error = None
+            elif self._applier.suspended and self._checkpoints.newest > manifest.instance:
+                # The node has fetched a newer checkpoint during a hang, and may have deleted this one.
+                self._alarms.log(
+                    logging.WARNING, "the checkpoint of instance %d could not be restored: %r", manifest.instance, error
+                )
+                self.restore_newest()
+                return
+            else:
+                self._applier.failures.restore_failed(self._applier.applied, manifest.instance, error)
+            then(error)
+            if error is not None and ends_process(error):
+                raise error
+
+        if self._applier.restores_apart:  # it may take minutes, so another node should lead
+            self._state.change(Change.LOSE_STATE)
+        self._applier.run_apart(work, done, progress)
+
+    def _restore_another(self, damaged: Manifest, why: str) -> None:
+        """Lets the replay go on with an older checkpoint, with the log, or with a checkpoint of another node."""
+        self._retention.refuse(damaged, why)
+        first_instance = self._engine.first_instance()
+        covered = self._checkpoints.unapplied.end(max(self._checkpoints.newest, self._applier.applied + 1))
+        if self._engine.alone and covered < first_instance:
+            self._applier.fail(self._no_checkpoint(first_instance))
+        self._applier.suspend()
+
+    # -- the wait for a schema
+
+    def _load_system(self) -> None:
+        try:
+            self._applier.load_system()
+        except SchemaPending as pending:
+            self._await_schema(pending.version)
+
+    def _await_schema(self, version: int) -> None:
+        """Suspends the group until this node has heard of the schema of a version, and has checked its code (rule 38)."""
+        self.awaited, self._warns_at = version, self._engine.now() + LONG_WAIT
+        self._state.note_waiting(
+            f"this node applies no values of the group until it has the schema of version {version} from the first group. If "
+            "`paxos recover` has made this cluster, the first group may have lost the upgrade: call admin.upgrade() again"
+        )
+        self._applier.suspend()
+
+    def awaits_schema(self, runs: Runs = ()) -> bool:
+        """Returns whether the group waits for a schema. Begins to wait if its next instance, ``runs``, needs one."""
+        agreed = self._machines.agreed
+        if agreed.typed.heard is None or self._state.stopped:
+            return False
+        if self.awaited and self.awaited <= agreed.typed.heard():
+            self.awaited = 0
+            self._state.note_waiting(None)
+        if version := agreed.unheard(runs):
+            self._await_schema(version)
+        elif self.awaited and self._warns_at is not None and self._engine.now() >= self._warns_at:
+            self._warns_at = None
+            self._alarms.log(logging.WARNING, "%s", self._state.waits_for)
+        return self.awaited > 0
+
+    # -- a suspension
+
+    def advance(self, read_records: ReadRecords) -> None:
+        """Does the next step of a suspended group. No method of its state machines may run."""
+        applier = self._applier
+        if self.awaits_schema():
+            return
+        if not applier.stopped and self._machines.damage is None:
+            self._load_system()
+            if self.awaited:
+                return
+        if not applier.stopped and self._machines.damage is not None:
+            if not self._checkpoints.release(self._wake):
+                return
+            assert self.repair is not None
+            self.repair.begin(self._reopened)
+        elif not applier.stopped and self._checkpoints.newest > applier.applied + 1:
+            if not self._checkpoints.release(self._wake):
+                return
+            self.restore_newest()
+        elif not self.apply_piece(read_records):
+            # A file that is being verified or fetched is about to replace a part of the log, so the end waits for it.
+            if self._checkpoints.unapplied.stop_copying():
+                self._end()
+            return
+        if not applier.applying:
+            self._engine.poke()  # other groups have their turn before the next step
+
+    def _wake(self) -> None:
+        if not self._state.closed:
+            self._engine.poke()
+
+    def apply_piece(self, read_records: ReadRecords) -> bool:
+        """Applies some instances of the files. Returns False if the files do not have the next instance."""
+        applier, first = self._applier, self._wanted()
+        if not self._values or self._values[0][0] != first:
+            self._values = deque(self._checkpoints.unapplied.values(first))
+        if not self._values:
+            self._values = None
+            return False
+        while self._values and not applier.applying and not self.awaits_schema(self._values[0][2]):
+            if self._machines.damage is not None and not applier.stopped:
+                break
+            instance, chain, runs = self._values.popleft()
+            self._next = instance + 1
+            read_records(instance, runs)
+            if not applier.stopped:
+                applier.withheld.note_takers(instance, [ANY_NODE])
+                applier.apply(instance, chain, runs, ())
+            else:
+                applier.apply_cluster_records(instance, runs, ())
+        return True
+
+    def _wanted(self) -> int:
+        """Returns the next instance. A stopped group applies nothing, but must see the records that skip values."""
+        after = self._applier.applied + 1
+        return max(after, self._next, self._checkpoints.newest) if self._applier.stopped else after
+
+    def _end(self) -> None:
+        applier, first_instance = self._applier, self._engine.first_instance()
+        self._state.change(Change.LOSE_STATE if applier.applied + 1 < first_instance else Change.RECOVER)
+        applier.continue_from(max(self._wanted(), first_instance if applier.stopped else 0))

@@ -1,0 +1,163 @@
+"""Builds a state on disk again after damage (rule 58), and opens it again after a full disk."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final
+
+from paxos.alarm import Alarms
+from paxos.errors import DamagedState, NotAvailable, caught_damage, error_text
+from paxos.group.applying.applier import Applier
+from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.checkpoints.scrub import StateScrub
+from paxos.group.life_cycle.state import Change, State
+from paxos.group.system.folders import is_full_disk
+from paxos.group.system.marks import REPAIRS, computed
+from paxos.group.tasks.runner import Task, Tasks
+from paxos.machine.statemachine import StateMachine, scrub_hook
+from paxos.native.engine._node_engine import GroupEngine
+
+#: Seconds between two looks for room, and between two attempts to use it. The room may still be too small.
+LOOK_AGAIN: Final = 1.0
+TRY_AGAIN: Final = 5.0
+
+
+class Repair:
+    """Repairs the state machines of one group with marks. Use it on the applying thread only."""
+
+    def __init__(
+        self, engine: GroupEngine, tasks: Tasks, applier: Applier, checkpoints: CheckpointManager, alarms: Alarms
+    ) -> None:
+        assert applier.marked is not None
+        self._engine = engine
+        self._tasks = tasks
+        self._applier, self._marked, self._state = applier, applier.marked, applier.state
+        self._checkpoints = checkpoints
+        self._alarms = alarms
+        self._waiting: Task | None = None  # for room
+
+    def begin(self, then: Callable[[], object]) -> None:
+        """Takes the group back to the time before instance 0, so that the replay builds the state again (rule 58).
+
+        After a full disk, the group goes back only as far as its marks require. Calls ``then`` after success.
+        """
+        applier, marked, error = self._applier, self._marked, self._marked.damage
+        has_checkpoint = self._checkpoints.newest > 0
+        assert error is not None
+        if isinstance(error, DamagedState) and len(marked.repairs) > REPAIRS:
+            self._give_up(
+                error, f"It was built again {REPAIRS} times within an hour. Check the disk and the state machine"
+            )
+            return
+
+        # The table of groups goes on while the group is stopped, and must not go back.
+        seen = max(applier.applied, self._engine.chosen() - 1)
+
+        def work() -> BaseException | None:
+            try:
+                if isinstance(error, DamagedState):
+                    marked.empty_folders(error)
+                else:
+                    marked.reopen(seen)
+            except Exception as failure:
+                return failure
+            return None
+
+        def done(failure: BaseException | None, no_thread: BaseException | None) -> None:
+            failure = failure or no_thread
+            if failure is not None and (is_full_disk(failure) or not isinstance(error, DamagedState)):
+                applier.fail(failure)
+            elif failure is not None:
+                raised = f"{type(failure).__name__}: {error_text(failure)}"  # the repr of an OSError lacks its file
+                self._give_up(error, f"The repair has raised {raised}. Remove the cause")
+            elif marked.has_memory and not has_checkpoint:
+                self._give_up(
+                    error, "Other state machines of the group are in memory, and have no checkpoint to go back to"
+                )
+            else:
+                if isinstance(error, DamagedState):
+                    marked.start_again(seen)
+                applier.go_to_marks()
+                then()
+
+        applier.run_apart(work, done, marked.freeing_steps)
+
+    def _give_up(self, error: BaseException, why: str) -> None:
+        text = f"the stored state is damaged: {error}. {why}"
+        self._alarms.sound("state-damaged", "%s. This node applies no values until its restart, but still votes", text)
+        self._state.set_table_at(self._marked.table_reached(self._applier.applied))
+        self._state.fail(error, text)
+
+    def follow_failure(self) -> None:
+        """Call this after the group has failed. After a full disk it needs no checkpoint, and only waits for room."""
+        if (self._waiting is None or self._waiting.done()) and self._lacks_room():
+            self._waiting = self._tasks.start(self._wait_for_room())
+
+    def _lacks_room(self) -> bool:
+        return self._state.value is State.FAILED and is_full_disk(self._state.error)
+
+    async def _wait_for_room(self) -> None:
+        pause = LOOK_AGAIN
+        while True:
+            await self._tasks.sleep(pause)
+            if not self._lacks_room():
+                return
+            pause = LOOK_AGAIN
+            if self._marked.has_memory and not self._checkpoints.newest:
+                continue  # only a checkpoint takes a state in memory back
+            if await self._tasks.submit(self._marked.has_room) and self._lacks_room():
+                assert self._state.error is not None
+                self._alarms.log(logging.WARNING, "the disk has room again, so this node applies values again")
+                self._marked.note_broken_off(self._state.error)
+                self._applier.suspend()  # the recovery opens the files again, and continues after their last commit
+                self._state.change(Change.RETRY)
+                pause = TRY_AGAIN
+
+
+def state_scrubs(tasks: Tasks, appliers: Iterable[Applier]) -> Iterator[StateScrub]:
+    """Yields the scrubs of the states on disk. Damage that they find begins a repair."""
+
+    async def scrub(applier: Applier, machine: StateMachine, piece: int) -> int:
+        def current() -> bool:
+            works = applier.state.serves and not applier.applying and applier.readable() >= 0
+            return works and applier.machines.openings() == openings
+
+        openings = applier.machines.openings()
+        try:
+            verify = scrub_hook(machine)(piece) if current() else None
+            return 0 if verify is None else await tasks.run(verify)
+        except DamagedState as error:
+            if current() and applier.damaged(error):  # otherwise the node may have replaced these files meanwhile
+                raise
+            return 0
+
+    for applier in [each for each in appliers if each.marked is not None]:
+        for machine in applier.machines.machines.values():
+            yield partial(scrub, applier, machine)
+
+
+class Reader(StateMachine):
+    """Takes the place of a state machine in the reads of a group with marks. A read may find the state damaged."""
+
+    def __init__(self, machine: StateMachine, applier: Applier) -> None:
+        self._machine, self._applier = machine, applier
+
+    def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
+        applier = self._applier
+        if applier.machines.damage is None:
+            try:
+                caught_damage()
+                answers = computed(self._machine.read_batch, queries)
+                if (caught := caught_damage()) is None:
+                    return answers
+                applier.damaged(caught)  # a query has made an answer of it
+            except DamagedState as error:
+                applier.damaged(error)
+        raise applier.state.explain(
+            NotAvailable(
+                f"the stored state of this node is damaged ({applier.machines.damage}), and the node builds it again; "
+                "nothing was read. Try again, or try another node"
+            )
+        )

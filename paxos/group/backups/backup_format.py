@@ -1,0 +1,229 @@
+"""Encodes and decodes backups; see docs/internals/backup-format.md.
+
+A backup is a series of records, so it can be written and read in one pass. The reader trusts nothing in it.
+"""
+
+from __future__ import annotations
+
+import itertools
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from typing import Annotated, Final, Literal, TypeVar
+
+import msgspec
+
+from paxos.errors import DamagedBackup, DamagedCheckpoint, group_title
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.manifest import MAX_MANIFEST, Manifest
+from paxos.group.members.member_table import MAX_NAME
+from paxos.group.system.group_table import MAX_GROUPS
+from paxos.native.log.disk_formats import unknown_version
+from paxos.native.protocol._codec import checksum
+from paxos.status import BackupInfo
+
+T = TypeVar("T")
+
+VERSION: Final = 3
+MAGIC: Final = b"PXBACKUP"
+#: The body of the last record.
+END: Final = b"end"
+#: Before each body: its size, and the checksum of all bodies up to this one. So the order of records is checked, too.
+FRAME: Final = struct.Struct("<II")
+#: The largest body with JSON, in bytes.
+_MAX_TEXT: Final = 1 << 16
+
+
+class _Version(msgspec.Struct):
+    version: int
+
+
+class BackupHead(msgspec.Struct, frozen=True):
+    """The first record. ``groups`` does not count the first group."""
+
+    signature: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+    node: int
+    time: Annotated[float, msgspec.Meta(ge=0, le=1e11)]
+    groups: Annotated[int, msgspec.Meta(ge=0, le=MAX_GROUPS)]
+    version: int = VERSION
+
+
+class GroupHead(msgspec.Struct, frozen=True):
+    """The first record of a group. A checkpoint follows only if the group is ``saved``."""
+
+    id: Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
+    name: Annotated[str, msgspec.Meta(max_length=MAX_NAME)]
+    state: Literal["saved", "unfinished", "dropped", "missing"]
+    why: str = ""
+
+
+class Section(msgspec.Struct, frozen=True):
+    """One group of a backup. ``pieces`` yields (entry, piece, verified bytes), until the next section is read."""
+
+    head: GroupHead
+    manifest: Manifest | None
+    pieces: Iterator[tuple[int, int, bytes]]
+
+    def unpack(self, store: CheckpointStore) -> Manifest:
+        """Writes the checkpoint of a saved group to a store."""
+        assert self.manifest is not None
+        store.receive(self.manifest, self.pieces)
+        return self.manifest
+
+
+class Framer:
+    """Frames the records of one backup, or of one object of an archive. The checksums also cover ``context``."""
+
+    def __init__(self, context: bytes = b"") -> None:
+        self._crc = checksum(context)
+
+    def frame(self, body: bytes) -> bytes:
+        """Returns the bytes that stand before the next body."""
+        self._crc = checksum(body, self._crc)
+        return FRAME.pack(len(body), self._crc)
+
+
+def framed(bodies: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the bytes of a backup with these records, and its end. No part is empty."""
+    framer = Framer()
+    yield MAGIC
+    for body in itertools.chain(bodies, [END]):
+        yield framer.frame(body)
+        yield body
+
+
+def saved_group(id_: int, name: str, manifest: Manifest, read: Callable[[int, int], bytes]) -> Iterator[bytes]:
+    """Yields the records of one group. ``read(entry, piece)`` returns a piece of its checkpoint."""
+    yield msgspec.json.encode(GroupHead(id_, name, "saved"))
+    yield manifest.encode()
+    for index, piece in manifest.pieces():
+        yield read(index, piece)
+
+
+class BackupReader:
+    """Reads and verifies a backup. ``read(size)`` returns up to ``size`` bytes, and none at the end.
+
+    ``name`` stands for the backup in errors. ``progress(what, done, total)`` counts groups and bytes. The constructor and
+    the methods raise DamagedBackup, or StorageError if the backup has a format that this build does not know. ``first`` is
+    the id of the group that comes first. It is not 0 only in an archive.
+    """
+
+    def __init__(
+        self,
+        read: Callable[[int], bytes],
+        name: str,
+        progress: Callable[[str, int, int], object] | None = None,
+        first: int = 0,
+    ) -> None:
+        self._read = read
+        self._first = first
+        self.name = name
+        self._progress = progress or (lambda what, done, total: None)
+        self._at = self._begin = 0  # offsets of the next byte, and of the present record
+        self._what = "the head"
+        self._framer = Framer()
+        self._instances: dict[str, int] = {}
+        self._missing: dict[str, str] = {}
+        if self._take(len(MAGIC)) != MAGIC:
+            raise DamagedBackup(
+                f"{name}, offset 0: this is no backup. Name a file that `paxos backup create` has written"
+            )
+        body = self._record("the head", _MAX_TEXT)
+        if (version := self._decode(body, _Version).version) != VERSION:
+            raise unknown_version(name, version, VERSION)
+        self.head = self._decode(body, BackupHead)
+
+    def sections(self) -> Iterator[Section]:
+        """Yields the groups, ordered by id. The backup is known to be whole only after the iteration has ended."""
+        last = -1
+        for done in range(self.head.groups + 1):
+            head = self._decode(self._record("the head of a group", _MAX_TEXT), GroupHead)
+            first = GroupHead(self._first, head.name if self._first else "", "saved")
+            if head.id <= last or (not done and head != first) or not head.why.isprintable():
+                raise self.damaged(f"group {head.id} is not valid here")
+            last = head.id
+            if head.state == "saved":
+                manifest = self._manifest(head.name)
+                self._instances[head.name] = manifest.instance
+                pieces = self._pieces(head.name, manifest)
+                yield Section(head, manifest, pieces)
+                for _ in pieces:  # verifies those that the caller has not taken
+                    continue
+            else:
+                if head.state == "missing":
+                    self._missing[head.name] = head.why
+                yield Section(head, None, iter(()))
+            if self.head.groups:
+                self._progress("groups", done + 1, self.head.groups + 1)
+        if self._record("the end", len(END)) != END:
+            raise self.damaged("this is not the last record")
+        self._begin = self._at
+        if self._read(1):
+            raise self.damaged("there are bytes after the last record")
+
+    def verify(self, check: Callable[[Section], object] = lambda section: None) -> BackupInfo:
+        """Reads all groups, passes each to ``check``, and describes the backup."""
+        for section in self.sections():
+            check(section)
+        head = self.head
+        return BackupInfo(head.signature, head.node, head.time, self._at, self._instances, self._missing)
+
+    def damaged(self, why: str) -> DamagedBackup:
+        """Returns the error for the record that was read last."""
+        return DamagedBackup(
+            f"{self.name}, offset {self._begin} ({self._what}): {why}. Use another copy, or another backup"
+        )
+
+    def _manifest(self, name: str) -> Manifest:
+        body = self._record(f"the manifest of {group_title(name)}", MAX_MANIFEST)
+        try:
+            manifest = Manifest.decode(body, "the manifest")
+        except DamagedCheckpoint as error:
+            raise self.damaged(str(error)) from error
+        if manifest.signature.hex() != self.head.signature:
+            raise self.damaged("the checkpoint belongs to another cluster")
+        if (wrong := manifest.inflated()) is not None:
+            raise self.damaged(wrong)
+        return manifest
+
+    def _pieces(self, name: str, manifest: Manifest) -> Iterator[tuple[int, int, bytes]]:
+        done, total = 0, manifest.stored
+        for index, entry in enumerate(manifest.entries):
+            file = f"file {entry.path!r}" if entry.path else "the snapshot"
+            what = f"{file} of state machine {entry.machine}" + (f" in {group_title(name)}" if name else "")
+            whole = 0
+            for piece, crc in enumerate(entry.pieces):
+                data = self._record(what, entry.piece_size(piece))
+                if len(data) != entry.piece_size(piece) or checksum(data) != crc:
+                    raise self.damaged("this piece does not fit the manifest")
+                whole = checksum(data, whole)
+                yield index, piece, data
+                done += len(data)
+                self._progress("reading a checkpoint", done, total)
+            if whole != entry.crc:
+                raise self.damaged(f"the checksum of {what} is wrong")
+
+    def _record(self, what: str, most: int) -> bytes:
+        self._begin, self._what = self._at, what
+        frame = self._take(FRAME.size)
+        size, _ = FRAME.unpack(frame)
+        if size > most:
+            raise self.damaged(f"the record announces {size} bytes, but it can have at most {most}")
+        body = self._take(size)
+        if self._framer.frame(body) != frame:
+            raise self.damaged(f"the checksum of this record of {FRAME.size + size} bytes is wrong")
+        return body
+
+    def _decode(self, body: bytes, kind: type[T]) -> T:
+        try:
+            return msgspec.json.decode(body, type=kind)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise self.damaged(f"the record is not valid ({error})") from error
+
+    def _take(self, size: int) -> bytes:
+        parts, end = [], self._at + size
+        while self._at < end:
+            if not (data := self._read(end - self._at)):
+                raise self.damaged(f"the backup is incomplete: it ends after {self._at} bytes")
+            parts.append(data)
+            self._at += len(data)
+        return b"".join(parts)

@@ -1,0 +1,1 @@
+"""The proposals and the reads of one group, until they have their answers."""

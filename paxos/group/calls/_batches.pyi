@@ -1,0 +1,100 @@
+"""The usual path of a call of ``execute``: its batch is applied at the first attempt. :mod:`paxos.node.calls.execute` has the rest."""
+
+from collections.abc import Callable
+from typing import Any, TypeAlias, final
+
+from typing_extensions import disjoint_base
+
+from paxos.group.tasks.completion import Completion
+from paxos.machine.fingerprints import Request
+
+__test__: dict[str, str]
+
+#: Makes the result of a command from its bytes, or raises its exception. None: the result stays as it is.
+_Form: TypeAlias = Callable[[Any], object] | None
+
+@disjoint_base
+class FastSender:
+    """Makes the first attempts of the batches of one group. A subclass does all other work, in these methods:
+
+    - ``send(batch)`` makes all attempts of a batch whose first attempt needs more than the usual work.
+    - ``keyed_chunk(batch, lifetime_start, expiry)`` returns the values to propose for a batch with keys.
+      The first one is the record.
+    - ``resume(batch, ticket, lifetime_start, expiry, proposed_at)`` returns the completion for a first attempt that has
+      not brought all
+      results. A batch with keys has no ticket.
+    - ``fail(batch, error)`` ends the calls of a batch.
+    """
+
+    def __init__(
+        self,
+        group: Any,
+        bounds: dict[int, int],
+        owners: dict[int, type | None],
+        sizes: tuple[int, int, int, int],
+        margin: int,
+        longest: int,
+    ) -> None:
+        """``bounds`` are those of ``Timestamps``. ``owners`` has ``commands_of`` of each state machine without ``validate``.
+
+        ``sizes`` are the most bytes and values of a batch, the most bytes of a value, and the bytes that each call adds to the
+        record. A batch expires ``margin`` ns after its time limit, but after ``longest`` ns at most.
+        """
+
+@final
+class Together:
+    """The calls of ``execute`` that share a batch, and the completion of this batch."""
+
+    @property
+    def values(self) -> list[bytes]: ...
+    @property
+    def completions(self) -> list[Completion]: ...
+    @property
+    def forms(self) -> list[_Form]: ...
+    @property
+    def requests(self) -> list[Request]:
+        """Only a batch with keys has them."""
+    @property
+    def timeout(self) -> float: ...
+    @property
+    def machine(self) -> int: ...
+    def done(self) -> bool: ...
+    def set_result(self, results: list[object]) -> None: ...
+    def set_exception(self, error: BaseException, /) -> None: ...
+
+@final
+class Collector:
+    """Collects the calls of a group into batches. Calls with keys need a collector of their own.
+
+    Calls whose completions have ``get_loop``, as asyncio futures do, share a batch if they begin in the same iteration of that
+    loop. Other calls may begin on any thread. If many threads have got results, the next caller pauses, so that
+    their next calls can join its batch.
+    """
+
+    alone: bool
+    """Whether the next call is likely to be the only one, so that it must not wait for others."""
+
+    def __init__(self, shared: bool) -> None:
+        """``shared``: threads may share a batch. This needs a Python that keeps the GIL while it changes a list."""
+    @property
+    def sender(self) -> FastSender | None:
+        """The one that :meth:`add_checked` has got."""
+    def add(self, completion: Completion, value: object, timeout: float, machine: int) -> bool:
+        """Begins a call, if it needs no checks in Python. Returns whether it has begun."""
+    def add_keyed(self, completion: Completion, value: object, key: object, timeout: float, machine: int) -> bool:
+        """Is :meth:`add` for a call with a key."""
+    def add_checked(
+        self,
+        sender: FastSender,
+        completion: Completion,
+        value: bytes,
+        form: _Form,
+        request: Request | None,
+        timeout: float,
+        machine: int,
+    ) -> None:
+        """Begins a call whose value was checked."""
+    def send(self) -> None:
+        """Sends the open batch, if there is one."""
+    def close(self) -> None:
+        """Call this after the group was closed. The group then refuses the open batch."""

@@ -1,0 +1,337 @@
+# cython: language_level=3
+"""The usual path of a call of ``execute``: its batch is applied at the first attempt. See the stub _batches.pyi.
+
+Threads share these objects. No method runs Python code, or makes an object that the garbage collector counts, while it
+changes their fields. So each change is atomic.
+"""
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.string cimport memcpy
+from paxos.native.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
+from paxos.native.engine._receiver cimport Callers
+from paxos.native.engine._timeline cimport Timeline
+from paxos.group.calls._caller cimport Numbers, Series, Ticket, deliver
+from paxos.machine._calls cimport EncodedCall
+
+import asyncio
+from threading import current_thread, main_thread
+from time import sleep
+
+from paxos.errors import PaxosError
+from paxos.machine import commands
+from paxos.group.system import answers
+from paxos.group.tasks.completion import nanoseconds
+
+cdef object Command = commands.Command
+cdef object Future = asyncio.Future
+cdef object DONE = answers.Verdict.DONE
+cdef object UNCHECKED = object()        # the owner of no command
+cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
+cdef object PAUSE = 0.0001              # a thread waits so many seconds for the next call of another thread
+
+cdef enum:
+    LONGEST_KEY = 1024              # see group/system/keys.py
+    # Unless batches take less than SLOW ns, they get only SHORT bytes. A node passes on only whole batches. So with long ones,
+    # a thin link from the leader would be idle while the link to the leader is busy.
+    SLOW = 50000000
+    SHORT = 32768
+    # If all callers were in one batch, Python would be idle during its round trip. So a batch takes only as many calls as Python
+    # makes in about one round trip. A call of a thread takes ten times as long as that of a task.
+    MOST_CALLS = 384
+    MOST_THREADS = 32
+    CROWD = 8                       # with fewer expected calls, a thread does not wait for them
+    GATHER = 3000000                # a thread begins no further pause after so many ns
+    WARY_CALLS = 256                # after a pause of that length, so many calls pause only for a full batch
+
+
+cdef class FastSender:
+    """See the stub _batches.pyi."""
+
+    cdef Callers proposals
+    cdef Numbers numbers
+    cdef Timeline times
+    cdef object now, submit, state, agreed, group_id
+    cdef dict bounds, owners
+    cdef Py_ssize_t most_bytes, best_bytes, most_values, largest, each
+    cdef int64_t margin, longest
+
+    def __init__(self, group, dict bounds not None, dict owners not None, tuple sizes not None, int64_t margin,
+                 int64_t longest):
+        self.proposals, self.numbers, self.times = group.proposals, group.proposals.numbers, group.agreed.times
+        self.now, self.submit = group.engine.node.now, group.engine.submit
+        self.state, self.agreed, self.group_id = group.state, group.agreed, group.id
+        self.bounds, self.owners = bounds, owners
+        self.most_bytes, self.most_values, self.largest, self.each = sizes
+        self.most_values = min(self.most_values, <Py_ssize_t>MOST_CALLS)
+        self.best_bytes = min(self.most_bytes, <Py_ssize_t>SHORT)
+        self.margin, self.longest = margin, longest
+
+    cdef bint attempt(self, Together batch) except -1:
+        """Makes the first attempt. Returns False, and does nothing, if it needs more than the usual work."""
+        cdef Callers proposals = self.proposals
+        offset = self.bounds.get(self.group_id)
+        if offset is None or batch.timeout < 0 or batch.size + <Py_ssize_t>sizeof(CallHead) > proposals.batch_limit:
+            return False
+        # The same times as in `Proposing.choose_expiry`.
+        cdef int64_t now = self.now(), seen = self.times.steady, length = <int64_t>(batch.timeout * 1e9)
+        cdef int64_t steady = now + <int64_t>offset, lifetime = self.agreed.keys.lifetime
+        if steady - seen > lifetime // 2:
+            return False
+        cdef _Attempt attempt = _Attempt.__new__(_Attempt)
+        attempt.batch, attempt.proposed_at, attempt.until = batch, now, now + length
+        attempt.lifetime_start = max(steady, seen, 1)
+        if batch.requests is None:
+            attempt.expiry = attempt.lifetime_start + min(length + self.margin, self.longest)
+            attempt.ticket = self.numbers.next_ticket(None)
+            if attempt.ticket is None:
+                return False
+        else:
+            attempt.expiry = min(attempt.lifetime_start + length + self.margin, seen + lifetime)
+        try:
+            if not self.hand_over(attempt):
+                if attempt.ticket is not None:
+                    self.numbers.close(attempt.ticket)
+                return False
+        except Exception as error:
+            attempt.set_exception(proposals.counted(error) if isinstance(error, PaxosError) else error)
+        return True
+
+    cdef bint hand_over(self, _Attempt attempt) except -1:
+        """Is `Proposals.hand_over`. Returns False if another thread has just closed the fast path."""
+        cdef Callers proposals = self.proposals
+        cdef list values = attempt.batch.values
+        if attempt.ticket is None:
+            chunk = self.keyed_chunk(attempt.batch, attempt.lifetime_start, attempt.expiry)
+        elif len(values) == 1:
+            chunk = [attempt.record(0, values[0])]
+        else:
+            chunk = [attempt.record(<uint32_t>len(values), b""), *values]
+        into = SYSTEM if len(values) == 1 else CALLS
+        deadline = <object>attempt.until
+        called = proposals.meter.call_begins(attempt.proposed_at)
+        if attempt.batch.opened is not None:
+            called, attempt.gathered = attempt.batch.opened, attempt.proposed_at - <int64_t>attempt.batch.opened
+        entry = attempt, deadline, called
+        with proposals.lock:
+            if proposals.batch_limit < 0:
+                return False
+            proposals.waiting[self.submit(into, chunk, deadline)] = entry
+        return True
+
+
+@cython.final
+cdef class _Attempt:
+    """The first attempt of a batch, and the completion of its proposal."""
+
+    cdef Together batch
+    cdef Ticket ticket              # None: the calls have keys
+    cdef int64_t proposed_at, until, lifetime_start, expiry
+    cdef readonly int64_t gathered  # for this long, the first call has waited for other calls
+
+    cdef bytes record(self, uint32_t count, bytes value):
+        cdef CallHead head
+        cdef Series series = self.ticket.series
+        if len(series.id) != sizeof(head.caller):
+            raise ValueError(f"the id of a caller must have {sizeof(head.caller)} bytes, but it is {series.id!r}")
+        head.kind, head.skipped, head.machine, head.count = CALLS_KIND, 0, <uint32_t>self.batch.machine, count
+        memcpy(head.caller, <const char *>series.id, sizeof(head.caller))
+        head.number, head.watermark, head.expiry = self.ticket.number, series.watermark, <uint64_t>self.expiry
+        cdef bytes record = PyBytes_FromStringAndSize(NULL, sizeof(CallHead) + len(value))
+        memcpy(PyBytes_AS_STRING(record), &head, sizeof(CallHead))
+        memcpy(PyBytes_AS_STRING(record) + sizeof(CallHead), <const char *>value, len(value))
+        return record
+
+    cdef object resumed(self):
+        return self.batch.sender.resume(self.batch, self.ticket, self.lifetime_start, self.expiry, self.proposed_at)
+
+    def done(self):
+        return False                # a cancelled batch must close its ticket, too
+
+    def set_results(self, answers, /):
+        self.set_result(answers[0])
+
+    def set_result(self, answer, /):
+        cdef FastSender sender = self.batch.sender
+        results = answer.result
+        if answer.verdict is not DONE or results is None:
+            self.resumed().set_result(answer)
+            return
+        sender.bounds[sender.group_id] = sender.times.steady - self.proposed_at     # see `Timestamps.note_answer`
+        if self.batch.size > SHORT // 2:
+            slow = <int64_t>sender.now() - self.proposed_at > SLOW
+            sender.best_bytes = min(sender.most_bytes, <Py_ssize_t>SHORT) if slow else sender.most_bytes
+        if self.ticket is not None:
+            sender.numbers.close(self.ticket)
+        self.batch.set_result(results)
+
+    def set_exception(self, error, /):
+        self.resumed().set_exception(error)
+
+
+@cython.final
+cdef class Together:
+    """See the stub _batches.pyi."""
+
+    cdef Collector collector
+    cdef FastSender sender
+    cdef readonly list values, completions, forms, requests
+    cdef readonly double timeout
+    cdef readonly Py_ssize_t machine
+    cdef Py_ssize_t size            # of the calls in a chunk
+    cdef object opened              # time of the first call; None: it has not waited for others
+    cdef bint of_threads
+
+    cdef int send(self) except -1:
+        if not self.done() and not self.sender.attempt(self):
+            self.sender.send(self)
+        return 0
+
+    cpdef bint done(self) except -1:
+        for completion in self.completions:
+            if not completion.done():
+                return False
+        return True
+
+    cpdef set_result(self, list results):
+        self.collector.alone = len(results) == 1
+        if self.of_threads:
+            self.collector.expected += len(results)
+        deliver(self.completions, self.forms, results, self.sender.proposals.gather)
+
+    def set_exception(self, error, /):
+        self.sender.fail(self, error)
+
+
+@cython.final
+cdef class Collector:
+    """See the stub _batches.pyi."""
+
+    cdef readonly FastSender sender
+    cdef Together batch
+    cdef public bint alone
+    cdef bint shared
+    cdef Py_ssize_t expected        # threads that have got a result, and have not called again; 0 after a pause in vain
+    cdef Py_ssize_t wary            # calls that are left of WARY_CALLS
+
+    def __init__(self, bint shared):
+        self.alone, self.shared = True, shared
+
+    def add(self, completion, value, timeout, machine):
+        return self.add_usual(completion, value, None, timeout, machine)
+
+    def add_keyed(self, completion, value, key, timeout, machine):
+        if (type(key) is not str and type(key) is not bytes) or not 0 < len(key) <= LONGEST_KEY:
+            return False
+        return self.add_usual(completion, value, key, timeout, machine)
+
+    cdef bint add_usual(self, completion, value, key, timeout, machine) except -1:
+        cdef FastSender sender = self.sender
+        # Other types may run Python code in a comparison.
+        if sender is None or type(machine) is not int or (type(timeout) is not float and type(timeout) is not int):
+            return False
+        form = owner = None
+        if type(value) is Command:
+            method = (<EncodedCall>value).method
+            form, owner, value = method.result, method.owner, (<EncodedCall>value).data
+        if (type(value) is not bytes or len(<bytes>value) > sender.largest
+                or sender.owners.get(machine, UNCHECKED) is not owner or not timeout >= 0):
+            return False
+        timeout = min(timeout, MOST_SECONDS)
+        request = None if key is None else (key, value)
+        if not self.join(completion, value, form, request, timeout, machine):
+            if not sender.state.serves:
+                return False
+            self.begin(sender, completion, value, form, request, timeout, machine)
+        return True
+
+    def add_checked(self, FastSender sender not None, completion, bytes value not None, form, request, double timeout,
+                    Py_ssize_t machine):
+        self.sender = sender
+        if not self.join(completion, value, form, request, timeout, machine):
+            self.begin(sender, completion, value, form, request, timeout, machine)
+
+    cdef bint join(self, completion, bytes value, form, request, double timeout, Py_ssize_t machine) except -1:
+        """Adds a call to the open batch. Returns False if there is none, or if the call does not fit."""
+        cdef Together batch = self.batch
+        if batch is None:
+            return False
+        cdef Py_ssize_t size = 4 + len(value) + batch.sender.each
+        if (timeout != batch.timeout or machine != batch.machine or len(batch.values) >= batch.sender.most_values
+                or batch.size + size > batch.sender.best_bytes):
+            return False
+        batch.values.append(value)
+        batch.completions.append(completion)
+        batch.forms.append(form)
+        if request is not None:
+            batch.requests.append(request)
+        batch.size += size
+        if batch.of_threads and len(batch.values) >= MOST_THREADS and current_thread() is not main_thread():
+            self.send_if_open(batch)
+        return True
+
+    cdef int begin(self, FastSender sender, completion, bytes value, form, request, double timeout,
+                   Py_ssize_t machine) except -1:
+        """Begins a new batch with this call."""
+        cdef Together earlier, batch = Together.__new__(Together)
+        batch.collector, batch.sender, batch.timeout, batch.machine = self, sender, timeout, machine
+        batch.values, batch.completions, batch.forms = [value], [completion], [form]
+        batch.requests, batch.size = None if request is None else [request], 4 + len(value) + sender.each
+        if type(completion) is not Future and not hasattr(completion, "get_loop"):
+            return self.begin_on_thread(batch)
+        if self.alone:
+            self.alone = False
+            self.send()
+            return batch.send()
+        batch.opened = sender.proposals.meter.call_begins(sender.now())
+        earlier, self.batch = self.batch, batch
+        if earlier is None:
+            completion.get_loop().call_soon(self.send)
+        else:
+            earlier.send()          # its callback sends the new batch
+        return 0
+
+    cdef int begin_on_thread(self, Together batch) except -1:
+        cdef Py_ssize_t crowd = MOST_THREADS if self.wary else CROWD
+        batch.of_threads, self.alone, self.wary = True, False, max(self.wary - 1, 0)
+        # Ctrl-C may interrupt the main thread, so no other call may depend on it. Another thread may open a batch during
+        # `current_thread`, so the test for an open batch comes last.
+        if self.expected >= crowd and self.shared and current_thread() is not main_thread() and self.batch is None:
+            return self.wait_for_threads(batch)
+        self.expected = max(self.expected - 1, 0)
+        return batch.send()
+
+    cdef int wait_for_threads(self, Together batch) except -1:
+        """Keeps a batch open while it grows. This thread then sends it, because the applying thread may be busy."""
+        cdef FastSender sender = batch.sender
+        cdef Py_ssize_t calls = 0
+        self.batch = batch
+        try:
+            batch.opened = sender.proposals.meter.call_begins(sender.now())
+            while self.batch is batch and calls < len(batch.values) < self.expected:
+                calls = len(batch.values)
+                sleep(PAUSE)
+                if sender.now() - batch.opened >= GATHER:
+                    self.wary = WARY_CALLS      # beside a thread that computes, each pause loses the GIL for 5 ms
+                    break
+        finally:
+            self.send_if_open(batch)
+        return 0
+
+    cdef int send_if_open(self, Together batch) except -1:
+        """Sends a batch of threads, unless another thread has done so."""
+        if self.batch is not batch:
+            return 0
+        self.batch = None
+        self.expected = max(self.expected - len(batch.values), 0) if len(batch.values) > 1 else 0
+        return batch.send()
+
+    cpdef send(self):
+        cdef Together batch = self.batch
+        if batch is not None:
+            self.batch = None
+            batch.send()
+
+    def close(self):
+        self.sender = None
+        self.send()

@@ -1,0 +1,38 @@
+"""Numbers the batches of ``execute``, and delivers their results. Nodes and clients both use this module."""
+
+from collections.abc import Callable
+from typing import Any, TypeAlias, final
+
+from paxos.group.tasks.completion import Completion
+
+__test__: dict[str, str]
+
+#: Makes the result of a command from its bytes, or raises its exception. None: the result stays as it is.
+_Form: TypeAlias = Callable[[Any], object] | None
+
+@final
+class Series:
+    """The batches under one id."""
+
+@final
+class Ticket:
+    """The name of a batch, which all its attempts share."""
+
+@final
+class Numbers:
+    """Gives each batch of a caller a name that no other batch has. All methods may be called on any thread."""
+
+    def open(self, new_id: Callable[[], bytes]) -> Ticket:
+        """Returns the ticket for a new batch. ``new_id()`` returns 16 bytes that no caller has had.
+
+        If one slow batch has filled the window, later batches continue under a new id. So no batch waits for another one.
+        """
+    def name(self, ticket: Ticket) -> tuple[bytes, int, int]:
+        """Returns the id of the caller, the number and the watermark for the next attempt of an open batch."""
+    def close(self, ticket: Ticket) -> None:
+        """Call this when a batch makes no more attempts. The group may then drop its results."""
+
+def deliver(
+    completions: list[Completion], forms: list[_Form], results: list[object], gather: Callable[[bool], object] | None
+) -> None:
+    """Gives each completion its result, or the exception that its form raises. ``gather`` is that of the engine."""

@@ -1,0 +1,355 @@
+"""Proposes large values in parts, so that a log write of one group never delays the other groups for long.
+
+First, the node proposes the parts, a few at a time. After all of them were chosen, it proposes a JOIN record. The whole
+value is applied at the place of this record. So if something fails before the JOIN record is proposed, the value was
+certainly not executed. :mod:`paxos.group.system.parts` explains how the nodes join the parts.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence, Sized
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError, Refused
+from paxos.group.system.answers import Answer, Verdict
+from paxos.group.system.records import SYSTEM, JoinParts, ValuePart
+from paxos.group.tasks.background import Background
+from paxos.group.tasks.completion import NOBODY, Completion, Many, Part, complete, fail
+from paxos.group.tasks.runner import Future, run_call
+
+#: Longer values, in bytes, are cut into parts.
+LARGE: Final = 1 << 20
+#: The size of a part in bytes.
+PART_SIZE: Final = 1 << 17
+#: The number of parts that a node proposes at the same time. More parts make the log writes longer. So the number rises
+#: only in two cases: to HIGHER while parts take more than SLOW ns, and to HIGHEST while the value may miss its time limit.
+#: A node with several groups uses BESIDE_OTHERS instead of AT_ONCE, because all its groups wait for these writes.
+AT_ONCE: Final = 2
+BESIDE_OTHERS: Final = 1
+HIGHER: Final = 16
+HIGHEST: Final = 64
+SLOW: Final = 50_000_000
+#: A link is full if a part takes this many ns more than the quickest one. More parts would then only delay other values.
+QUEUED: Final = 10**9
+#: Seconds until a part is proposed again that was refused because too many proposals wait.
+AGAIN: Final = 0.05
+#: The time limit in ns of the record that removes the parts of an abandoned value.
+CLEANED: Final = 5 * 10**9
+
+
+class Budget:
+    """Limits the bytes and the pace of the large values of a node. All methods may be called on any thread.
+
+    At most ``most`` bytes may wait. ``groups`` are the groups that run on the node. With ``parts=(a, b)``, values of more than
+    ``a`` bytes travel in parts of ``b`` bytes.
+    """
+
+    def __init__(self, most: int, groups: Sized, parts: tuple[int, int] | None = None) -> None:
+        self.above, self.part_size = parts or (LARGE, PART_SIZE)
+        self._most = most
+        self._groups = groups
+        self._bytes = 0
+        self._lock = threading.Lock()
+
+    @property
+    def at_once(self) -> int:
+        """The number of parts that a group proposes at the same time, unless parts are slow or the time is short."""
+        return BESIDE_OTHERS if len(self._groups) > 1 else AT_ONCE
+
+    def take(self, size: int) -> None:
+        """Raises Overloaded if there is no room. One value always has room."""
+        with self._lock:
+            if self._bytes and self._bytes + size > self._most:
+                raise Overloaded(f"large values of {self._bytes} bytes wait at this node already: try again later")
+            self._bytes += size
+
+    def give(self, size: int) -> None:
+        with self._lock:
+            self._bytes -= size
+
+
+class _Engine(Protocol):
+    def admit(self) -> None: ...
+    def now(self) -> int: ...
+
+
+class _Proposals(Protocol):
+    """The part of :class:`paxos.group.calls.proposals.Proposals` that this module needs."""
+
+    large: LargeValues
+
+    def counted(self, error: PaxosError) -> PaxosError: ...
+    def hand_over(self, entry: Completion | Part, values: Sequence[bytes], deadline: int, into: int) -> None: ...
+
+
+class InOrder:
+    """Proposes the values of a ``propose_many`` call in order. ``ends`` divides the values into chunks; see
+    :func:`paxos.group.tasks.completion.cuts`."""
+
+    def __init__(
+        self,
+        proposals: _Proposals,
+        many: Many,
+        values: Sequence[bytes],
+        ends: Sequence[int],
+        deadline: int,
+        machine: int,
+    ) -> None:
+        self._proposals = proposals
+        self._many = many
+        self._values = values
+        self._ends = deque(ends)
+        self._deadline = deadline
+        self._machine = machine
+        self._proposed = 0
+
+    def propose_next(self, error: PaxosError | None = None) -> None:
+        """Proposes the next chunks, up to the next large value. The chunks after it must wait until its parts are chosen.
+
+        ``error`` is the error of the last large value. Raises an error if not one value was proposed.
+        """
+        start = self._proposed
+        try:
+            while self._ends and error is None:
+                start, self._proposed = self._proposed, self._ends.popleft()
+                part = Part(self._many, start, self._proposed - start)
+                if part.count == 1 and len(self._values[start]) > self._proposals.large.above:
+                    self._proposals.large.add(
+                        part, self._values[start], self._deadline, self._machine, self.propose_next
+                    )
+                    return
+                self._proposals.hand_over(part, self._values[start : self._proposed], self._deadline, self._machine)
+        except Refused as refusal:
+            if start == 0:
+                raise
+            error = refusal
+        if error is not None and start < len(self._values):
+            self._many.fail(start, len(self._values) - start, error)
+
+
+@dataclass(slots=True, eq=False)
+class _Large:
+    """A large value that this node proposes."""
+
+    entry: Completion | Part
+    value: memoryview
+    deadline: int
+    machine: int
+    joining: Callable[[PaxosError | None], object] | None
+    ordered: bool  # whether other values follow directly after the JOIN record, so that it cannot be proposed again
+    number: int
+    parts: int  # the number of parts, without the beginning that is in the JOIN record
+    left: deque[int]  # the indexes of the parts that must still be proposed
+    at_once: int
+    quickest: int = 1 << 63  # the shortest time of a part in ns
+    under_way: int = 0  # the number of records without an outcome
+    joins: bool = False  # whether the JOIN record was proposed
+
+    def may_miss(self, now: int, took: int) -> bool:
+        """Whether the value may miss its time limit if parts continue to take this long."""
+        return now + 3 * took * (len(self.left) // self.at_once + 1) > self.deadline
+
+
+class LargeValues:
+    """The large values that wait at this node for one group. The node proposes one after the other.
+
+    All methods may be called on any thread. ``start`` is a text that no other start of any node has.
+    """
+
+    def __init__(
+        self, proposals: _Proposals, engine: _Engine, node_id: int, start: str, budget: Budget, background: Background
+    ) -> None:
+        self._proposals = proposals
+        self._engine = engine
+        self._lock = threading.Lock()
+        self._queue: list[_Large] = []  # the first one is under way
+        # Parts that an earlier process has proposed may still arrive. Their values must have other numbers.
+        self._number = int.from_bytes(hashlib.blake2b(start.encode(), digest_size=8).digest(), "little")
+        self._node_id = node_id
+        self.budget = budget
+        self._background = background
+        #: Longer values, in bytes, are cut into parts of ``part_size`` bytes.
+        self.above, self.part_size = budget.above, budget.part_size
+
+    def add(
+        self,
+        entry: Completion | Part,
+        value: bytes,
+        deadline: int,
+        machine: int,
+        joining: Callable[[PaxosError | None], object] | None = None,
+    ) -> None:
+        """Proposes a value of more than ``part_size`` bytes. ``entry`` receives the result, or an error.
+
+        ``deadline`` is a time of the engine in ns. ``joining`` is called once: after the JOIN record was proposed, or with
+        the error that has ended the value before that. Raises an error if the node takes no proposals now.
+        """
+        self._engine.admit()
+        try:
+            self.budget.take(len(value))
+        except Overloaded as error:
+            self._proposals.counted(error)
+            raise
+        parts = -(-len(value) // self.part_size) - 1
+        with self._lock:
+            self._number = (self._number + 1) % (1 << 64)
+            large = _Large(
+                entry=entry, value=memoryview(value), deadline=deadline, machine=machine, joining=joining,
+                ordered=joining is not None, number=self._number, parts=parts, left=deque(range(parts)),
+                at_once=self.budget.at_once,
+            )  # fmt: skip
+            self._queue.append(large)
+            waits = self._queue[0] is not large
+        if waits:
+            seconds = (deadline - self._engine.now()) / 1e9
+            if seconds < 10**6:  # otherwise there is no time limit
+                self._background.later(max(seconds, 0), lambda: self._expire(large))
+        else:
+            self._propose_next(large)
+
+    def _expire(self, large: _Large) -> None:
+        """Ends a value that still waits for others at its time limit. For the others, the engine watches the time."""
+        with self._lock:
+            waits = large in self._queue and self._queue[0] is not large
+        if waits:
+            self._end(large, NotAvailable("other large values took too long, so the value was not executed"))
+
+    def _propose_next(self, large: _Large | None) -> None:
+        """Proposes the next records of a value. If this ends the value, continues with the next one."""
+        while large is not None:
+            index, joining = None, None
+            with self._lock:
+                if not self._queue or self._queue[0] is not large or large.joins:
+                    return
+                if large.under_way >= (large.at_once if large.left else 1):
+                    return
+                if large.left:
+                    index = large.left.popleft()
+                else:
+                    large.joins = True
+                    joining, large.joining = large.joining, None
+                large.under_way += 1
+            try:
+                self._propose(large, index)
+            except BaseException as error:
+                with self._lock:
+                    large.under_way -= 1
+                    if index is None:
+                        large.joins, large.joining = False, joining
+                if isinstance(error, Overloaded) and index != 0 and self._again(large, index):
+                    return
+                if not isinstance(error, PaxosError):  # such as Ctrl-C
+                    refusal = NotAvailable(f"{error!r} has ended the call, so the value was not executed")
+                    self._propose_next(self._end(large, refusal))
+                    raise
+                large = self._end(large, error)
+            else:
+                if joining is not None:
+                    joining(None)
+
+    def _propose(self, large: _Large, index: int | None) -> None:
+        node, start = self._node_id, 0 if index is None else (index + 1) * self.part_size
+        data = large.value[start : start + self.part_size]
+        if index is None:
+            record = JoinParts(node, large.number, large.parts, large.machine, data).encode()
+        else:
+            record = ValuePart(node, large.number, index, data).encode()
+        answer: Future[object] = Future()
+        following = self._follow(large, index, answer)
+        run_call(following, NOBODY)  # first, so that the applying thread handles even the quickest answer
+        try:
+            self._proposals.hand_over(answer, (record,), large.deadline, SYSTEM)
+        except PaxosError:
+            following.close()
+            raise
+
+    def _again(self, large: _Large, index: int | None) -> bool:
+        """Proposes a record again later, because too many proposals wait. Returns False if there is no time left."""
+        if self._engine.now() + AGAIN * 1e9 >= large.deadline:
+            return False
+        with self._lock:
+            if index is not None:
+                large.left.appendleft(index)
+            large.at_once = 1
+        self._background.later(AGAIN, lambda: self._propose_next(large))
+        return True
+
+    async def _follow(self, large: _Large, index: int | None, outcome: Future[object]) -> None:
+        """Handles the outcome of the part ``index``. None: that of the JOIN record, which has the result of the value."""
+        begun = self._engine.now()
+        try:
+            answer = await outcome
+        except Exception as failure:
+            self._failed(large, index, failure.with_traceback(None))  # the frames would keep the value in memory
+            return
+        if isinstance(answer, Answer) and answer.verdict is Verdict.LOST:
+            error = NotAvailable("parts of the value were lost, so it was not executed: propose it again")
+            self._propose_next(self._end(large, error))
+        elif index is None:
+            if isinstance(large.entry, Part):
+                large.entry.many.put(large.entry.start, [answer])
+            else:
+                complete(large.entry, answer)
+            self._propose_next(self._end(large, None))
+        else:
+            now = self._engine.now()
+            took = now - begun
+            with self._lock:
+                large.under_way -= 1
+                large.quickest = min(large.quickest, took)
+                if took > large.quickest + QUEUED:
+                    large.at_once = max(large.at_once - 1, 1)
+                elif large.may_miss(now, took):
+                    large.at_once = min(large.at_once + 1, HIGHEST)
+                elif took <= SLOW:
+                    large.at_once = max(large.at_once - 1, min(large.at_once + 1, self.budget.at_once))
+                elif large.at_once < HIGHER:
+                    large.at_once += 1
+            self._propose_next(large)
+
+    def _failed(self, large: _Large, index: int | None, error: BaseException) -> None:
+        """Handles the error of a record."""
+        if isinstance(error, Overloaded) and (index is not None or not large.ordered):
+            with self._lock:
+                large.under_way -= 1
+                large.joins = False
+            if self._again(large, index):
+                return
+        if index is not None and not isinstance(error, Refused):
+            cause, error = error, NotAvailable("not all parts of the value were chosen in time, so it was not executed")
+            error.__cause__ = cause
+        self._propose_next(self._end(large, error if isinstance(error, PaxosError) else OutcomeUnknown(repr(error))))
+
+    def _end(self, large: _Large, error: PaxosError | None) -> _Large | None:
+        """Removes a value from the queue. Returns the value that must be proposed next because of this."""
+        with self._lock:
+            if large not in self._queue:
+                return None  # another record has ended the value already
+            first = self._queue[0] is large
+            self._queue.remove(large)
+            following = self._queue[0] if first and self._queue else None
+            joining, large.joining = large.joining, None
+        self.budget.give(len(large.value))
+        if error is not None:
+            if first and not large.joins:
+                self._clean_up(large)
+            fail(large.entry, error)
+            if joining is not None:
+                joining(error)
+        return following
+
+    def _clean_up(self, large: _Large) -> None:
+        """Removes the parts of an abandoned value from all nodes. A JOIN record does so, also if parts are missing."""
+        record = JoinParts(self._node_id, large.number, 0, large.machine, large.value[:1]).encode()
+        with contextlib.suppress(PaxosError):
+            self._proposals.hand_over(NOBODY, (record,), self._engine.now() + CLEANED, SYSTEM)
+
+    def close(self, gone: Callable[[], PaxosError]) -> None:
+        """Ends the values that only wait for a timer, because the group is closed. No timer runs any more."""
+        for large in self._queue.copy():
+            self._end(large, gone())

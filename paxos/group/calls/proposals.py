@@ -1,0 +1,517 @@
+"""The proposals of a group: checks them, hands them to the engine, and ends those that get no result."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import sys
+import threading
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from paxos.config import Options
+from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
+from paxos.group.calls._batches import Collector
+from paxos.group.calls._reads import Read
+from paxos.group.calls.caller_numbers import Numbers
+from paxos.group.calls.large_values import Budget, InOrder, LargeValues
+from paxos.group.calls.slow import CONVERSION, Course, SlowCalls, SlowCommand
+from paxos.group.life_cycle.state import GroupState, node_closed
+from paxos.group.system.agreed import Agreed
+from paxos.group.system.records import CALLS, SKIPS, SYSTEM
+from paxos.group.tasks.background import Background
+from paxos.group.tasks.completion import NOBODY, Completion, Many, Part, cuts, fail, nanoseconds
+from paxos.group.tasks.runner import Future
+from paxos.machine.choice import Choice
+from paxos.machine.methods import label_of
+from paxos.machine.statemachine import RESERVED, StateMachine, command_check, stores_state, validates
+from paxos.machine.validation import validated
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine._receiver import Callers, raw_size
+from paxos.native.engine.engine_events import UNKNOWN
+
+#: The code for the proposals in an instance with a skipped value. No event of the engine has it.
+SKIPPED: Final = -1
+#: The errors of proposals that have ended without results, by the code in their event.
+SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
+    1: (NotAvailable, "no leader was reached in time, or the leader was too busy; the proposal was not executed"),
+    2: (Overloaded, "the leader's queue is full; the proposal was not executed"),
+    4: (DiskFull, "the disks of too many nodes are full; the proposal was not executed"),
+    UNKNOWN: (
+        OutcomeUnknown,
+        "the time limit passed or the leader changed while the proposal was under way; it may have been chosen",
+    ),
+    SKIPPED: (
+        OutcomeUnknown,
+        "an operator has skipped this value, or one that was chosen together with it. Read the state before you try again",
+    ),
+}
+#: If the engine has not ended a proposal this many ns after its deadline, the group ends it.
+LATE: Final = 10**9
+_CLOSING: Final = "this node is closing"
+#: On free-threaded Python, a thread gives up the GIL while it waits for the lock of a dict. So `submit_one` is not atomic there.
+FREE_THREADED: Final = "t" in sys.abiflags
+
+
+class _Proposal(NamedTuple):
+    """The arguments of ``hand_over``, and the time of the call."""
+
+    entry: Completion | Part
+    values: list[bytes]
+    deadline: int
+    into: int
+    begun: int
+
+
+@dataclass(slots=True)
+class _Held:
+    """The proposals that the engine has not got yet, by a name, and the bytes of their values."""
+
+    proposals: dict[str, _Proposal] = field(default_factory=dict)
+    size: int = 0
+    #: Whether the records about the cluster wait, too.
+    records: bool = True
+
+
+class Proposals(Callers):
+    """The proposals that were made at this node for one group. The ``submit`` methods may be called on any thread.
+
+    ``machines`` are the user's state machines. No other start of any node has the text ``start``. The timers of
+    ``background`` must also run during a slow ``apply``.
+    """
+
+    # A node may have thousands of groups. With slots, the attributes share few cache lines.
+    __slots__ = (
+        "_agreed",
+        "_background",
+        "_engine",
+        "_held",
+        "_late_at",
+        "_names",
+        "_no_room",
+        "_options",
+        "_rider",
+        "_state",
+        "_validating",
+        "choice",
+        "collector",
+        "keyed",
+        "large",
+        "machines",
+        "numbers",
+        "slow",
+    )
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        state: GroupState,
+        machines: Mapping[int, StateMachine],
+        options: Options,
+        start: str,
+        budget: Budget,
+        background: Background,
+        slow: SlowCalls,
+        agreed: Agreed,
+    ) -> None:
+        super().__init__(slow.meter)
+        self.slow, self._agreed = slow, agreed
+        self._engine = engine
+        self._state = state
+        self._background = background
+        self.machines, self.choice = machines, Choice(machines)
+        self._options = options
+        self._held: _Held | None = None
+        self._late_at = 0  # the time of the next search for proposals that are late
+        self._no_room: str | None = None  # why this node takes no values for the user's state machines
+        self._rider: tuple[Completion, bytes] | None = None  # a record that waits for the next proposal
+        self._names = map(f"{start} {{}}".format, itertools.count())
+        self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
+        self.large = LargeValues(self, engine, state.node_id, start, budget, background)
+        #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.node.calls.execute`.
+        self.collector, self.numbers = Collector(shared=not FREE_THREADED), Numbers()
+        #: The open batch of calls with keys; see :mod:`paxos.node.calls.keyed`.
+        self.keyed = Collector(shared=not FREE_THREADED)
+        self.machine = next(iter(machines))
+        if machines[self.machine].commands_of is None:
+            self.submit_one = engine.submit_one
+        self.gather = engine.node.gather
+        # A thread holds the lock from the submission of a proposal until the proposal is in `waiting`. So the applying
+        # thread always finds the proposal there.
+        self.lock = threading.Lock()
+        self.follow_state()
+
+    @property
+    def max_value(self) -> int:
+        """The most bytes of a value."""
+        return self._options.max_value
+
+    def under_way(self) -> bool:
+        """Returns whether a proposal waits for its outcome. May be called on any thread."""
+        return bool(self.waiting or ((held := self._held) is not None and held.proposals))
+
+    def follow_state(self) -> None:
+        """Opens or closes the fast path, which does not ask for the state of the group."""
+        fast = self._state.serves and self._no_room is None and self._held is None and self._rider is None
+        limit = min(self.max_value, self.large.above) if fast else -1
+        self.batch_limit, self.fast_limit = limit, -1 if FREE_THREADED or self.machine in self._validating else limit
+
+    def refuse_values(self, why: str | None) -> None:
+        """Makes new values fail with DiskFull, but not the records of the library. None: takes values again."""
+        self._no_room = _CLOSING if self.closing else why
+        self.follow_state()
+
+    def begin_close(self) -> None:
+        """Refuses new values and records. Those under way still get their results."""
+        self.refuse_values(_CLOSING)
+
+    @property
+    def closing(self) -> bool:
+        return self._no_room is _CLOSING
+
+    def _refusal(self, machine: int | None) -> PaxosError | None:
+        """Returns the error for a new value of ``machine``, or for a record of the library, or None."""
+        refusal, why = self._state.refusal(machine), self._no_room
+        if refusal is None and why is _CLOSING:  # the tasks of the library still run, and expect no NodeClosed
+            return NotAvailable(_CLOSING) if machine is None else node_closed()
+        if refusal is None and machine is not None and why is not None:
+            return self._state.explain(DiskFull(why))
+        return refusal
+
+    def unique(self) -> str:
+        """Returns a text that no other call of this method returns in this group, on any node."""
+        return next(self._names)
+
+    def check_commands(self, values: Sequence[bytes], machine: int) -> None:
+        """Raises an error if values must be commands, but are none."""
+        if (taker := self.machines.get(machine)) is not None and taker.commands_of is not None:
+            check = command_check(taker)
+            for value in values:
+                check(value)
+
+    def submit(self, completion: Completion, value: bytes, timeout: float, machine: int) -> None:
+        """Hands one value to the engine. ``completion`` receives the result of the value, or an error.
+
+        ``timeout`` is in seconds. Raises an error if the proposal is refused at once.
+        """
+        engine = self._engine
+        try:
+            if engine.submit_one(self, completion, value, timeout, machine):
+                return
+        except PaxosError as error:
+            self.counted(error)
+            raise
+        if len(value) > self._options.max_value:
+            raise self._too_large(value)
+        if machine in self._validating:
+            (value,) = self.validate((value,), machine)
+        if (refusal := self._refusal(machine)) is not None:
+            raise self.counted(refusal)
+        if len(value) > self.large.above:
+            self.large.add(completion, bytes(value), engine.now() + nanoseconds(timeout), machine)
+        else:
+            self.hand_over(completion, (value,), engine.now() + nanoseconds(timeout), machine)
+
+    def submit_many(self, completion: Completion, values: Sequence[bytes], timeout: float, machine: int) -> None:
+        """Hands values to the engine, in chunks that fit into an instance.
+
+        ``completion`` gets its result when the outcome of every value is known. ``timeout`` is in seconds.
+        """
+        if (refusal := self._refusal(machine)) is not None:
+            raise self.counted(refusal)
+        if values:
+            try:
+                self._engine.admit()  # raises an error at once if the engine takes no proposals now
+            except PaxosError as error:
+                self.counted(error)
+                raise
+        values = list(values)  # another thread may change the caller's list
+        if machine in self._validating:
+            values = list(self.validate(self._sized(values), machine))
+        count, most = len(values), min(self.max_value, self._options.tuning.batch_bytes - 64, self.large.above)
+        if (
+            count <= self._options.tuning.batch_values and 0 < raw_size(values) <= most
+        ):  # one chunk, so no loop over the values is needed
+            self.hand_over(
+                Part(Many(completion, count), 0, count), values, self._engine.now() + nanoseconds(timeout), machine
+            )
+            return
+        values = self._sized(values)
+        many = Many(completion, len(values))
+        if not values:
+            completion.set_result([])
+            return
+        ends = cuts(values, self._options.tuning.batch_bytes - 64, self._options.tuning.batch_values, self.large.above)
+        InOrder(self, many, values, ends, self._engine.now() + nanoseconds(timeout), machine).propose_next()
+
+    def _sized(self, values: Sequence[bytes]) -> list[bytes]:
+        """Returns the values as bytes. Checks them all, because an error must not end a call that has submitted some."""
+        values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
+        for value in values:
+            if len(value) > self._options.max_value:
+                raise self._too_large(value)
+        return values
+
+    def hand_over(self, entry: Completion | Part, values: Sequence[bytes], deadline: int, into: int) -> None:
+        """Hands values to the engine. ``deadline`` is a time of the engine in ns. ``entry`` receives the results."""
+        with self.lock:
+            if (refusal := self._state.refusal(into if into < RESERVED else None)) is not None:
+                raise self.counted(refusal)
+            begun = self.meter.call_begins(self._engine.now())
+            try:
+                if self._held is not None:
+                    self._add_held(self._held, _Proposal(entry, list(map(bytes, values)), deadline, into, begun))
+                    return
+                if self._rider is None:
+                    seq = self._engine.submit(into, values, deadline)
+                else:
+                    seq = self._submit_with_rider(into, values, deadline)
+            except PaxosError as error:
+                self.counted(error)
+                raise
+            self.waiting[seq] = entry, deadline, begun
+
+    def _submit_with_rider(self, into: int, values: Sequence[bytes], deadline: int) -> int:
+        assert self._rider is not None
+        completion, record = self._rider
+        self.gather(True)
+        try:
+            seq = self._engine.submit(into, values, deadline)
+            with contextlib.suppress(PaxosError):  # the record then waits for another proposal
+                self.waiting[self._engine.submit(SYSTEM, (record,), deadline)] = completion, deadline, None
+                self._rider = None
+                self._background.soon(self.follow_state)
+        finally:
+            self.gather(False)
+        return seq
+
+    def add_rider(self, completion: Completion, record: bytes) -> None:
+        """Proposes a record together with the next proposal of this node, so that it needs no log write of its own."""
+        self._rider = completion, record
+        self.follow_state()
+
+    def call_back_rider(self) -> bytes | None:
+        """Returns the record of ``add_rider`` if it still waits. It is then not proposed."""
+        if self._rider is None:
+            return None
+        with self.lock:
+            rider, self._rider = self._rider, None
+        self.follow_state()
+        return None if rider is None else rider[1]
+
+    # -- a group that waits for its code to come into force (rule 38)
+
+    def hold(self, *, records: bool) -> None:
+        """Keeps proposals from the engine until :meth:`release`. With ``records``, also those about the cluster."""
+        self._held = self._held or _Held()
+        self._held.records = records
+        self.follow_state()
+
+    def _add_held(self, held: _Held, proposal: _Proposal) -> None:
+        size = sum(map(len, proposal.values))
+        if (
+            len(held.proposals) >= self._options.tuning.max_pending
+            or held.size + size > self._options.tuning.max_pending_bytes
+        ):
+            raise Overloaded("too many proposals wait for the start of the cluster; the proposal was not executed")
+        name = self.unique()
+        held.proposals[name] = proposal
+        held.size += size
+        left = max(proposal.deadline - self._engine.now(), 0) / 1e9
+        self._background.soon(partial(self._background.later, left, partial(self._end_held, [name], self._too_late)))
+
+    def _too_late(self) -> PaxosError:
+        kind, text = SETTLED[1]
+        if (held := self._held) is not None and not held.records:
+            text = "the new code of this node comes into force only when all members run it; the call was not executed"
+        return self._state.explain(kind(text))
+
+    def _end_held(self, names: Iterable[str] | None, make: Callable[[], PaxosError]) -> None:
+        """Ends some held proposals, or all of them."""
+        with self.lock:
+            if (held := self._held) is None:
+                return
+            ended = [held.proposals.pop(each) for each in names or list(held.proposals) if each in held.proposals]
+            held.size -= sum(len(value) for each in ended for value in each.values)
+        for proposal in ended:
+            fail(proposal.entry, self.counted(make()))
+
+    def release(self) -> None:
+        """Hands the held proposals to the engine, in their order."""
+        if self._held is None:
+            return
+        refused = []
+        with self.lock:
+            held, self._held = self._held, None
+            for entry, values, deadline, into, begun in held.proposals.values():
+                try:
+                    self.waiting[self._engine.submit(into, values, deadline)] = entry, deadline, begun
+                except PaxosError as error:
+                    refused.append((entry, error))
+        self.follow_state()
+        for entry, refusal in refused:
+            fail(entry, self.counted(refusal))
+
+    async def commit_unheld(self, record: bytes, deadline: int) -> None:
+        """Proposes a record for a task, although other proposals are held."""
+        answer: Future[Any] = Future()
+        self.submit_unchecked(answer, record, deadline, SYSTEM)
+        await answer
+
+    def validate(self, values: Sequence[bytes], machine: int, head: int = 0) -> Sequence[bytes]:
+        """Returns the values to propose: the state machine may replace them. Raises InvalidValue if it refuses one.
+
+        The record of ``execute`` will add ``head`` bytes to each value. Raises ValueTooLarge if a replacement has no room then.
+        """
+        if machine not in self._validating:
+            return values
+        values = validated(self.machines[machine], values)
+        if (size := max(map(len, values), default=0)) > self.max_value - head:
+            less = f", less {head} bytes for the record of execute()" if head else ""
+            raise ValueTooLarge(
+                f"validate() has returned a value of {size} bytes, which is above the limit of {self.max_value - head} "
+                f"(option max_value{less}). Nothing was proposed"
+            )
+        return values
+
+    def submit_record(self, completion: Completion, record: bytes, timeout: float, machine: int | None = None) -> None:
+        """Hands a record for the system state machine to the engine. ``completion`` receives its answer.
+
+        If the record contains a value, ``machine`` is the state machine for this value. ``timeout`` is in seconds.
+        """
+        if (refusal := self._refusal(machine)) is not None:
+            raise self.counted(refusal)
+        deadline = self._engine.now() + nanoseconds(timeout)
+        if machine is not None and len(record) > self.large.above:
+            self.large.add(completion, record, deadline, SYSTEM)
+        else:
+            self.hand_over(completion, (record,), deadline, SYSTEM)
+
+    def submit_batch(self, completion: Completion, batch: list[bytes], timeout: float, machine: int | None) -> None:
+        """Like ``submit_record``, for a ``Calls`` record and its values. The completion needs ``set_results``."""
+        if (refusal := self._refusal(machine)) is not None:
+            raise self.counted(refusal)
+        self.hand_over(completion, batch, self._engine.now() + nanoseconds(timeout), CALLS)
+
+    @property
+    def chunk_limits(self) -> tuple[int, int]:
+        """The most bytes and values that one submission should have."""
+        return min(self._options.tuning.batch_bytes - 64, self.large.above), self._options.tuning.batch_values
+
+    def validates(self, machine: int) -> bool:
+        """Returns whether a state machine has a method ``validate``."""
+        return machine in self._validating
+
+    def submit_cluster_record(self, completion: Completion, record: bytes, timeout: float) -> None:
+        """Like ``submit_record``, for a record about the cluster. A first group that has failed still applies those."""
+        if self._state.follows_cluster or (self._state.serves and self._held is not None and not self._held.records):
+            self.submit_unchecked(completion, record, self._engine.now() + nanoseconds(timeout), SYSTEM)
+        else:
+            self.submit_record(completion, record, timeout)
+
+    async def commit(self, record: bytes, deadline: int) -> Any:
+        """Proposes a record about the cluster for a task, and returns its answer. ``deadline`` is a time of the engine in ns."""
+        answer: Future[Any] = Future()
+        self.submit_cluster_record(answer, record, max(deadline - self._engine.now(), 0) / 1e9)
+        try:
+            await answer.wait()
+        except PaxosError as closing:
+            if not answer.done():
+                raise OutcomeUnknown(f"{closing}, while a proposal was under way") from closing
+        return answer.result()
+
+    def _too_large(self, value: bytes) -> ValueTooLarge:
+        return ValueTooLarge(f"value of {len(value)} bytes is above the limit of {self.max_value} (option max_value)")
+
+    def propose_unapplied(self, completion: Completion, record: bytes, deadline: int) -> None:
+        """Proposes a skip or a tombstone. Nodes read these records without applying, so a failed node may propose them, too."""
+        self.submit_unchecked(completion, record, deadline, SKIPS)
+
+    def submit_unchecked(self, completion: Completion, record: bytes, deadline: int, into: int) -> None:
+        """Proposes a record in any state of the group, also while the node closes."""
+        with self.lock:
+            seq = self._engine.submit(into, (record,), deadline)
+            self.waiting[seq] = completion, deadline, None
+
+    def begins_search(self, now: int) -> bool:
+        """Returns whether it is time for :meth:`end_late`. If so, plans the next search."""
+        if due := now >= self._late_at:
+            self._late_at = now + LATE
+        return due
+
+    def end_late(self, now: int) -> None:
+        """Ends proposals whose time limit has passed long ago. The engine does this in time, unless its disk hangs."""
+        # The copy is needed because `submit_one` adds callers without the lock. On free-threaded Python 3.14, the method
+        # `copy` of a dict with many deleted keys waits for its own lock, and all callers would queue behind it.
+        late = [seq for seq, entry in dict(self.waiting).items() if entry[1] + LATE <= now]
+        for seq in late:
+            self.settle(seq, UNKNOWN)
+
+    def settle(self, seq: int, code: int) -> None:
+        """Ends the proposal with this number. ``code`` is that of the engine's event, and selects the error."""
+        kind, text = SETTLED[code]
+        with self.lock:
+            entry = self.waiting.pop(seq, None)
+        if entry is not None:
+            fail(entry[0], self.counted(self._state.explain(kind(text))))
+            if entry[2] is not None and _is_call(entry[0]):
+                self.call_failed("write", entry[2])
+
+    def end_all(self, make: Callable[[], PaxosError]) -> None:
+        """Ends each waiting proposal with a new error."""
+        with self.lock:
+            waiting, self.waiting = self.waiting, {}
+        for entry, *_ in waiting.values():
+            fail(entry, self.counted(make()))
+        self._end_held(None, lambda: self._state.refusal() or make())
+
+    def close(self) -> None:
+        """Ends all waiting proposals, because the group was closed."""
+        self.end_all(lambda: OutcomeUnknown(f"{self._state.gone()} while the proposal was under way"))
+        self.large.close(self._state.gone)
+        self.collector.close()
+        self.keyed.close()
+
+    # -- slow calls. The compiled code calls these methods only if a time is above a limit of the meter.
+
+    def _own_thread(self) -> bool:
+        return any(machine.own_thread for machine in self.machines.values())
+
+    def slow_apply(
+        self, begun: int, ended: int, name: str = "", calls: int = 0, time: int = 0, row: tuple[int, str] | None = None
+    ) -> None:
+        if 2 * time < ended - begun:  # for example the commit of a state on disk, or many different commands
+            has_converted = self._agreed.typed.converted_at == self._agreed.context.instance
+            name, calls, time, row = CONVERSION if has_converted else "apply", 1, ended - begun, None
+        self.slow.ran(SlowCommand(self._state.name, name, calls, time / 1e9, row), ended, apart=self._own_thread())
+
+    def slow_write(
+        self, caller: object, called: int, moment: int, taken: int, begun: int, ended: int, now: int
+    ) -> None:
+        if _is_call(caller):
+            course = Course(moment, taken, begun, ended, getattr(caller, "gathered", 0))
+            self.slow.answered(self._state.name, "write", called, course, now, alone=self._engine.alone)
+
+    def slow_read(self, read: Read, begun: int, ended: int) -> None:
+        if ended - begun >= self.meter.notable:
+            owner = self.machines[read.machine].commands_of
+            names = {label_of(owner, query) for query in read.queries}
+            name, calls = (len(names) == 1 and names.pop()) or "read", len(read.queries)
+            self.slow.ran(SlowCommand(self._state.name, name, calls, (ended - begun) / 1e9), ended, apart=False)
+        if ended - read.begun >= self.meter.limit:
+            course = Course(read.moment, read.taken, begun, ended)
+            if read.local:  # it waits in its group while another thread has the state machines
+                shared = self._own_thread() or any(map(stores_state, self.machines.values()))
+                course = Course(None, read.begun if shared else begun, begun, ended)
+            self.slow.answered(self._state.name, "read", read.begun, course, ended, alone=self._engine.alone)
+
+    def call_failed(self, kind: str, called: int) -> None:
+        """Notes that a "write" or a "read" has ended without a result."""
+        self.slow.failed(self._state.name, kind, called, apart=self._own_thread())
+
+
+def _is_call(caller: object) -> bool:
+    """Returns whether a program waits for a proposal, and not only the library."""
+    return caller.caller is not None if isinstance(caller, Future) else caller is not NOBODY

@@ -1,0 +1,226 @@
+"""Answers reads from the state machine of this node, without writing to the log.
+
+A linearizable read may be answered after this node has applied all instances that were chosen when the read arrived.
+This node asks the leader for the number of these instances, the read index. Before the leader answers, it confirms with
+a quorum that it is still the leader. See ``native/protocol/_read_index.pyx``.
+
+Each question serves all reads that arrived before it. Later reads wait for the next question. If answers come quickly,
+the node sends it after the answer. Otherwise it spreads ``PIPELINED`` questions over the time that an answer takes. So
+with more load, each question serves more reads, and the number of questions does not grow.
+
+``max_staleness`` limits the age of the state for a stale read. After this node has applied all instances below a read
+index, its state contains everything that was chosen before the node asked for this index. So the age is measured from
+the time of the question, by the clock of this node. Wrong clocks of other nodes and slow messages cannot make the state
+seem newer than it is.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import TYPE_CHECKING
+
+from paxos.errors import NotAvailable
+from paxos.group.calls._reads import Read, WaitingReads
+from paxos.group.tasks.background import Background
+from paxos.group.tasks.completion import complete_with
+from paxos.machine.statemachine import StateMachine
+from paxos.native.engine._receiver import Callers
+
+if TYPE_CHECKING:
+    from paxos.group.life_cycle.state import GroupState
+    from paxos.native.engine._node_engine import GroupEngine
+
+GRACE = 2.0  # seconds after a crash for which stale reads wait for a leader; see `Applier.unproven`
+#: Cancelled reads are forgotten after at most this many ns. Without a time limit, they would take room until a leader returns.
+LOOK = 10 * 10**9
+PIPELINED = 8  # questions in the time of one answer; at most twice as many are under way
+MIN_GAP = 10**6  # ns; between closer questions, the timers and heartbeats would cost more than they save
+
+
+class Reads(WaitingReads):
+    """Accepts and answers the reads of one group. Its compiled base class does the work for each single read.
+
+    ``submit`` may be called on any thread. Use all other methods on the applying thread only.
+
+    ``known()`` returns the number of instances that this node has applied. The timers of ``background`` must also run during
+    a slow ``apply``. ``tokens`` numbers the questions to the leader. These numbers must rise as long as the process runs, also
+    if the group moves away and returns. The leader ignores a lower number, and gives its old answer to an equal one (rule 20).
+
+    While ``unproven()``, stale reads wait, because the next instances may show that the state is wrong (rule 19). All other
+    reads wait for these instances anyway.
+
+    ``callers`` hears of slow reads. ``failed`` gets the word "read" and the beginning of each read that has run out of time.
+    """
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        state: GroupState,
+        machines: Mapping[int, StateMachine],
+        known: Callable[[], int],
+        background: Background,
+        tokens: Iterator[int],
+        callers: Callers,
+        failed: Callable[[str, int], object],
+        unproven: Callable[[], bool] = bool,
+    ) -> None:
+        super().__init__(engine, state, machines, known, unproven, callers)
+        self._background = background
+        self._tokens = tokens
+        self._failed = failed
+        self._token = 0  # of the newest question
+        self._gap = 0  # ns between two questions under way
+        self._poked = False  # whether a timer ends the wait for a leader
+
+    @property
+    def waiting(self) -> int:
+        """The number of reads without an answer. May be read on any thread."""
+        return self._waiting
+
+    def _hold(self) -> None:
+        """Makes sure that stale reads do not wait for a leader for ever. The caller must hold the lock."""
+        if not self._poked:
+            self._poked = True
+            self._background.later(GRACE, self._engine.poke)
+
+    def _ask(self) -> None:
+        """Asks the leader for a read index. The caller must hold the lock."""
+        now = self._engine.now()
+        self._token = next(self._tokens)
+        self._engine.ask_read(self._token)
+        if self._new:  # last, or after Ctrl-C all reads would wait for a question that was never sent
+            self._asked, self._new = [*self._asked, (now, self._token, self._new)], []
+
+    def _ask_soon(self) -> None:
+        """Sends or plans the question for the new reads, unless they must wait for an answer. The caller must hold the lock."""
+        if not self._asked:
+            self._ask()
+        elif self._gap >= MIN_GAP and len(self._asked) < 2 * PIPELINED:
+            wait = self._asked[-1][0] + self._gap - self._engine.now()
+            if wait > 0:
+                self._background.later(wait / 1e9, partial(self._ask_after, self._token))
+            else:
+                self._ask()
+
+    def _ask_after(self, token: int) -> None:
+        with self._lock:
+            if self._new and token == self._token:
+                self._ask()
+
+    def again(self) -> None:
+        """Repeats the newest question to the leader. Call this when the cluster is formed: no node could answer earlier."""
+        with self._lock:
+            if self._asked:
+                self._engine.ask_read(self._token)
+
+    def prompt(self) -> None:
+        """Asks for a read index without a read. The heartbeats for it tell all members at once what is chosen."""
+        with self._lock:
+            if not self._asked:
+                self._ask()
+
+    def readable(self, index: int, token: int) -> None:
+        """Handles the leader's answer to question ``token``. It also serves all earlier questions.
+
+        The reads that wait for this answer can be answered after this node has applied all instances below ``index``.
+        """
+        with self._lock:
+            while self._asked and self._asked[0][1] <= token:
+                asked_at, _, reads = self._asked[0]
+                self._gap = (self._engine.now() - asked_at) // PIPELINED
+                self._note_index(reads)
+                self._ready = self._ready or deque()
+                self._ready.append((asked_at, index, deque(reads)))
+                del self._asked[0]
+            if self._new:
+                self._ask_soon()
+
+    def index(self) -> int:
+        """Returns the read index of the linearizable read that is being answered."""
+        return self._ready[0][1]
+
+    # -- time limits
+
+    def _expire_at(self, deadline: int) -> None:
+        """Sets the timer. The caller must hold the lock."""
+        now = self._engine.now()
+        self._timer_at = at = min(deadline, now + LOOK)
+        self._background.later(max(at - now, 0) / 1e9, lambda: self._expire(at))
+
+    def _behind(self) -> list[Read]:
+        """Returns the reads that wait for the leader, or for chosen values. The caller must hold the lock."""
+        return [*self._new, *(read for queue in (self._asked, self._ready) for _, _, reads in queue for read in reads)]
+
+    def _expire(self, timer: int) -> None:
+        """Ends the reads whose deadline has passed, forgets cancelled ones, and sets the timer for the next deadline."""
+        if timer != self._timer_at:
+            return  # another timer has replaced this one, and handles all reads
+        now = self._engine.now()
+        self.end_late(now)
+        late: list[Read] = []
+        with self._lock:
+            waiting = self._behind()
+        cancelled = {read for read in waiting if read.completion.done()}  # `done` of a client's read may send replies
+
+        def living(reads: list[Read]) -> list[Read]:
+            late.extend(read for read in reads if read.deadline <= now or read in cancelled)
+            return [read for read in reads if read.deadline > now and read not in cancelled]
+
+        with self._lock:
+            self._new = living(self._new)
+            self._asked = [(at, token, left) for at, token, reads in self._asked if (left := living(reads))]
+            if self._new:
+                self._ask_soon()
+            ready = [(at, index, deque(living(list(reads)))) for at, index, reads in self._ready]
+            self._ready = deque(entry for entry in ready if entry[2])
+            self._waiting -= len(late)
+            left = [*self._now, *self._behind()]
+            self._timer_at = None
+            if left:
+                self._expire_at(min(read.deadline for read in left))
+        for read in late:
+            complete_with(
+                read.completion,
+                self._state.explain(
+                    NotAvailable(
+                        "no leader has confirmed the read in time, or this node has not caught up; nothing was read. Try "
+                        "again, or try another node. A read with consistency='stale' needs no other node"
+                    )
+                ),
+            )
+            if read not in cancelled:
+                self._failed("read", read.begun)
+
+    def end_late(self, now: int) -> None:
+        """Ends stale reads whose deadline has passed. Most have no timer, because they only wait while ``apply`` runs."""
+        with self._lock:
+            late = [read for read in self._now if read.deadline <= now]
+            if late:
+                self._now = deque(read for read in self._now if read.deadline > now)
+                self._waiting -= len(late)
+        for read in late:
+            complete_with(
+                read.completion,
+                self._state.explain(
+                    NotAvailable(
+                        "the state machine of this node was busy until the time limit of the read, or had not replayed its log; "
+                        "nothing was read. Try again, or try another node"
+                    )
+                ),
+            )
+            self._failed("read", read.begun)
+
+    def end(self) -> None:
+        """Ends all waiting reads with an error. Call this when the group takes no reads any more."""
+        with self._lock:
+            waiting = [*self._now, *self._behind()]
+            self._now.clear()
+            self._new, self._asked = [], []
+            self._ready.clear()
+            self._waiting = 0
+        for read in waiting:
+            error = self._state.refusal(read.machine, "read")
+            if error is not None:
+                complete_with(read.completion, error)

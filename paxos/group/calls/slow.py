@@ -1,0 +1,218 @@
+"""Says where the time of a slow call went, and remembers the slow calls and commands of a node.
+
+Compiled code compares the time of each call with ``Meter.limit``, so this module runs only for slow ones. All times are ns of
+the engine's clock. So in the simulator, only simulated time counts.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+import sys
+from collections import deque
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from paxos.alarm import Alarms
+from paxos.errors import group_title
+from paxos.group.tasks.garbage import freeze_if_slow
+from paxos.native.engine._meter import Meter
+from paxos.native.engine._node_engine import NodeEngine
+
+#: For this long after a line, only a call that is twice as slow gets a line.
+QUIET: Final = 5 * 10**9
+#: A slow call or command stays in the record for this long.
+RECENT: Final = 300 * 10**9
+#: The parts of the time of a call, and what to do if one of them is long.
+PARTS: Final = {
+    "queue": "The call has waited for earlier commands and queries. Make these faster, or send fewer calls",
+    "log write": "Look for other load on the disk of this node, or give the node a faster one",
+    "other nodes": "Check the network and the disks of the other nodes, and look for an election in their logs",
+    "event loop": "Other code has held up the thread that applies values. Move slow work to another thread",
+    "apply": "Make the command faster, or split its work. With own_thread = True, a command holds up only its own group",
+}
+CONVERSION: Final = "the conversion of the state"
+#: The advice for each cause of a delay.
+CAUSES: Final = PARTS | {CONVERSION: "Nothing: an upgrade converts the state only once"}
+#: A full collection takes less than this many ns for each block of memory, so it cannot explain a longer delay.
+_EACH_BLOCK: Final = 400
+_COLLECTED: Final = "; the garbage collector has just walked all objects (if they are many, use tables or gc.freeze())"
+_LARGE_ROW: Final = ", and used a row of {:,} bytes in {} (split such a row: give the table a key of two parts)"
+
+
+class SlowCommand(Struct, frozen=True):
+    """A run of equal commands in one instance, or a query."""
+
+    group: str
+    #: Such as ``Bank.audit``. If no single command is the cause: ``apply``, ``read`` or ``CONVERSION``.
+    name: str
+    calls: int
+    seconds: float
+    #: The bytes and the table of the largest row that the commands have used, if it is very large.
+    row: tuple[int, str] | None = None
+
+    def __str__(self) -> str:
+        calls = f" for {self.calls} calls" if self.calls > 1 else ""
+        row = _LARGE_ROW.format(*self.row) if self.row else ""
+        return f"{self.name} in {group_title(self.group)} took {self.seconds:.3f} s{calls}{row}"
+
+
+class SlowCall(Struct, frozen=True):
+    """A call that was slower than the option ``slow_call``."""
+
+    group: str
+    #: "write" or "read".
+    kind: str
+    seconds: float
+    #: Seconds for each of ``PARTS``. None: not known.
+    parts: dict[str, float | None]
+    #: The slowest command for which the call has waited, if one was notably slow.
+    command: SlowCommand | None
+    #: Whether the call has ended without a result.
+    failed: bool
+    #: Whether a full garbage collection has run at about the time of the call, and may be the cause.
+    collected: bool = False
+
+    @property
+    def cause(self) -> str:
+        """The part that has taken at least half of the time. Empty: no such part is known."""
+        return next((name for name, took in self.parts.items() if 2 * (took or 0) >= self.seconds), "")
+
+    def __str__(self) -> str:
+        parts = [f"{name} {'unknown' if took is None else f'{took:.3f} s'}" for name, took in self.parts.items()]
+        ending, command = " and failed" if self.failed else "", f"; {self.command}" if self.command else ""
+        group = f" in group {self.group!r}" if self.group else ""
+        hint = _COLLECTED if self.collected and self.cause not in ("log write", "other nodes") else ""
+        return f"a slow {self.kind}{group} took {self.seconds:.3f} s{ending}: {', '.join(parts)}{command}{hint}"
+
+
+class Slowness(Struct, frozen=True):
+    """The slow calls and commands of one node in the last five minutes."""
+
+    #: The calls that got a line in the log, the newest first.
+    calls: tuple[SlowCall, ...] = ()
+    #: The commands that were slower than the limit, wherever they were called. The slowest comes first.
+    commands: tuple[SlowCommand, ...] = ()
+
+
+class Course(NamedTuple):
+    """The times of a call that tell for what it has waited."""
+
+    #: When the engine had the outcome; see ``Meter.unpack``. 0: not known. None: the call has not waited for the engine.
+    moment: int | None
+    #: When Python took it from the engine.
+    taken: int
+    #: When the state machine ran.
+    begun: int
+    ended: int
+    #: For how long the call has waited for other calls to join its batch.
+    gathered: int = 0
+
+
+class SlowCalls:
+    """The slow calls of all groups of a node. ``limit`` is in seconds; 0: no call is slow.
+
+    Any thread may call ``recent`` and ``ran``. Use the other methods on the applying thread.
+    """
+
+    def __init__(self, engine: NodeEngine, limit: float, alarms: Alarms, simulated: bool) -> None:
+        self.meter: Meter = engine.new_meter()
+        self._engine = engine
+        self._alarms = alarms
+        self._limit = int(limit * 1e9) or self.meter.limit
+        # A command is worth a name from an eighth of the limit on. The parts of a line are exact to about `grain`.
+        self.meter.limit, self.meter.notable, self.meter.grain = self._limit, self._limit // 8, self._limit // 64
+        self._logged_at: int | None = None
+        # Each operation on these queues is atomic, and so is a copy. The first number is the time of the end.
+        self._calls: deque[tuple[int, SlowCall]] = deque(maxlen=8)
+        self._notable: deque[tuple[int, bool, SlowCommand]] = deque(maxlen=64)
+        self._commands: deque[tuple[int, SlowCommand]] = deque(maxlen=256)
+        self._simulated = simulated
+        self._collections = deque([self._full_collections()], maxlen=2)  # at the last two calls of `end_quiet`
+
+    def _full_collections(self) -> int:
+        """Counts those that can delay a call. To time them, the library would have to change the collector of its host."""
+        return 0 if self._simulated or freeze_if_slow in gc.callbacks else int(gc.get_stats()[2]["collections"])
+
+    def measure(self) -> Meter:
+        """Makes all groups count their proposals and values from now on, for the metrics. Any thread may call this."""
+        self.meter.counts = True
+        return self.meter
+
+    def recent(self) -> Slowness:
+        """Returns what was slow lately. It does not wait for the applying thread."""
+        since = self._engine.now() - RECENT
+        commands = sorted((each for at, each in self._commands.copy() if at > since), key=lambda each: -each.seconds)
+        slowest: dict[tuple[str, str], SlowCommand] = {}
+        for each in commands:
+            slowest.setdefault((each.group, each.name), each)
+        calls = tuple(call for at, call in reversed(self._calls.copy()) if at > since)
+        return Slowness(calls, tuple(slowest.values())[:8])
+
+    def end_quiet(self, usual: float) -> None:
+        """Lets the next slow call have a line, if the last line is old enough. Call this once in a second.
+
+        The distance between the nodes explains ``usual`` seconds, so a shorter call is not slow.
+        """
+        self._collections.append(self._full_collections())
+        if self._logged_at is None or self._engine.now() - self._logged_at >= QUIET:
+            self._logged_at = None
+            self.meter.limit = max(self._limit, int(usual * 1e9))
+
+    def ran(self, command: SlowCommand, ended: int, *, apart: bool) -> None:
+        """Notes a command that has taken a notable share of the limit. ``apart``: it has held up only its own group."""
+        self._notable.append((ended, apart, command))
+        if command.seconds * 1e9 >= self._limit:
+            self._commands.append((ended, command))
+
+    def answered(self, group: str, kind: str, called: int, course: Course, now: int, *, alone: bool) -> None:
+        """Reports a call that has got its result. ``alone``: its group has no other node."""
+        parts: dict[str, int | None] = dict.fromkeys(PARTS)
+        parts["apply"] = course.ended - course.begun
+        ready = sent = called + course.gathered
+        if course.moment is None:
+            parts["log write"] = parts["other nodes"] = 0
+        elif course.moment:
+            ready, written = self.meter.unpack(course.moment)
+            ready = min(max(ready, sent), course.taken)
+            if (log := self._written_since(sent, written, ready)) is not None:
+                parts["log write"], parts["other nodes"] = log, 0 if alone else ready - sent - log
+        if course.moment != 0:
+            waits = [(called, sent), (ready, course.taken), (course.ended, now)]
+            busy = [self._busy(*wait) for wait in waits]
+            if None not in busy:
+                others = sum(filter(None, busy))
+                parts["queue"] = others + course.begun - course.taken
+                parts["event loop"] = sum(end - begin for begin, end in waits) - others
+        self._report(group, kind, now - called, parts, ready, failed=False)
+
+    def failed(self, group: str, kind: str, called: int, *, apart: bool) -> None:
+        """Reports a call that has ended without a result, if it was slow. ``apart``: it may have waited for another thread."""
+        now = self._engine.now()
+        if now - called >= self.meter.limit:
+            parts: dict[str, int | None] = dict.fromkeys(PARTS)
+            if not apart:
+                parts["log write"] = self._written_since(called, self.meter.log_time(now), now)
+            self._report(group, kind, now - called, parts, now, failed=True)
+
+    def _written_since(self, called: int, written: int, until: int) -> int | None:
+        before = self.meter.log_time_at(called)
+        return None if before is None else min(max(written - before, 0), until - called)
+
+    def _busy(self, begin: int, end: int) -> int | None:
+        """Returns for how long state machines have run on the applying thread between two times."""
+        first, last = self.meter.busy_at(begin), self.meter.busy_at(end)
+        return None if first is None or last is None else min(max(last - first, 0), end - begin)
+
+    def _report(self, group: str, kind: str, took: int, parts: dict[str, int | None], since: int, failed: bool) -> None:
+        """Logs a line. A command counts as a cause if it has ended after ``since``, and could hold up the group."""
+        self._logged_at = now = self._engine.now()
+        self.meter.limit = 2 * took
+        causes = [each for at, apart, each in self._notable.copy() if at > since and (each.group == group or not apart)]
+        seconds = {name: None if part is None else part / 1e9 for name, part in parts.items()}
+        command = max(causes, key=lambda each: each.seconds, default=None)
+        collected = self._full_collections() > self._collections[0] and took < _EACH_BLOCK * sys.getallocatedblocks()
+        call = SlowCall(group, kind, took / 1e9, seconds, command, failed, collected)
+        self._calls.append((now, call))
+        self._alarms.log(logging.WARNING, "%s", call)

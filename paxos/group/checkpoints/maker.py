@@ -1,0 +1,375 @@
+"""Makes checkpoints: in a child process, the mirror, or in the process of the node."""
+
+from __future__ import annotations
+
+import gc
+import logging
+import sys
+import threading
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
+from typing import Any, Final, Protocol, TypeVar
+
+import msgspec
+
+from paxos.alarm import ends_process
+from paxos.errors import CheckpointFailed
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checkpoints.mirror import Mirror, MirrorDiffers, MirrorJob, OtherCode, obstacle
+from paxos.group.checkpoints.progress import Copy
+from paxos.group.checkpoints.same_code import Code
+from paxos.group.checkpoints.snapshot import Cut, Held, TooLong, Writing, can_be_held
+from paxos.group.checkpoints.unapplied import reach, unapplied_in
+from paxos.group.system.deploy.code_in_force import CodeInForce
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import SYSTEM, Check
+from paxos.group.tasks.background import Background, Workers
+from paxos.logger import logger
+from paxos.machine.replicated import serving
+from paxos.machine.statemachine import StateMachine, StateMachineFactory, stores_state
+from paxos.machine.tables.stored import tables_in
+from paxos.native.engine._node_engine import GroupEngine
+
+#: Function that the maker calls at the end. After success, the function gets the manifest and None, and the checkpoint
+#: is durable and verified. After a failure, the function gets None and the error.
+Made = Callable[[Manifest | None, BaseException | None], object]
+
+#: The node makes the checkpoint of a small state itself, because this takes less time than starting a process. A small state
+#: had at most this number of bytes in its last checkpoint,
+SMALL: Final = 1 << 20
+#: and takes at most this number of bytes of memory now. One value may make a state large.
+SMALL_IN_MEMORY = 2 << 20
+#: A mirror applies the whole log once more. From this length of the log on, in bytes, that slows down a busy node for seconds.
+#: So the node first tries to take the snapshot into memory.
+LONG_LOG = 32 << 20
+#: It gives up after this many seconds of processor time, or this many bytes.
+PAUSE = 0.05
+MOST_HELD = 32 << 20
+#: Objects of these types are no state, and lead to the whole program.
+_NO_STATE: Final = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, logging.Logger)
+CLOSED: Final = "the node was closed"
+
+
+T = TypeVar("T")
+
+
+class AppliedState(Protocol):
+    """The state machines of a group, and how far they are. :class:`paxos.group.applying.applier.Applier` explains the members."""
+
+    applied: int
+    applying: bool
+    busy: int
+    machines: Machines
+    suspended: bool
+
+    @property
+    def by_id(self) -> Mapping[int, StateMachine]: ...
+    @property
+    def chain(self) -> int | None: ...
+    @property
+    def stopped(self) -> bool: ...
+    @property
+    def hangs(self) -> bool: ...
+    @property
+    def differs(self) -> bool: ...
+    def unproven(self) -> bool: ...
+    def own_check(self) -> Check | None: ...
+    def last(self) -> Mapping[int, int]: ...
+    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None: ...
+    def damaged(self, error: BaseException) -> bool: ...
+
+
+def _exceeds(objects: Iterable[object], limit: int) -> bool:
+    """Returns whether objects, with all that they refer to, take more than ``limit`` bytes. The time depends on ``limit``."""
+    seen: set[int] = set()
+    waiting: list[Any] = list(objects)
+    while waiting:
+        each = waiting.pop()
+        if id(each) not in seen and not issubclass(type(each), _NO_STATE):
+            seen.add(id(each))
+            if (limit := limit - sys.getsizeof(each, 0)) < 0:
+                return True
+            waiting += gc.get_referents(each)
+            # The garbage collector leaves out keys that are strings, and the fields of a struct with gc=False.
+            if issubclass(type(each), dict):
+                waiting += dict.keys(each)
+            elif issubclass(type(each), msgspec.Struct):
+                waiting += [getattr(each, name, None) for name in each.__struct_fields__]
+    return False
+
+
+class Maker:
+    """Makes the checkpoints of one group.
+
+    The mirror reads the values from the log, so the node continues to apply values. Without a mirror, the state
+    machines write their state on the thread that applies values. The checkpoint is then completed and verified in the
+    background. If the log is long, and the snapshot takes only a moment, a copy in memory takes the place of the mirror.
+    That also holds for tables of any size.
+    A state machine may also only pin its state, and return a function that writes it. That function runs on ``workers``.
+
+    ``factory`` creates the state machines of the mirror. None: no mirror. A mirror is also impossible if the state
+    machines keep their state in files, or if another process cannot create them. ``rate`` limits the bytes per second
+    that are written while the node applies values.
+
+    If the files of ``code`` have changed, the checkpoint fails with OtherCode, and later ones are made without a mirror. The
+    same holds for MirrorDiffers.
+    """
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        store: CheckpointStore,
+        background: Background,
+        workers: Workers,
+        applied: AppliedState,
+        directory: Path,
+        factory: StateMachineFactory | None = None,
+        rate: float | None = None,
+        code: Code | None = None,
+    ) -> None:
+        self._engine = engine
+        self._store = store
+        self._background = background
+        self._workers = workers
+        self._applied = applied
+        self._directory = directory
+        self._rate = rate
+        self._code = code
+        self._large = False  # whether the state was found to be large since the last checkpoint began
+        self._holdable = MOST_HELD  # the bytes of the largest snapshot that is worth an attempt in memory
+        self._mirror: Mirror | None = None
+        self._copy = Copy()  # the work of this process on the newest checkpoint
+        self._writing: Writing | None = None  # the checkpoint that is being made without a mirror
+        self._released: list[Callable[[], object]] = []  # the calls of `when_released`
+        self._closing = threading.Lock()  # after `close`, no work may reach the workers
+        if any(stores_state(machine) for machine in applied.by_id.values()):
+            factory = None
+        elif factory is not None and (why := obstacle(factory)) is not None:
+            factory = None
+            logger.log(
+                logging.DEBUG if engine.id else logging.WARNING,  # there may be thousands of groups
+                "checkpoints are made in this process, which applies nothing meanwhile. No mirror is possible: %s", why,
+            )  # fmt: skip
+        self._factory = factory
+
+    def needs_mirror(self, newest: Manifest | None) -> bool:
+        """Returns whether a mirror should make the next checkpoint. ``newest`` is the newest checkpoint of this node.
+
+        No method of the state machines may run meanwhile.
+        """
+        if self._factory is None:
+            return False
+        # A mirror restores the newest checkpoint, and then needs all later instances.
+        first, first_instance = newest.instance if newest is not None else 0, self._engine.first_instance()
+        if first < first_instance:
+            there, _ = unapplied_in(self._store.files, self._engine.node.incarnation)
+            if first < reach(there, first_instance):
+                return False
+        if newest is not None and newest.raw_size > SMALL:
+            return True
+        self._large = self._large or _exceeds(map(serving, self._applied.by_id.values()), SMALL_IN_MEMORY)
+        return self._large
+
+    def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
+        """Begins a checkpoint of the present state. Calls ``done`` after the checkpoint was made or has failed.
+
+        ``newest`` is the newest checkpoint of this node. If ``here`` is True, no mirror is used.
+        """
+        self._large, self._copy, self._mirror = False, Copy(), None
+        if here or self._factory is None:
+            self._make_here(cut, done)
+            return
+        factory = self._factory
+
+        def checked(check: Check | None, error: BaseException | None) -> None:
+            if error is None:
+                self._make_in_mirror(cut, done, factory, check)
+            else:
+                done(None, error)
+
+        def taken(held: Held | None, error: BaseException | None) -> None:
+            if error is not None:
+                done(None, error)
+                if ends_process(error):
+                    raise error
+            elif held is not None:
+                self._background.run(partial(self._write_held, cut, held), done)
+            else:
+                self._applied.run(self._applied.own_check, checked)
+
+        if self._tries_memory(newest):
+            self._applied.run(self._hold, taken)
+        else:
+            taken(None, None)
+
+    def only_pins(self) -> bool:
+        """Returns whether all states have tables, whose checkpoints are cheap."""
+        return all([tables_in(serving(each)) for id_, each in self._applied.by_id.items() if id_ != SYSTEM])
+
+    def _tries_memory(self, newest: Manifest | None) -> bool:
+        may_fit = newest is None or newest.raw_size <= self._holdable
+        return (
+            self._rate is None  # this limit would keep the copy in memory for long
+            and not self._engine.alone  # no other node checks the results and the state, so the mirror must
+            and (self.only_pins() or (may_fit and self._engine.node.log_used() >= LONG_LOG))
+            and can_be_held(self._applied.by_id)
+        )
+
+    def _hold(self) -> Held | None:
+        """Takes the snapshots into memory. Returns None if that takes too long."""
+        held = Held(MOST_HELD, PAUSE)
+        try:
+            held.take(self._applied.by_id)
+        except TooLong:
+            self._holdable = min(2 * held.size, MOST_HELD)  # the next attempt may be faster than this one
+            return None
+        return held
+
+    def _write_held(self, cut: Cut, held: Held) -> Manifest:
+        with Writing(self._store, cut, self._copy) as writing:
+            writing.put(held)
+            manifest = writing.commit()
+        return self._store.prove(manifest, self._copy.step)
+
+    def _mirror_job(self, cut: Cut, factory: StateMachineFactory, check: Check | None) -> MirrorJob:
+        status = self._engine.status()
+        return MirrorJob(
+            str(self._directory.parent if self._engine.id else self._directory), status.node_id,
+            status.incarnation, cut, factory, self._rate, self._engine.id, self._code,
+            self._applied.machines.first_epoch, check, self._applied.machines.agreed.typed.for_mirror(),
+            list(self._applied.machines.system.failed_calls.open.values()),
+        )  # fmt: skip
+
+    def mirror_for(self, trial: Callable[[CodeInForce], object], newest: Manifest | None) -> Mirror | None:
+        """Returns a mirror for a trial on the present state, or None if this process should run the trial."""
+        applied, chain = self._applied, self._applied.chain
+        if (
+            self._factory is None
+            or chain is None
+            or applied.machines.agreed.typed.waits
+            or not self.needs_mirror(newest)
+        ):
+            return None
+        cut = Cut(applied.applied + 1, chain, bytes.fromhex(self._engine.node.signature()), self._engine.membership())
+        return Mirror(msgspec.structs.replace(self._mirror_job(cut, self._factory, None), trial=trial))
+
+    def _make_in_mirror(self, cut: Cut, done: Made, factory: StateMachineFactory, check: Check | None) -> None:
+        mirror = self._mirror = Mirror(self._mirror_job(cut, factory, check))
+
+        def work() -> Manifest:
+            try:
+                manifest = mirror.run()
+            except CheckpointFailed as error:
+                # With other code, the child may fail before it can check its files.
+                file = str(error) if isinstance(error, OtherCode) else self._code and self._code.replaced()
+                if not file:
+                    if isinstance(error, MirrorDiffers):
+                        self._factory = None
+                    raise
+                self._factory = None
+                logger.warning(
+                    "%s has changed since this process began, so a child process might run other rules. Until its restart, "
+                    "this node makes checkpoints itself, and applies nothing meanwhile", file,
+                )  # fmt: skip
+                raise OtherCode(file) from error
+            finally:
+                self._store.files.relist()  # another process has written the files
+            return self._store.prove(manifest, self._copy.step)
+
+        self._background.run(work, done)
+
+    def _make_here(self, cut: Cut, done: Made) -> None:
+        copy = self._copy
+        writing = self._writing = Writing(self._store, cut, copy)
+
+        def finish(failure: BaseException | None = None) -> Manifest:
+            copy.limit(self._rate)  # only now, because values had to wait for `take`
+            with writing:
+                if failure is not None:
+                    raise failure
+                manifest = writing.commit()
+            return self._store.prove(manifest, copy.step)
+
+        def finished(manifest: Manifest | None, error: BaseException | None) -> None:
+            if writing.pinned:  # the system has refused a thread
+                writing.abort()
+            self._background.soon(partial(done, manifest, error))
+            calls, self._released = self._released, []
+            for call in calls:
+                call()
+
+        def hand_over(failure: BaseException | None) -> bool:
+            """Lets a worker call the functions of the state machines, if there are any. They may hang for ever."""
+            with self._closing:
+                if writing.pinned and copy.ended is None:
+                    self._workers.run(partial(finish, failure), finished)
+                    return True
+            if failure is not None or writing.pinned:
+                writing.abort()
+                raise failure or CheckpointFailed(copy.ended)
+            return False
+
+        def take() -> bool:
+            # The group may close before `taken` is called. So the functions must be on their way when this call ends.
+            try:
+                writing.take(self._applied.by_id)
+            except BaseException as error:
+                if ends_process(error):
+                    writing.abort()
+                    raise
+                return hand_over(error)
+            return hand_over(None)
+
+        def taken(handed_over: bool | None, error: BaseException | None) -> None:
+            if error is not None:
+                done(None, error)
+                if ends_process(error):
+                    raise error
+            elif not handed_over:
+                self._background.run(finish, done)
+
+        self._applied.run(take, taken)
+
+    @property
+    def taken(self) -> int:
+        """The bytes of the state that this process has put into the newest checkpoint. May be read on any thread."""
+        return self._copy.taken
+
+    @property
+    def in_child(self) -> bool:
+        """Whether a child process makes the newest checkpoint."""
+        return self._mirror is not None
+
+    @property
+    def pinned(self) -> bool:
+        """Whether a function of a state machine still reads the state. Nothing may close or replace the state meanwhile."""
+        return self._writing is not None and self._writing.pinned
+
+    def when_released(self, call: Callable[[], object]) -> None:
+        """Runs ``call`` as soon as ``pinned`` is false, also after ``close``. Never runs it if the node ends before that."""
+        if not self.pinned:
+            call()
+        elif call not in self._released:
+            self._released.append(call)
+
+    def progress(self) -> tuple[int, int]:
+        """Returns two numbers that grow while a checkpoint is being made: the work that was done, and the CPU time of
+        the child process."""
+        work, cpu = self._mirror.progress() if self._mirror is not None else (0, 0)
+        return self._copy.steps + work, cpu
+
+    def break_off(self, why: str) -> None:
+        """Ends the child process, or the function of a state machine. The unfinished checkpoint fails with the error ``why``."""
+        if self._mirror is not None:
+            self._mirror.cancel(why)
+        elif self.pinned:
+            self._copy.break_off(why)
+
+    def close(self) -> None:
+        """Ends all work on a checkpoint soon, however large the state is."""
+        with self._closing:
+            self._copy.break_off(CLOSED)
+        self.break_off(CLOSED)

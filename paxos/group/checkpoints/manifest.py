@@ -1,0 +1,235 @@
+"""Encodes and decodes the manifest of a checkpoint. The manifest lists the data files of the checkpoint.
+
+docs/internals/checkpoint-format.md describes the format. This module does not access the disk.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from typing import Any, Final
+
+from msgspec import Struct
+
+from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.native.log.disk_formats import MANIFEST_MAGIC, MANIFEST_VERSION, MAX_MANIFEST, unknown_version
+from paxos.native.protocol._codec import checksum
+
+__all__ = [
+    "INFLATES",
+    "MAX_MANIFEST",
+    "MAX_MEMBERSHIP",
+    "PIECE",
+    "SMALL",
+    "UNCOMPRESSED",
+    "ZSTD",
+    "Entry",
+    "Manifest",
+    "crc_of",
+    "pieces_of",
+]
+
+PIECE: Final = 1 << 20
+UNCOMPRESSED: Final = 0
+ZSTD: Final = 1
+MAX_MEMBERSHIP: Final = 16384
+#: A data file has at most ``INFLATES`` times as many bytes after decompression, and ``SMALL`` bytes more. The writer makes
+#: sure of this. So a few bytes of a faulty node cannot fill the memory or the disk of another one.
+INFLATES: Final = 1000
+SMALL: Final = 64 << 20
+
+# The head is the same in every version: magic, checksum of all bytes after the checksum, length of the whole manifest,
+# version, zeros.
+_HEAD: Final = struct.Struct("<4sIIB3s")
+# After the head: instance, chain checksum, size of the membership, number of entries, `at_close`, signature of the cluster.
+_BODY: Final = struct.Struct("<QIIII16s")
+# The fixed part of an entry: id of the state machine, size of the path, codec, zero, size of the data file, number of
+# bytes that the state machine wrote, checksum of the data file, number of pieces.
+_ENTRY: Final = struct.Struct("<IHBBQQII")
+_COVERED: Final = 8  # the crc covers the bytes from this offset on
+
+
+def pieces_of(stored: int) -> int:
+    """Returns the number of pieces in a data file of ``stored`` bytes."""
+    return (stored + PIECE - 1) // PIECE
+
+
+class Entry(Struct, frozen=True):
+    """One data file of a checkpoint. It has the stream of a state machine, or a file of the library with the name ``path``."""
+
+    machine: int
+    path: str
+    stored: int  # size of the data file in bytes
+    raw_size: int  # number of bytes that the state machine wrote
+    codec: int  # UNCOMPRESSED or ZSTD
+    crc: int  # crc32c of the stored bytes
+    pieces: tuple[int, ...]  # crc32c of each piece; a piece has PIECE bytes, but the last piece may be shorter
+
+    def piece_size(self, index: int) -> int:
+        """Returns the size of a piece in bytes."""
+        return min(PIECE, self.stored - index * PIECE)
+
+
+def crc_of(encoded: bytes) -> int:
+    """Returns the checksum in an encoded manifest. During a transfer, a changed checksum shows that the manifest has
+    changed."""
+    return int.from_bytes(encoded[4:8], "little")
+
+
+class Manifest(Struct, frozen=True):
+    """Describes one checkpoint: the state of all state machines of a group after the instances 0 … ``instance`` - 1."""
+
+    instance: int
+    chain: int  # chain checksum after instance `instance` - 1
+    signature: bytes  # signature of the cluster, 16 bytes
+    membership: bytes  # membership as the core encodes it; this module does not decode it
+    entries: tuple[Entry, ...]
+    at_close: bool = False  # whether a closing node has made it; see paxos.node.checkpoints.last_checkpoints
+
+    @property
+    def raw_size(self) -> int:
+        """The bytes of all streams and files before their compression."""
+        return sum(entry.raw_size for entry in self.entries)
+
+    @property
+    def stored(self) -> int:
+        """The size of all data files in bytes."""
+        return sum(entry.stored for entry in self.entries)
+
+    def pieces(self) -> list[tuple[int, int]]:
+        """Returns all pieces in order: the index of the entry, and the index of the piece in it."""
+        return [(index, piece) for index, entry in enumerate(self.entries) for piece in range(len(entry.pieces))]
+
+    def inflated(self) -> str | None:
+        """Returns the reason to refuse this manifest if it comes from another node: a file is compressed too much."""
+        for entry in self.entries:
+            if entry.raw_size > SMALL + INFLATES * entry.stored:
+                return (
+                    f"{entry.path!r} of state machine {entry.machine} would grow from {entry.stored} to "
+                    f"{entry.raw_size} bytes. No node of this release compresses so much"
+                )
+        return None
+
+    def encode(self) -> bytes:
+        """Returns the bytes of the manifest file. Raises StorageError if ``decode`` would refuse them."""
+        if (wrong := self._wrong()) is not None:
+            raise StorageError(f"the manifest of checkpoint {self.instance}: {wrong}")
+        count, extra = len(self.entries), len(self.membership)
+        parts = [_BODY.pack(self.instance, self.chain, extra, count, self.at_close, self.signature), self.membership]
+        for e in self.entries:
+            path = e.path.encode()
+            parts.append(_ENTRY.pack(e.machine, len(path), e.codec, 0, e.stored, e.raw_size, e.crc, len(e.pieces)))
+            parts.append(path)
+            parts.append(struct.pack(f"<{len(e.pieces)}I", *e.pieces))
+        body = b"".join(parts)
+        size = _HEAD.size + len(body)
+        if size > MAX_MANIFEST:
+            raise StorageError(
+                f"the manifest of checkpoint {self.instance} would have {size} bytes for {count} files of "
+                f"{self.stored} bytes; the limit is {MAX_MANIFEST}"
+            )
+        head = _HEAD.pack(MANIFEST_MAGIC, 0, size, MANIFEST_VERSION, bytes(3))
+        data = head[_COVERED:] + body
+        return MANIFEST_MAGIC + struct.pack("<I", checksum(data)) + data
+
+    @classmethod
+    def decode(cls, data: bytes, name: str = "a manifest") -> Manifest:
+        """Decodes the complete content of the manifest file ``name``.
+
+        Raises DamagedCheckpoint if the content is damaged, and StorageError if the file has another version.
+        """
+        _verify(data, name)
+        reader = _Reader(data, name)
+        instance, chain, extra, count, at_close, signature = reader.take(_BODY)
+        if at_close > 1 or count > (len(data) - _HEAD.size - _BODY.size) // _ENTRY.size:
+            raise DamagedCheckpoint(f"{name}, offset {_HEAD.size}: the counts are not possible")
+        membership = reader.raw(extra)
+        entries = tuple(reader.entry() for _ in range(count))
+        manifest = cls(instance, chain, signature, membership, entries, bool(at_close))
+        if reader.at != len(data):
+            raise DamagedCheckpoint(f"{name}, offset {reader.at}: there are bytes after the last entry")
+        if (wrong := manifest._wrong()) is not None:
+            raise DamagedCheckpoint(f"{name}: {wrong}")
+        return manifest
+
+    def _wrong(self) -> str | None:
+        """Returns what is wrong with the manifest, or None if it is valid."""
+        if not (0 <= self.instance < 1 << 64 and 0 <= self.chain < 1 << 32 and len(self.signature) == 16):
+            return "the instance, chain checksum or signature does not fit"
+        if len(self.membership) > MAX_MEMBERSHIP:
+            return f"the membership has {len(self.membership)} bytes; the limit is {MAX_MEMBERSHIP}"
+        seen: set[tuple[int, str]] = set()
+        for entry in self.entries:
+            if (wrong := _entry_wrong(entry)) is not None:
+                return f"{entry.path!r} of state machine {entry.machine} {wrong}"
+            if (entry.machine, entry.path) in seen:
+                return f"{entry.path!r} of state machine {entry.machine} occurs twice"
+            seen.add((entry.machine, entry.path))
+        return None
+
+
+def _verify(data: bytes, name: str) -> None:
+    """Checks magic, length, crc and version."""
+    if len(data) < _HEAD.size:
+        raise DamagedCheckpoint(f"{name}: {len(data)} bytes are too few for a manifest")
+    magic, crc, size, version, zeros = _HEAD.unpack_from(data)
+    if magic != MANIFEST_MAGIC:
+        raise DamagedCheckpoint(f"{name}, offset 0: this is not the manifest of a checkpoint")
+    if size != len(data):
+        raise DamagedCheckpoint(f"{name}, offset 8: the manifest has {len(data)} bytes, but its head says {size}")
+    if checksum(memoryview(data)[_COVERED:]) != crc:
+        raise DamagedCheckpoint(f"{name}, offset 4: the checksum of the manifest is wrong")
+    if version != MANIFEST_VERSION:
+        raise unknown_version(name, version, MANIFEST_VERSION)
+    if any(zeros):
+        raise DamagedCheckpoint(f"{name}, offset 13: bytes that must be zero are not")
+
+
+def _entry_wrong(entry: Entry) -> str | None:
+    if not (0 <= entry.machine < 1 << 32 and 0 <= entry.stored < 1 << 63 and 0 <= entry.raw_size < 1 << 63):
+        return "has an id or a size that does not fit"
+    if not re.fullmatch("[a-z0-9_]{0,32}", entry.path):
+        return "has no valid name"
+    if entry.codec not in (UNCOMPRESSED, ZSTD):
+        return f"has the unknown codec {entry.codec}; a later version may know it"
+    if entry.codec == UNCOMPRESSED and entry.raw_size != entry.stored:
+        return f"is stored without compression in {entry.stored} bytes, but has {entry.raw_size}"
+    if len(entry.pieces) != pieces_of(entry.stored):
+        return f"has {len(entry.pieces)} pieces for {entry.stored} bytes"
+    return None
+
+
+class _Reader:
+    """Reads the fields of a manifest one after the other. Raises DamagedCheckpoint if bytes are missing."""
+
+    def __init__(self, data: bytes, name: str) -> None:
+        self.data = data
+        self.name = name
+        self.at = _HEAD.size
+
+    def need(self, size: int) -> int:
+        """Skips the next ``size`` bytes, and returns their offset."""
+        at = self.at
+        if size > len(self.data) - at:
+            raise DamagedCheckpoint(f"{self.name}, offset {at}: {size} bytes are missing")
+        self.at = at + size
+        return at
+
+    def take(self, layout: struct.Struct) -> tuple[Any, ...]:
+        return layout.unpack_from(self.data, self.need(layout.size))
+
+    def raw(self, size: int) -> bytes:
+        at = self.need(size)
+        return self.data[at : at + size]
+
+    def entry(self) -> Entry:
+        at = self.at
+        machine, size, codec, zero, stored, raw_size, crc, count = _ENTRY.unpack_from(self.data, self.need(_ENTRY.size))
+        if zero:
+            raise DamagedCheckpoint(f"{self.name}, offset {at + 7}: a byte that must be zero is not")
+        try:
+            path = self.raw(size).decode()
+        except UnicodeDecodeError as error:
+            raise DamagedCheckpoint(f"{self.name}, offset {at}: the path is not UTF-8") from error
+        pieces = struct.unpack_from(f"<{count}I", self.data, self.need(4 * count))
+        return Entry(machine, path, stored, raw_size, codec, crc, pieces)

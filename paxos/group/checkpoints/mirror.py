@@ -1,0 +1,457 @@
+"""The mirror: a child process with a second copy of the state machines, which makes checkpoints.
+
+The child has its own GIL and can use another core, so it does not delay the node. For each checkpoint, a new child
+
+1. restores the newest checkpoint that verifies,
+2. reads all later values from the node's log (see ``chosen``) and from the files of ``unapplied``, and applies them,
+3. compares its chain checksum, and the checksums of its results and its state, with those of the node (rule 19),
+4. proves that it runs the code of the node,
+5. writes its state as a checkpoint, and ends.
+
+For the trial of an upgrade, the child converts its state after step 2, and writes nothing.
+
+The child takes no lock and opens no socket. If the node ends, the child ends, too.
+
+The child is a new interpreter and not a fork. A fork would inherit the locks that other threads of the node hold at
+that moment. The child is started with ``subprocess``, because ``multiprocessing`` leaves an extra process running,
+always imports the main script, and refuses to work in daemonic processes. Only the connection to the child comes from
+``multiprocessing``.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import runpy
+import signal
+import subprocess
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from multiprocessing.connection import Connection, Pipe
+from multiprocessing.reduction import ForkingPickler
+from multiprocessing.spawn import get_executable
+from types import ModuleType
+from typing import Any, Final
+
+from msgspec import Struct
+
+from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, error_repr, error_text
+from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.chosen import ChosenLog
+from paxos.group.checkpoints.files import MANIFEST, file_name
+from paxos.group.checkpoints.progress import Copy
+from paxos.group.checkpoints.same_code import Code
+from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines
+from paxos.group.system.deploy import schemas
+from paxos.group.system.deploy.code_in_force import CodeInForce
+from paxos.group.system.group_table import GroupTable, files_of_group
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import Check, Failure, Verdict
+from paxos.group.system.results import OtherResults, Results
+from paxos.group.system.skip_list import SkipList
+from paxos.group.tasks.children import search_path
+from paxos.group.tasks.garbage import freeze_if_slow
+from paxos.kernel import offer_to_oom_killer, process_work
+from paxos.logger import logger
+from paxos.machine.replicated import expect_replay
+from paxos.machine.statemachine import StateMachineFactory, make_machines
+from paxos.native._kernel import end_with_parent
+from paxos.native.log._data_dir import DataDir
+from paxos.native.log._python_files import Files
+from paxos.native.log._reserve import with_reserve
+
+NICE: Final = 10
+#: Time limit for the child to import the state machines, in seconds.
+BEGIN_LIMIT = 120.0
+
+GUARD: Final = (
+    "if the script that runs the node causes this, put the code that starts the node below "
+    '`if __name__ == "__main__":`, or move the state machine into its own module'
+)
+
+_BOOT: Final = (
+    "import gc, sys; gc.disable(); "  # the imports make no garbage
+    "from multiprocessing.connection import Connection; c = Connection(int(sys.argv[1])); "
+    "sys.path[:] = c.recv(); from paxos.group.checkpoints.mirror import _serve; gc.freeze(); gc.enable(); _serve(c)"
+)
+
+_child = False  # True in a mirror process
+
+
+class OtherCode(CheckpointFailed):
+    """The child would not run the code of the node. The argument is a file or a schema that has changed."""
+
+
+class MirrorDiffers(CheckpointFailed):
+    """The child has computed other checksums than the node. The argument says which ones."""
+
+
+class Tried(Struct, frozen=True):
+    """The outcome of the trial of an upgrade: its duration, or the text and the traceback of its error."""
+
+    seconds: float = 0.0
+    error: str = ""
+    trace: str = ""
+
+
+def tried(work: Callable[[], object], clock: Callable[[], int]) -> Tried:
+    """Runs a trial. ``clock`` counts ns."""
+    begun = clock()
+    try:
+        work()
+    except Exception as error:
+        return Tried(0.0, error_repr(error), traceback.format_exc())
+    return Tried((clock() - begun) / 1e9)
+
+
+class MirrorJob(Struct, frozen=True):
+    """Describes one checkpoint to make."""
+
+    directory: str
+    """The data directory of the node. The node has locked it."""
+    node_id: int
+    incarnation: str
+    """The incarnation of the node, as 32 hexadecimal digits."""
+    cut: Cut
+    """The instance of the checkpoint, and the other data for its manifest."""
+    factory: StateMachineFactory
+    rate: float | None = None
+    """The limit for writing, in bytes per second. None: no limit."""
+    group: int = 0
+    """The id of the group."""
+    code: Code | None = None
+    """The code of the node, which the child must run, too. None: it is not checked."""
+    first_epoch: int = 0
+    """The epoch of the group at instance 0."""
+    check: Check | None = None
+    """The checksums of the node at the instance of the checkpoint. None: no results are compared."""
+    node_code: schemas.NodeCode | None = None
+    """The code of the node's state machines. None: it is not checked."""
+    failures: list[Failure] | None = None
+    """The failed calls of the node whose verdict comes after the checkpoint. None: they are not checked."""
+    trial: Callable[[CodeInForce], object] | None = None
+    """The child calls this function in place of making the checkpoint."""
+
+    def files(self, folder: DataDir) -> Files:
+        """Returns the checkpoint files of the group."""
+        files = folder.files()
+        return files_of_group(files, self.group)
+
+
+# -- whether a mirror is possible
+
+
+def obstacle(factory: StateMachineFactory) -> str | None:
+    """Returns why another process cannot create these state machines, or None if it can."""
+    if isinstance(factory, Mapping):
+        found = ((f"{why} (state machine {id_})" if (why := obstacle(make)) else None) for id_, make in factory.items())
+        return next((why for why in found if why), None)
+    bare: Any = factory
+    while isinstance(bare, partial):
+        bare = bare.func
+    module_name, qualified = getattr(bare, "__module__", None), getattr(bare, "__qualname__", None)
+    if not module_name or not qualified or "<" in qualified:
+        return f"{bare!r} is neither a class nor a function at the top of a module (nor a functools.partial of one)"
+    here: Any = sys.modules.get(module_name)
+    for part in qualified.split("."):
+        here = getattr(here, part, None)
+    if here is not bare:
+        return f"{module_name}.{qualified} is not {bare!r}"
+    try:
+        data = bytes(ForkingPickler.dumps(factory))
+    except Exception as error:  # the objects in a partial may raise any exception
+        return f"{factory!r} cannot be sent to another process: {type(error).__name__}: {error}"
+    if b"__main__" in data and _main_module() is None:
+        return f"{qualified} was made in __main__, which has no file that another process could import"
+    return None
+
+
+def refuse_in_child() -> None:
+    """Raises ConfigError if this process is a mirror. Every node calls this function when it opens.
+
+    Without this check, a mirror that imports the main script could start a node. This node would start another mirror,
+    and so on without end.
+    """
+    if _child:
+        raise ConfigError(
+            "the process that makes checkpoints has imported the state machine, and this import has opened a node. An "
+            f"import must not start anything: {GUARD}"
+        )
+
+
+def _main_module() -> tuple[str, str] | None:
+    """Returns how another process can import the main module: ("name", name), ("path", path), or None if it cannot."""
+    main = sys.modules.get("__main__")
+    spec = getattr(main, "__spec__", None)
+    if spec is not None:
+        return "name", spec.name
+    file = getattr(main, "__file__", None)
+    return ("path", os.path.abspath(file)) if file is not None and os.path.exists(file) else None
+
+
+# -- in the node's process
+
+
+class Mirror:
+    """Makes one checkpoint in a child process. ``run()`` blocks, so call it on its own thread. Any thread may call
+    ``cancel()``. :func:`obstacle` must return None for the factory of the job."""
+
+    def __init__(self, job: MirrorJob) -> None:
+        self._job = job
+        self._lock = threading.Lock()
+        self._process: subprocess.Popen[bytes] | None = None
+        self._cancelled: str | None = None  # why the child was killed
+
+    def run(self) -> Manifest:
+        """Starts the child, and waits until it has made the checkpoint. Returns the manifest of the durable checkpoint.
+
+        :raises CheckpointFailed: the checkpoint could not be made, for the reason in the message. Its files were
+            removed.
+        """
+        try:
+            return Manifest.decode(self.answer())
+        finally:
+            with_reserve(self._remove_leftovers)
+
+    def answer(self) -> Any:
+        """Runs the child. Returns its encoded manifest, or the :class:`Tried` of a trial. Raises CheckpointFailed."""
+        ours, theirs = with_reserve(Pipe)
+        try:
+            with theirs:
+                self._start(theirs)
+            return self._exchange_messages(ours)
+        except (EOFError, BrokenPipeError, ConnectionResetError):
+            raise self._failure(self._how_it_ended()) from None
+        finally:
+            ours.close()
+            if self._process is not None:
+                self._process.kill()
+                self._process.wait()
+
+    def progress(self) -> tuple[int, int]:
+        """Returns how many bytes the child has read and written, and its CPU time. The numbers are 0 before the child
+        has started and after it has ended."""
+        process = self._process
+        if process is None:
+            return 0, 0
+        try:
+            return with_reserve(partial(process_work, process.pid))
+        except OSError:
+            return 0, 0  # the child has ended
+
+    def cancel(self, why: str = "it was cancelled") -> None:
+        """Kills the child process, if there is one, without waiting for its end. ``run()`` then fails soon, with the
+        error ``why``."""
+        with self._lock:
+            self._cancelled = self._cancelled or why
+            if self._process is not None:
+                self._process.kill()
+
+    def _start(self, theirs: Connection) -> None:
+        command = [get_executable(), "-P"]
+        if sys.flags.optimize:
+            command.append("-" + "O" * sys.flags.optimize)
+        with self._lock:
+            if self._cancelled:
+                raise self._failure(self._cancelled)
+            try:
+                self._process = with_reserve(lambda: subprocess.Popen(
+                    [*command, "-c", _BOOT, str(theirs.fileno())], stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()],
+                    stdout=subprocess.DEVNULL,  # the commands have printed their lines in the node
+                ))  # fmt: skip
+            except OSError as error:
+                raise self._failure(f"the child process could not be started: {error}") from error
+
+    def _exchange_messages(self, ours: Connection) -> object:
+        job = self._job
+        main = _main_module() if b"__main__" in bytes(ForkingPickler.dumps(job.factory)) else None
+        ours.send(search_path())
+        ours.send((os.getpid(), sys.argv, main, NICE))
+        ours.send(job)
+        if not ours.poll(BEGIN_LIMIT):
+            raise self._failure(
+                f"the child process has not imported the state machine within {BEGIN_LIMIT:g} s; {GUARD}"
+            )
+        kind, what, trace = ours.recv()
+        if kind == "begun":
+            kind, what, trace = ours.recv()
+        if kind == "other code":
+            raise OtherCode(what)
+        if kind == "other results":
+            raise MirrorDiffers(what)
+        if kind != "made":
+            error = self._failure(what)
+            error.add_note(trace)
+            raise error
+        return what
+
+    def _how_it_ended(self) -> str:
+        if self._cancelled:
+            return self._cancelled
+        assert self._process is not None  # the connection has ended, so a child was started
+        code = self._process.wait()  # returns soon: the connection is closed, so the child is ending
+        if code < 0:
+            name = signal.Signals(-code).name
+            return f"{name} has ended the child process" + (" (out of memory?)" if name == "SIGKILL" else "")
+        return f"the child process ended with status {code} too early; see its output. {GUARD[0].upper()}{GUARD[1:]}"
+
+    def _failure(self, why: str) -> CheckpointFailed:
+        if self._job.trial is not None:
+            return CheckpointFailed(why)
+        return CheckpointFailed(f"the checkpoint at instance {self._job.cut.instance} was not made: {why}")
+
+    def _remove_leftovers(self) -> None:
+        """Removes the files that a killed child has left."""
+        folder = DataDir(self._job.directory)
+        try:
+            files = self._job.files(folder)
+            if file_name(self._job.cut.instance, MANIFEST) not in files.names():
+                CheckpointStore(files).discard(self._job.cut.instance)
+        finally:
+            folder.close()
+
+
+# -- in the child
+
+
+def _serve(connection: Connection) -> None:
+    """The main function of the child process. It does not return."""
+    global _child
+    _child = True
+    gc.callbacks.append(freeze_if_slow)
+    # Ctrl-C also sends SIGINT to this process. Only the parent reacts to it.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    parent, sys.argv, main, nice = connection.recv()
+    end_with_parent(parent)
+    os.nice(nice)
+    _raise_oom_score()
+    status = 0
+    answer: tuple[str, bytes | str | Tried, str]
+    try:
+        if main is not None:
+            _import_main(*main)
+        job = connection.recv()
+        _check_code(job.code)
+        connection.send(("begun", "", ""))
+        answer = ("made", _make_checkpoint(job).encode() if job.trial is None else _try(job, job.trial), "")
+    except OtherCode as error:
+        status = 1
+        answer = ("other code", str(error), "")
+    except OtherResults as error:
+        status = 1
+        answer = ("other results", error.what, "")
+    except BaseException as error:  # includes SystemExit, because the main script may end during its import
+        status = 1
+        answer = ("failed", _error_text(error), traceback.format_exc())
+    with suppress(BrokenPipeError, ConnectionResetError):  # the parent has stopped waiting, and kills this process
+        connection.send(answer)
+    sys.stdout.flush()
+    sys.stderr.flush()
+    # A normal exit would waste time on freeing a large state, and would wait for threads of the state machine.
+    os._exit(status)
+
+
+def _check_code(code: Code | None) -> None:
+    if code is not None and (file := code.changed()) is not None:
+        raise OtherCode(file)
+
+
+def _raise_oom_score() -> None:
+    """If memory runs out, the kernel ends the process with the highest score. This must be the child, because the node
+    survives without a checkpoint. A process may always raise its own score."""
+    try:
+        offer_to_oom_killer()
+    except OSError as error:
+        logger.warning("if memory runs out, the kernel may end the node and not this process: %s", error)
+
+
+def _error_text(error: BaseException) -> str:
+    if isinstance(error, SystemExit):
+        return f"the main script ended while the child process imported it (status {error.code}): {GUARD}"
+    return f"{type(error).__name__}: {error_text(error)}"
+
+
+def _import_main(how: str, what: str) -> None:
+    """Runs the main script of the parent under another ``__name__``. So the code below ``if __name__ == "__main__":``
+    does not run."""
+    main = ModuleType("__mp_main__")
+    if how == "name":
+        main.__dict__.update(runpy.run_module(what, run_name=main.__name__, alter_sys=True))
+    else:
+        main.__dict__.update(runpy.run_path(what, run_name=main.__name__))
+    sys.modules["__main__"] = sys.modules[main.__name__] = main
+
+
+def _make_checkpoint(job: MirrorJob) -> Manifest:
+    folder = DataDir(job.directory)
+    files = job.files(folder)
+    store = CheckpointStore(files)
+    with Writing(store, job.cut, Copy(job.rate)) as writing:
+        writing.take(replayed(job, files).machines)
+        writing.fill()
+        _check_code(job.code)  # again, because methods may import further modules
+        return writing.commit()
+
+
+def _try(job: MirrorJob, trial: Callable[[CodeInForce], object]) -> Tried:
+    folder = DataDir(job.directory)
+    state = replayed(job, job.files(folder))
+    outcome = tried(partial(trial, state.agreed.typed), time.process_time_ns)  # a child often waits for a processor
+    _check_code(job.code)
+    return outcome
+
+
+def _restore_newest(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> tuple[Machines, int, int]:
+    """Returns the state machines, the next instance that they need, and the chain checksum before this instance.
+
+    The state machines are restored from the newest undamaged checkpoint. If there is no such checkpoint, they are new.
+    """
+    for manifest in store.list():
+        if manifest.instance > job.cut.instance or manifest.signature != job.cut.signature:
+            continue
+        state = _new_machines(job, skips)
+        try:
+            restore_machines(store, manifest, state.machines)
+        except DamagedCheckpoint as error:
+            logger.warning("a checkpoint is damaged, so the mirror starts from an older one: %s", error)
+            continue
+        return state, manifest.instance, manifest.chain
+    return _new_machines(job, skips), 0, 0
+
+
+def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
+    machines = make_machines(job.factory)
+    for machine in machines.values():
+        expect_replay(machine, job.cut.instance)
+        if (last := machine.last_applied()) != -1:
+            raise ConfigError(
+                f"a new {type(machine).__name__} has already applied the instances up to {last}, so it keeps its state "
+                "itself. A second copy would overwrite the state of the first. Make its checkpoints in the node's own "
+                "process"
+            )
+    results = Results(machines, None if job.check is None else job.check.revision)
+    state = Machines(machines, {}, skips, results, None if job.group else GroupTable(), job.first_epoch)
+    if (node := job.node_code) is not None:
+        if state.agreed.code.name != node.name:  # `main` may choose the class
+            raise OtherCode(f"the schema of {' and '.join(type(machine).__name__ for machine in machines.values())}")
+        state.agreed.follow(node.kind, lambda: node.schemas, job.group)
+    return state
+
+
+def replayed(job: MirrorJob, files: Files, step: Callable[[], object] = int) -> Machines:
+    """Builds the state of a job from a checkpoint and the log, and compares it. ``step`` may raise to end the work."""
+    state, first, chain = _restore_newest(job, CheckpointStore(files), SkipList(files))
+    log = ChosenLog(job.directory, job.node_id, job.incarnation, job.group, files, job.cut.instance, job.cut.chain)
+    for instance, runs in log.instances(first, chain):
+        step()
+        state.apply(instance, runs)
+    if job.failures is not None:
+        state.system.failed_calls.compare(Verdict(first, job.cut.instance, job.failures), job.cut.instance)
+    if job.check is not None:
+        state.compare(job.cut.instance, job.check)
+    return state

@@ -1,0 +1,213 @@
+"""The rules for when a checkpoint is due."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final, Self
+
+from msgspec import Struct
+
+from paxos.config import DEFAULTS, Options
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.logger import logger
+from paxos.native.engine._node_engine import GroupEngine
+
+#: While the log exceeds its budget, the group that holds it acts again after this many ns, even if the log does not grow.
+OVERDUE: Final = 2_000_000_000
+
+
+class CheckpointPolicy(Struct, frozen=True):
+    """Rules for making checkpoints automatically, and for deleting old checkpoints."""
+
+    budget: int
+    """The largest desired size of the log, in bytes. A checkpoint is due at about half of this size. The nodes make
+    their checkpoints one after another, and the leader is the last. On a small volume the limit is lower: see
+    :meth:`Schedule.budget`."""
+    instances: int = DEFAULTS.tuning.checkpoint_instances
+    """A checkpoint is due when this number of instances was applied after the last checkpoint. 0: this rule is off."""
+    seconds: float = DEFAULTS.checkpoint_seconds
+    """A checkpoint is due this number of seconds after the last checkpoint, if any instance was applied since then. 0:
+    this rule is off."""
+    kept: int = DEFAULTS.tuning.checkpoints_kept
+    """The number of checkpoints to keep, including the newest one."""
+    fetch_rate: float = DEFAULTS.checkpoint_rate
+    """Largest speed for fetching a checkpoint, in bytes per second. 0: no limit."""
+
+    @classmethod
+    def of(cls, options: Options) -> Self:
+        """Returns the rules that follow from the options of a node."""
+        return cls(
+            budget=options.log_budget, instances=options.tuning.checkpoint_instances, seconds=options.checkpoint_seconds,
+            kept=options.tuning.checkpoints_kept, fetch_rate=options.checkpoint_rate,
+        )  # fmt: skip
+
+
+class StoredSizes:
+    """The sizes of the newest checkpoints of those groups of a node that keep their state on disk.
+
+    Each checkpoint is a full copy, and all groups share the log. So the log grows by the sum of these sizes before the groups
+    make their next checkpoints. Then the checkpoints write no more bytes than the log does.
+    """
+
+    def __init__(self) -> None:
+        self._groups: dict[int, int] = {}
+        #: The bytes of these checkpoints. The next ones need as much room.
+        self.total = 0
+        #: Whether a group has warned that the volume is small. All groups share the volume.
+        self.told_small = False
+
+    def note(self, group: int, newest: Manifest | None) -> None:
+        """Call this when a group has another checkpoint, or with None when it has closed."""
+        self.total -= self._groups.pop(group, 0)
+        if newest is not None:
+            self._groups[group] = newest.stored
+            self.total += newest.stored
+
+
+class Schedule:
+    """Applies a ``policy`` to one group at one node. Use it on the applying thread only.
+
+    ``stores``: whether the group keeps a state on disk.
+    """
+
+    __slots__ = (
+        "_begun_bytes",
+        "_directory",
+        "_ended_at",
+        "_engine",
+        "_freed_at",
+        "_log_bytes",
+        "_paused_until",
+        "_sizes",
+        "_stores",
+        "policy",
+    )
+
+    def __init__(
+        self, engine: GroupEngine, policy: CheckpointPolicy, directory: Path, sizes: StoredSizes, stores: bool
+    ) -> None:
+        self._sizes = sizes
+        self._stores = stores
+        self._engine = engine
+        self.policy = policy
+        self._directory = directory
+        self._ended_at = engine.now()  # time when the last checkpoint ended
+        self._freed_at = self._ended_at  # time when this group last let the engine delete log
+        self._begun_bytes = 0  # total bytes written to the log when the last checkpoint began
+        # This group needs no log from before this number of bytes was written. None: it may need the log of earlier processes.
+        self._log_bytes: int | None = None
+        self._paused_until = 0
+
+    def note_newest(self, manifest: Manifest | None) -> None:
+        """Call this when the group has a newer checkpoint, or with None when it closes."""
+        if self._stores:
+            self._sizes.note(self._engine.id, manifest)
+
+    def note_begin(self) -> None:
+        """Call this when a checkpoint begins."""
+        self._begun_bytes = self._engine.node.log_written()
+
+    def note_end(self, made: bool) -> None:
+        """Call this when a checkpoint was made, or has failed."""
+        self._ended_at = self._engine.now()
+        if made:
+            self._log_bytes, self._freed_at = self._begun_bytes, self._ended_at
+            self._paused_until = 0  # the cause is gone, and a pause would hold the log of all groups
+
+    def note_freed(self) -> None:
+        """Call this if the group gives up its log without making a checkpoint."""
+        self._log_bytes, self._freed_at = self._engine.node.log_written(), self._engine.now()
+
+    def pause(self, seconds: float) -> None:
+        """Makes ``paused`` true for ``seconds``, for example after a failure."""
+        self._paused_until = self._engine.now() + int(seconds * 1e9)
+
+    @property
+    def paused(self) -> bool:
+        """Whether automatic checkpoints must wait."""
+        return self._engine.now() < self._paused_until
+
+    def budget(self) -> int:
+        """Returns the largest desired size of the log."""
+        return self._plain_budget() + self.extra()
+
+    def extra(self) -> int:
+        """Returns the bytes by which large states on disk raise the budget, as far as the volume has room."""
+        sizes = self._sizes
+        if sizes.total * 4 <= self.policy.budget:  # the log grows by that much between two checkpoints anyway
+            return 0
+        try:
+            room = (self._engine.node.log_room() - sizes.total) // 2
+        except OSError:
+            return 0  # the next write to the volume reports the problem
+        return max(min(sizes.total, room - self.policy.budget), 0)
+
+    def _plain_budget(self) -> int:
+        """Returns ``log_budget``, or less if the volume has little room.
+
+        The log may take half of the room that it shares with new checkpoints. So a checkpoint is made, and old log is
+        deleted, before the volume is full.
+        """
+        try:
+            room = self._engine.node.log_room() // 2
+        except OSError:
+            return self.policy.budget  # the next write to the volume reports the problem
+        if room < self.policy.budget and not self._sizes.told_small:
+            self._sizes.told_small = True
+            logger.warning(
+                "the volume of %s is small for log_budget=%d: the log will take at most about %d bytes, half of the "
+                "room that is left. The node makes checkpoints more often", self._directory, self.policy.budget, room,
+            )  # fmt: skip
+        return min(self.policy.budget, max(room, 1))
+
+    def has_room_to_hold(self) -> bool:
+        """Returns whether the log may keep values for the archive. Writes begin to wait only for a longer log."""
+        node, budget = self._engine.node, self.budget()
+        try:
+            roomy = node.log_room() - self._sizes.total >= 4 * budget
+        except OSError:
+            roomy = False  # the next write to the volume reports the problem
+        return node.log_used() * 4 < budget * (5 if roomy else 3)
+
+    def lateness(self) -> float:
+        """Returns the factor for the limits of this node.
+
+        The nodes make their checkpoints one after another, so that not all nodes are busy at once. The leader is the
+        last, because a busy leader delays all nodes.
+        """
+        node = self._engine.node
+        nodes = sorted([node.node_id, *node.peers()])
+        rank = len(nodes) if self._engine.leader_id() == node.node_id else nodes.index(node.node_id)
+        return 1 + rank / (2 * len(nodes))
+
+    def must_free_log(self) -> bool:
+        """Returns whether the log is long, and this group may need an old part of it. All groups of a node share the log."""
+        node, budget, extra = self._engine.node, self._plain_budget(), self.extra()
+        used, oldest = node.log_used() - extra, node.oldest_log_user()
+        if used * 2 < budget or used * 2 < budget * self.lateness():
+            return False
+        # A node that has heard nobody may have an old copy of its log. Such a log must not grow by itself (rule 31).
+        heard = oldest is not None or self._engine.leader_id() != 0
+        grown = node.log_written() - (self._log_bytes or 0) - extra
+        if self._log_bytes is None and heard:
+            grown = max(grown, used)
+        if oldest not in (None, self._engine.id):
+            return grown * 2 >= budget  # the engine names only one group at a time, but there may be thousands
+        # The log must have grown. Otherwise a large log that is kept for other nodes would cause one checkpoint after the
+        # other. A log above its budget keeps nothing for them.
+        return grown * 8 >= budget or (
+            heard and used > self.policy.budget and self._engine.now() - self._freed_at >= OVERDUE
+        )
+
+    def timed_is_due(self, new: int) -> bool:
+        """Returns whether a checkpoint is due although the log is short.
+
+        ``new`` is the number of instances that were applied after the last checkpoint.
+        """
+        policy = self.policy
+        if not (policy.instances or policy.seconds):
+            return False
+        late = self.lateness()
+        return 0 < policy.instances * late <= new or (
+            0 < policy.seconds * late * 1e9 <= self._engine.now() - self._ended_at
+        )

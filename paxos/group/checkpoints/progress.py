@@ -1,0 +1,158 @@
+"""Watches the checkpoint that is being made, and reports checkpoints that fail or hang."""
+
+from __future__ import annotations
+
+import logging
+import re
+import time
+from collections.abc import Callable
+from typing import Final
+
+from paxos.alarm import Alarms
+from paxos.errors import CheckpointFailed
+from paxos.group.tasks.background import Background
+
+#: If a checkpoint makes no progress for this number of seconds, the node gives it up.
+HANGS: Final = 30.0
+#: If a checkpoint makes no progress for this number of seconds, the node no longer relies on it.
+STALLS: Final = 3.0
+#: A process that computes, but neither reads nor writes, may take this many times longer. For example, ``snapshot`` may
+#: sort a large state before it writes the first byte.
+COMPUTING: Final = 20
+#: Seconds between two measurements of the progress. A longer pause means that this whole process was stopped.
+EVERY: Final = 1.0
+#: A copy that waits for its rate notices after this many seconds that it was broken off.
+NAP: Final = 0.1
+
+
+class Copy:
+    """Accompanies work that copies a state: counts its progress, limits its speed, and lets another thread end it.
+
+    ``rate`` is the largest speed of writing, in bytes per second. None: no limit.
+    """
+
+    def __init__(self, rate: float | None = None) -> None:
+        self._rate = rate
+        #: Grows as long as the work goes on.
+        self.steps = 0
+        #: The bytes that state machines have given to the checkpoint.
+        self.taken = 0
+        #: Why the work was broken off, or None.
+        self.ended: str | None = None
+
+    def limit(self, rate: float | None) -> None:
+        """Changes the largest speed."""
+        self._rate = rate
+
+    def break_off(self, why: str) -> None:
+        """Makes the next step raise CheckpointFailed. May be called on any thread."""
+        self.ended = self.ended or why
+
+    def step(self, *_: object) -> None:
+        """Call this after each piece of the work."""
+        if self.ended is not None:
+            raise CheckpointFailed(self.ended)
+        self.steps += 1
+
+    def took(self, size: int) -> None:
+        """Is ``step`` for bytes of a state machine."""
+        self.step()
+        self.taken += size
+
+    def wrote(self, size: int) -> None:
+        """Waits as long as the rate demands for ``size`` bytes. This wait counts as progress."""
+        left = size / self._rate if self._rate else 0.0
+        while left > 0:
+            time.sleep(min(left, NAP))
+            left -= NAP
+            self.step()
+
+
+class FolderWatch:
+    """Notices that a state machine fills a folder. Measures in the ``background``, because there may be many files."""
+
+    __slots__ = ("_background", "_changes", "_measuring", "_size")
+
+    def __init__(self, background: Background) -> None:
+        self._background = background
+        self._measuring = False
+        self._size = self._changes = 0
+
+    def changes(self, measure: Callable[[], int]) -> int:
+        """Returns how often the size has changed so far, and begins to ``measure`` it again."""
+        if not self._measuring:
+            self._measuring = True
+            self._background.run(measure, self._measured)
+        return self._changes
+
+    def _measured(self, size: int | None, error: BaseException | None) -> None:
+        self._measuring = False
+        if size is not None and size != self._size:  # a folder that cannot be read shows no progress
+            self._size, self._changes = size, self._changes + 1
+
+
+class Progress:
+    """Measures for how long a checkpoint has made no progress."""
+
+    def __init__(self) -> None:
+        #: Whether a checkpoint is being made.
+        self.running = False
+        #: Whether the newest checkpoint was given up. Its work may still run.
+        self.given_up = False
+        self.still = 0.0
+        self._at = 0.0
+        self._seen = (0, 0)
+
+    def begin(self, now: float) -> None:
+        """Call this when a checkpoint begins. ``now`` is the time in seconds."""
+        self.still, self._at, self._seen = 0.0, now, (0, 0)
+        self.running, self.given_up = True, False
+
+    def give_up(self) -> None:
+        """Call this if nobody waits for the checkpoint any more."""
+        self.given_up = True
+
+    def end(self) -> None:
+        """Call this when the checkpoint was made, or has failed."""
+        self.running = False
+
+    def due(self, now: float) -> bool:
+        return now - self._at >= EVERY
+
+    def measure(self, now: float, seen: tuple[int, int]) -> None:
+        """Call this about every second. ``seen`` contains the work that the checkpoint has done, and its CPU time."""
+        passed = min(now - self._at, 2 * EVERY)
+        if seen[0] != self._seen[0]:
+            self.still = 0.0
+        else:
+            self.still += passed if seen[1] == self._seen[1] else passed / COMPUTING
+        self._at, self._seen = now, seen
+
+
+class Failures:
+    """Raises an alarm for each cause that prevents checkpoints, once until the next checkpoint succeeds."""
+
+    def __init__(self, alarms: Alarms) -> None:
+        self._alarms = alarms
+        self._causes: set[str] = set()
+        #: Why the last checkpoint could not be made. None: it was made.
+        self.last: str | None = None
+
+    def add(self, why: str, error: BaseException | None = None) -> None:
+        """Call this if a checkpoint could not be made."""
+        self.last = why
+        cause = re.sub(r"\d+", "", why)  # the same cause has another instance in its text each time
+        if cause in self._causes:
+            self._alarms.log(logging.ERROR, "no checkpoint could be made: %s", why)
+            return
+        self._causes.add(cause)
+        self._alarms.sound(
+            "checkpoint-failed",
+            "no checkpoint could be made: %s. This node continues, but its disk fills up with the values since the last one",
+            why, level=logging.ERROR, error=error,
+        )  # fmt: skip
+
+    def clear(self) -> None:
+        """Call this after a checkpoint was made."""
+        self.last = None
+        self._causes.clear()

@@ -1,0 +1,264 @@
+"""The checkpoints that one group has on this node: which is the newest, which are damaged, and which are deleted."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from functools import partial
+from typing import Final
+
+from paxos.alarm import Alarms
+from paxos.errors import DamagedCheckpoint, WrongDirectory
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.files import MANIFEST, file_name
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checkpoints.policy import Schedule
+from paxos.group.checkpoints.transfer import Server
+from paxos.group.tasks.runner import Tasks
+from paxos.logger import logger
+from paxos.native.engine._node_engine import GroupEngine
+
+DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
+#: A start reads a checkpoint of at most this many bytes in any case.
+READ_AT_ONCE = 16 << 20
+#: Seconds until the next attempt, if the disk could not be read.
+AGAIN: Final = 10.0
+#: A smaller checkpoint stays until its turn, even if its state has shrunk.
+WORTH_FREEING = 4 << 20
+
+
+def is_oversized(manifest: Manifest, then: int, now: int) -> bool:
+    """Returns whether a checkpoint should go early, because its state had ``then`` bytes and has only ``now``."""
+    return manifest.stored >= WORTH_FREEING and 2 * now < then
+
+
+class Retention:
+    """The checkpoints in ``store``. ``server`` offers them to other nodes. Use it on the applying thread only."""
+
+    __slots__ = (
+        "_alarms",
+        "_archived",
+        "_engine",
+        "_held",
+        "_removals",
+        "_schedule",
+        "_tasks",
+        "damaged",
+        "doubted",
+        "newest",
+        "server",
+        "store",
+        "unverified",
+    )
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        store: CheckpointStore,
+        server: Server,
+        tasks: Tasks,
+        schedule: Schedule,
+        alarms: Alarms,
+    ) -> None:
+        self._engine = engine
+        self.store = store
+        self.server = server
+        self._tasks = tasks
+        self._schedule = schedule
+        self._alarms = alarms
+        self._removals = 0  # of old checkpoints, that are under way
+        self._archived: int | None = None  # the archive needs the log from this instance on
+        self._held = 0  # without the archive, the log could be deleted below this instance. 0: nothing waits for it
+        self.newest: Manifest | None = None
+        #: The checkpoints that the start has not read completely, newest first. They replace no log yet (rule 26).
+        self.unverified: list[Manifest] = []
+        #: The instances of the checkpoints that were damaged at the start. They stay until there is a new checkpoint.
+        self.damaged: list[int] = []
+        #: The instances of the checkpoints that seem damaged, and will be read again.
+        self.doubted: list[int] = []
+
+    @property
+    def newest_instance(self) -> int:
+        """The instance of the newest checkpoint, or 0 if there is none."""
+        return self.newest.instance if self.newest is not None else 0
+
+    @property
+    def proven(self) -> bool:
+        """Whether this process has verified the newest checkpoint, if there is one."""
+        return not any([manifest is self.newest for manifest in self.unverified])
+
+    def open(self, signature: str | None, unneeded: Callable[[Manifest], Container[int]] | None = None) -> None:
+        """Verifies the checkpoints on the disk. ``signature`` is that of the cluster; None: the log does not know it.
+
+        With ``unneeded``, the checkpoints may be very large. This function returns the state machines whose data the start does
+        not need. Then call ``verify_rest``.
+        """
+        self.store.clean(None if unneeded is None else partial(self._remove_later, "an unfinished checkpoint"))
+        damaged: list[tuple[int, str]] = []
+        for manifest in self.store.list():
+            if signature is not None and manifest.signature.hex() != signature:
+                raise WrongDirectory(
+                    f"the checkpoint of instance {manifest.instance} belongs to another cluster (signature "
+                    f"{manifest.signature.hex()}) than the log (signature {signature}): give this node its own data "
+                    "directory"
+                )
+            later = unneeded(manifest) if unneeded is not None and manifest.stored > READ_AT_ONCE else ()
+            try:
+                self.store.verify_data(manifest, without=later)
+            except DamagedCheckpoint as error:
+                damaged.append((manifest.instance, str(error)))
+            else:
+                self._offer(manifest)  # each piece is verified when it is sent
+                self.unverified += [manifest] if later else []
+        for instance, why in damaged + self.store.damaged:
+            self._alarms.sound("checkpoint-damaged", DAMAGED, instance, why, instance=instance)
+            self.damaged.append(instance)
+
+    def _remove_later(self, what: str, remove: Callable[[], None]) -> None:
+        def removed(_: None, error: BaseException | None) -> None:
+            if error is not None:
+                logger.error("%s could not be removed: %s", what, error)
+
+        self._tasks.background.run(remove, removed)
+
+    async def verify_rest(self, on_damage: Callable[[Manifest, str], object]) -> None:
+        """Verifies what the start has left out. Calls ``on_damage`` for each checkpoint that is damaged."""
+        while self.unverified:
+            manifest = self.unverified[0]
+            error = await self._tasks.submit(partial(self._verify_unless_removed, manifest)).error()
+            if error is not None and not isinstance(error, DamagedCheckpoint):
+                logger.error("the checkpoint of instance %d cannot be read now: %s", manifest.instance, error)
+                await self._tasks.sleep(AGAIN)
+            elif manifest in self.unverified:
+                self.unverified.remove(manifest)
+                if error is not None:
+                    on_damage(manifest, str(error))
+
+    def _verify_unless_removed(self, manifest: Manifest) -> None:
+        try:
+            self.store.verify_data(manifest)
+        except DamagedCheckpoint:
+            if file_name(manifest.instance, MANIFEST) in self.store.files.names():  # a removal begins with this file
+                raise
+
+    def refuse(self, manifest: Manifest, why: str) -> None:
+        """Stops using a damaged checkpoint. It may be the last copy of its values, so it stays until there is a new one."""
+        if manifest in self.unverified:
+            self.unverified.remove(manifest)
+        if self.doubt(manifest.instance, why):
+            self.damaged.append(self.doubted.pop())
+
+    def _offer(self, manifest: Manifest) -> None:
+        if self.newest is None or manifest.instance > self.newest.instance:
+            self.newest = manifest
+            self._schedule.note_newest(manifest)
+        self.server.offer(manifest)
+
+    def add(self, manifest: Manifest) -> None:
+        """Registers a new checkpoint that is durable and verified. Deletes old checkpoints, and the part of the log
+        that is no longer needed."""
+        self._offer(manifest)
+        self.trim_log(manifest.instance)
+        # The new checkpoint may come from another node, and replace a damaged checkpoint of the same instance.
+        damaged, self.damaged = [instance for instance in self.damaged if instance != manifest.instance], []
+        self._remove_surplus(manifest, damaged)
+
+    def remove_oversized(self) -> None:
+        """Deletes the checkpoints from before a state has shrunk. The newest one must be verified (rule 26)."""
+        if (newest := self.newest) is not None and not self._removals:
+            older = [each for each in self.server.offered if each.instance < newest.instance]
+            if large := [each.instance for each in older if is_oversized(each, each.raw_size, newest.raw_size)]:
+                self._remove_surplus(newest, [], large)
+
+    def _remove_surplus(self, manifest: Manifest, damaged: list[int], unwanted: Container[int] = ()) -> None:
+        fetched = self.server.under_way(self._engine.now())
+        gone: list[int] = []
+
+        def remove() -> None:
+            for instance in self.store.surplus(self._schedule.policy.kept, damaged, fetched, unwanted):
+                is_replaced = instance <= manifest.instance or instance not in damaged
+                (self.store.remove if is_replaced else self.store.set_aside)(instance)
+                gone.append(instance)
+            self.store.remove_replaced(manifest.instance)
+
+        def removed(_: None, error: BaseException | None) -> None:
+            self._removals -= 1
+            for instance in gone:
+                self.server.forget(instance)
+            if error is not None:
+                logger.error("an old checkpoint could not be removed: %s", error)
+
+        self._removals += 1
+        self._tasks.background.run(remove, removed)
+
+    def trim_log(self, instance: int) -> None:
+        """Lets the engine delete the log below ``instance``. Verified files must have all earlier instances (rule 26)."""
+        # Another node may be fetching an older checkpoint. That node will also need the instances after the older
+        # checkpoint. So these instances stay in the log while the log is smaller than its budget.
+        fetched = self.server.under_way(self._engine.now())
+        if fetched and self._engine.node.log_used() < self._schedule.budget():
+            instance = min(*fetched, instance)
+        self._held = max(self._held, instance)
+        self.holds_log()
+
+    def hold_from(self, instance: int) -> None:
+        """Keeps the log from this instance on for the archive, up to a limit (rule 74)."""
+        self._archived = instance
+        self.holds_log()
+
+    def holds_log(self) -> bool:
+        """Frees the log that need not wait for the archive any more. Returns whether some still waits."""
+        if not self._held:
+            return False
+        if self._archived is not None and self._archived < self._held and self._schedule.has_room_to_hold():
+            self._engine.trim_log_below(self._archived)
+            return True
+        instance, self._held = self._held, 0
+        self._engine.trim_log_below(instance)
+        return False
+
+    def discard(self, manifest: Manifest) -> None:
+        """Deletes a fetched checkpoint that this node refuses."""
+        self._remove_later("a checkpoint that was refused", partial(self.store.remove, manifest.instance))
+
+    def doubt(self, instance: int, why: str) -> bool:
+        """Stops using a checkpoint that seems damaged, until ``read_again``. Returns False if the damage was known."""
+        if instance in self.damaged or instance in self.doubted:
+            return False
+        self._alarms.sound("checkpoint-damaged", DAMAGED, instance, why, instance=instance)
+        self.server.forget(instance)
+        self.doubted.append(instance)
+        if instance == self.newest_instance:
+            self.newest = self.server.best
+        return True
+
+    async def read_again(self, instance: int) -> None:
+        """Verifies a doubted checkpoint. Uses it again if it is sound, and sets it aside if the damage is real."""
+        reading = self._tasks.submit(partial(self._verify_or_set_aside, instance))
+        error = await reading.error()
+        self.doubted.remove(instance)
+        if error is not None:
+            logger.error("the damaged checkpoint of instance %d could not be set aside: %s", instance, error)
+        elif (manifest := reading.result()) is not None:
+            logger.warning("the checkpoint of instance %d was read again and verifies, so it is kept", instance)
+            self._offer(manifest)
+
+    def doubt_again(self, instance: int) -> bool:
+        """Prepares ``read_again`` for a checkpoint in ``damaged``. Returns False if it is not there."""
+        if instance not in self.damaged:
+            return False
+        self.damaged.remove(instance)
+        self.doubted.append(instance)
+        return True
+
+    def _verify_or_set_aside(self, instance: int) -> Manifest | None:
+        """Runs on a background thread. Returns the manifest if the checkpoint verifies."""
+        there = [manifest for manifest in self.store.list() if manifest.instance == instance]
+        try:
+            for manifest in there:
+                self.store.verify(manifest)
+                return manifest
+        except DamagedCheckpoint:
+            pass
+        if there or any(instance == damaged for damaged, _ in self.store.damaged):
+            self.store.set_aside(instance)
+        return None

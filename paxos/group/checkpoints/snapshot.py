@@ -1,0 +1,259 @@
+"""Writes state machines to a checkpoint, and restores them from one. Both the node and the mirror process use this
+module."""
+
+from __future__ import annotations
+
+import io
+import mmap
+import os
+import time
+from collections import deque
+from collections.abc import Callable, Container, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Self
+
+from msgspec import Struct
+from typing_extensions import Buffer
+
+from paxos.errors import ConfigError
+from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest, StreamWriter
+from paxos.group.checkpoints.progress import Copy
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.records import SYSTEM
+from paxos.group.system.system_machine import SystemMachine, position_in
+from paxos.logger import logger
+from paxos.machine.replicated import Replicated, begin_snapshot, storing
+from paxos.machine.statemachine import StateMachine, has_snapshot
+
+#: The file of the system state machine that has the table of groups. ``recover`` and ``restore`` read and replace this
+#: file. So they never need the rest of the system state, which may be large.
+TABLE_FILE: Final = "groups"
+
+
+class Cut(Struct, frozen=True):
+    """Identifies the state that a checkpoint must contain. The fields are stored in the manifest."""
+
+    instance: int
+    """The checkpoint holds the state after the instances 0 to ``instance - 1``."""
+    chain: int
+    """The chain checksum over the instances 0 to ``instance - 1``."""
+    signature: bytes
+    """The signature of the cluster, 16 bytes."""
+    membership: bytes
+    """The membership, as the core encodes it."""
+
+
+def has_checkpoints(machines: Mapping[int, StateMachine]) -> bool:
+    """Returns whether a checkpoint of all these state machines is possible.
+
+    Raises ConfigError if a state machine has only one of ``snapshot`` and ``restore``.
+    """
+    return all([has_snapshot(machine) for machine in machines.values()])
+
+
+def _table_of(machine: StateMachine) -> bytes | None:
+    """Returns the table of groups, if this state machine has it."""
+    if not isinstance(machine, SystemMachine) or machine.table is None:
+        return None
+    machine.table.snapshot(table := io.BytesIO())
+    return table.getvalue()
+
+
+def can_be_held(machines: Mapping[int, StateMachine]) -> bool:
+    """Returns whether all snapshots are the library's own. Those come in small pieces, and can be broken off at each."""
+    own = Replicated.snapshot, SystemMachine.snapshot
+    return all([type(storing(machine)).snapshot in own for machine in machines.values()])
+
+
+class TooLong(Exception):
+    """The snapshots do not fit into the limits of a :class:`Held`."""
+
+
+class Held:
+    """Snapshots in memory. They may take ``room`` bytes, and ``seconds`` of the processor time of the present thread.
+
+    The rows of a :class:`paxos.Table` are only pinned, so they do not count.
+    """
+
+    def __init__(self, room: int, seconds: float) -> None:
+        # The system gets this memory back at once. The allocator would keep a part of it.
+        self._memory = mmap.mmap(-1, room, flags=mmap.MAP_PRIVATE)
+        self._until = time.thread_time() + seconds
+        #: For each id of a state machine: its stream, and its table of groups or None.
+        self.parts: dict[int, tuple[memoryview, bytes | None]] = {}
+        self._pinned: dict[int, Callable[[], object] | None] = {}
+        self._stream: StreamWriter | None = None
+        #: The bytes that the snapshots have written, or tried to write.
+        self.size = 0
+
+    def take(self, machines: Mapping[int, StateMachine]) -> None:
+        """Calls ``snapshot()`` of every state machine. Raises TooLong. :func:`can_be_held` must be true."""
+        for id_, machine in machines.items():
+            start = self.size
+            self._pinned[id_] = begin_snapshot(machine, self)
+            self.parts[id_] = memoryview(self._memory)[start : self.size], _table_of(machine)
+
+    def write_pinned(self, id_: int, stream: StreamWriter) -> None:
+        """Writes what follows after the part of a state machine."""
+        self._stream = stream
+        if (write := self._pinned.pop(id_)) is not None:
+            write()
+
+    def write(self, data: Buffer, /) -> int:
+        if self._stream is not None:
+            return self._stream.write(data)
+        self.size += memoryview(data).nbytes
+        if self.size > len(self._memory) or time.thread_time() > self._until:
+            raise TooLong
+        return self._memory.write(data)
+
+
+class Writing:
+    """Writes a checkpoint of state machines: call ``take()``, then ``commit()``.
+
+    Call ``take`` on the thread that uses the state machines. At this time, the state machines must have applied exactly
+    the instances below ``cut.instance``. They may apply more instances as soon as ``take`` returns. You may call
+    the other methods on another thread. If the ``with`` block ends without ``commit``, everything that was written is removed.
+    """
+
+    def __init__(self, store: CheckpointStore, cut: Cut, copy: Copy | None = None) -> None:
+        self._copy = copy or Copy()
+        # The functions that state machines have returned, each with the stream that it writes to.
+        self._functions: deque[tuple[Callable[[], object], StreamWriter]] = deque()
+        self._writer = store.begin(cut.instance, cut.chain, cut.signature, cut.membership, self._copy)
+
+    @property
+    def pinned(self) -> bool:
+        """Whether a state machine has returned a function that has not ended yet. ``fill`` and ``abort`` call it."""
+        return bool(self._functions)
+
+    def take(self, machines: Mapping[int, StateMachine]) -> None:
+        """Calls ``snapshot()`` of every state machine."""
+        for id_, machine in machines.items():
+            if not has_snapshot(machine):
+                raise ConfigError(f"{type(machine).__name__} cannot be put into a checkpoint: it has no snapshot()")
+            stream = self._writer.stream(id_)
+            if callable(function := begin_snapshot(machine, stream)):
+                self._functions.append((function, stream))
+            else:
+                stream.close()
+            self._add_table(_table_of(machine))
+
+    def fill(self) -> None:
+        """Calls the functions that the state machines have returned. ``commit`` does so, too."""
+        while self._functions:
+            function, stream = self._functions[0]
+            try:
+                function()
+            finally:
+                self._functions.popleft()
+            self._copy.step()  # the function may have caught the error of its writer
+            stream.close()
+
+    def put(self, held: Held) -> None:
+        """Takes the place of ``take``, on any thread."""
+        for id_, (data, table) in held.parts.items():
+            with self._writer.stream(id_) as stream:
+                stream.write(data)
+                held.write_pinned(id_, stream)
+            self._add_table(table)
+
+    def _add_table(self, table: bytes | None) -> None:
+        if table is not None:
+            with self._writer.stream(SYSTEM, TABLE_FILE) as stream:
+                stream.write(table)
+
+    def commit(self, *, at_close: bool = False) -> Manifest:
+        """Completes the checkpoint, and makes it durable."""
+        self.fill()
+        return self._writer.commit(at_close=at_close)
+
+    def abort(self) -> None:
+        """Removes everything that was written. Does nothing after ``commit()``."""
+        self._release()
+        self._writer.abort()
+
+    def _release(self) -> None:
+        """Calls the remaining functions, because only they can release what their state machines have pinned."""
+        while self._functions:
+            self._copy.break_off("the checkpoint has failed")
+            try:
+                self.fill()
+            except Exception as error:
+                logger.debug("a snapshot of a checkpoint that has failed has ended with %r", error)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.abort()
+
+
+def restore_machines(
+    store: CheckpointStore,
+    manifest: Manifest,
+    machines: Mapping[int, StateMachine],
+    only: Container[int] | None = None,
+) -> None:
+    """Restores state machines from a checkpoint. With ``only``, restores only the state machines with these ids.
+
+    After an error, do not use any of the state machines.
+
+    :raises DamagedCheckpoint: the checkpoint is damaged.
+    :raises ConfigError: the checkpoint does not fit these state machines.
+    """
+    inside = {entry.machine for entry in manifest.entries}
+    streams = {entry.machine for entry in manifest.entries if not entry.path}
+    if unknown := sorted(inside - set(machines)):
+        raise ConfigError(
+            f"checkpoint {manifest.instance} has the state of state machine {unknown[0]}, which this node does not "
+            f"have; it has {sorted(set(machines) - {SYSTEM})}"
+        )
+    wanted = [id_ for id_ in machines if only is None or id_ in only]
+    for id_ in sorted(wanted, key=lambda id_: id_ != SYSTEM):  # the others must know the version of their snapshots
+        machine = machines[id_]
+        name = type(machine).__name__
+        if id_ not in streams:
+            raise ConfigError(
+                f"checkpoint {manifest.instance} has no state of {name}, the state machine {id_} of this node"
+            )
+        if not has_snapshot(machine):
+            raise ConfigError(f"{name} has no restore(), but checkpoint {manifest.instance} has its state")
+        with store.open_stream(manifest, id_) as stream:
+            storing(machine).restore(stream)
+        if isinstance(machine, SystemMachine):
+            machine.agreed.check_restored(wanted)
+            if machine.table is not None:
+                with store.open_stream(manifest, SYSTEM, TABLE_FILE) as stream:
+                    machine.table.restore(stream)
+    if isinstance(system := machines.get(SYSTEM), SystemMachine):
+        system.agreed.end()
+
+
+def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:
+    """Returns the table of groups in a checkpoint. The table is empty if the checkpoint has none."""
+    table = GroupTable()
+    if any((entry.machine, entry.path) == (SYSTEM, TABLE_FILE) for entry in manifest.entries):
+        with store.open_stream(manifest, SYSTEM, TABLE_FILE) as stream:
+            table.restore(stream)
+    return table
+
+
+def position_of(store: CheckpointStore, manifest: Manifest) -> tuple[int, int]:
+    """Returns the version in force in a checkpoint, and the wall time of its last timestamp in ns. Reads only a head.
+
+    The version is 0 if the typed code has not begun. The time is 0 if the group has had no timestamp.
+    """
+    with store.open_stream(manifest, SYSTEM) as stream:
+        return position_in(stream)
+
+
+def bytes_below(directory: Path) -> int:
+    """Returns the size of all files below a directory. Another thread may change them meanwhile."""
+    size = 0
+    for folder, _, names in os.walk(directory):
+        for name in names:
+            with suppress(FileNotFoundError):
+                size += os.lstat(os.path.join(folder, name)).st_size
+    return size

@@ -1,0 +1,389 @@
+"""Copies the values of a group that cannot make a checkpoint, so that the log can be deleted.
+
+All groups of a node share its log. If a state machine of a group fails or hangs on all nodes, nobody can make a checkpoint
+with its newest values. The log could then not get shorter until the disk is full, and all groups would stop. So the node
+copies these values to a file beside its checkpoints. The node applies them after the hang or at its next start, and so does a
+mirror. They are *unapplied* as far as the newest checkpoint is concerned.
+
+The name of a file is ``unapplied-`` and its first instance, as 16 hexadecimal digits. A file consists of blocks, each with
+its size and its checksum. The first block names the instances and the incarnation of the node. If a log was set aside, the
+next one belongs to another incarnation, and does not fit the file. Each other block has the values of one instance.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import re
+import struct
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import Final
+
+from paxos.alarm import Alarms
+from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.group.system.answers import Runs
+from paxos.group.tasks.background import Background
+from paxos.logger import logger
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.log._python_files import File, Files
+from paxos.native.protocol._codec import checksum
+
+_BLOCK: Final = struct.Struct("<II")  # size and checksum of the rest
+_HEAD: Final = struct.Struct("<QQ16s")  # first instance, end, incarnation
+_INSTANCE: Final = struct.Struct("<QII")  # instance, chain checksum, number of runs
+_RUN: Final = struct.Struct("<II")  # state machine, number of values
+_SIZE: Final = struct.Struct("<I")
+#: The offset of the first block with values.
+_VALUES_AT: Final = _BLOCK.size + _HEAD.size
+FILE: Final = "unapplied-"
+#: Bytes that are collected before they are written.
+PIECE: Final = 1 << 20
+
+
+def _block(data: bytes) -> bytes:
+    return _BLOCK.pack(len(data), checksum(data)) + data
+
+
+def _pack(instance: int, chain: int, runs: Runs) -> bytes:
+    parts = [_INSTANCE.pack(instance, chain, len(runs))]
+    for machine, values in runs:
+        parts.append(_RUN.pack(machine, len(values)))
+        for value in values:
+            parts += (_SIZE.pack(len(value)), value)
+    return _block(b"".join(parts))
+
+
+def _unpack(data: bytes) -> tuple[int, int, Runs]:
+    instance, chain, count = _INSTANCE.unpack_from(data)
+    at, runs = _INSTANCE.size, []
+    for _ in range(count):
+        machine, size = _RUN.unpack_from(data, at)
+        at += _RUN.size
+        values = []
+        for _ in range(size):
+            (length,) = _SIZE.unpack_from(data, at)
+            at += _SIZE.size
+            values.append(data[at : at + length])
+            at += length
+        runs.append((machine, values))
+    return instance, chain, runs
+
+
+def _blocks(files: Files, name: str, at: int = 0) -> Generator[bytes, None, None]:
+    """Reads and verifies a file, block by block. The first of these blocks begins at the offset ``at``."""
+    with files.open(name) as file:
+        size = file.size
+        while at < size:
+            length, crc = _BLOCK.unpack(file.read(at, _BLOCK.size))
+            if length > size - at - _BLOCK.size or checksum(data := file.read(at + _BLOCK.size, length)) != crc:
+                raise DamagedCheckpoint(f"{name}, offset {at}: the checksum is wrong")
+            yield data
+            at += _BLOCK.size + length
+
+
+def unapplied_in(files: Files, incarnation: str) -> tuple[dict[int, int], dict[str, Exception]]:
+    """Returns the end for the first instance of each file, and the damaged files. Reads only the first blocks."""
+    there: dict[int, int] = {}
+    damaged: dict[str, Exception] = {}
+    for name in files.names():
+        if re.fullmatch(f"{FILE}[0-9a-f]{{16}}", name) is not None:
+            try:
+                first, end, whose = _HEAD.unpack(next(_blocks(files, name), b""))
+            except (OSError, DamagedCheckpoint, struct.error) as error:
+                damaged[name] = error
+                continue
+            if whose.hex() == incarnation:
+                there[first] = end
+    return there, damaged
+
+
+def reach(there: Mapping[int, int], first_instance: int) -> int:
+    """Returns the first instance that a log and such files have together. The log begins with ``first_instance``."""
+    while before := [first for first, end in there.items() if first < first_instance <= end]:
+        first_instance = min(before)
+    return first_instance
+
+
+def values_in(files: Files, there: Mapping[int, int], first: int) -> Iterator[tuple[int, int, Runs]]:
+    """Yields the instances from ``first`` on that the files have without a gap, each as (instance, chain checksum, values).
+
+    ``there`` comes from :func:`unapplied_in`. Raises DamagedCheckpoint or OSError if a file cannot be read.
+    """
+    for start, end in sorted(there.items()):
+        if start <= first < end:
+            for data in itertools.islice(_blocks(files, _name(start)), 1, None):
+                instance, chain, runs = _unpack(data)
+                if instance == first:
+                    yield instance, chain, runs
+                    first += 1
+
+
+def _name(first: int) -> str:
+    return f"{FILE}{first:016x}"
+
+
+def _verified_size(files: Files, name: str, instances: int) -> int:
+    """Reads a whole file, and returns its size. Raises DamagedCheckpoint if the file is damaged."""
+    sizes = [_BLOCK.size + len(data) for data in _blocks(files, name)]
+    if len(sizes) != instances + 1:
+        raise DamagedCheckpoint(f"{name}: the file does not have the instances that were written")
+    return sum(sizes)
+
+
+class Unapplied:
+    """The values of one group that are in such files. Use it on the applying thread only."""
+
+    __slots__ = (
+        "_alarms", "_background", "_covered", "_end", "_engine", "_file", "_files", "_finishing", "_first", "_moves", "_next",
+        "_parts", "_read_to", "_sizes", "_there", "_told", "_trim_log", "_unwritten", "excused", "size",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        files: Files,
+        background: Background,
+        alarms: Alarms,
+        trim_log: Callable[[int], object],
+    ) -> None:
+        self._trim_log = trim_log
+        self._engine = engine
+        self._files = files
+        self._background = background
+        self._alarms = alarms
+        self._there: dict[int, int] = {}  # for the first instance of each file: its end
+        self._sizes: dict[int, int] = {}  # for the first instance of each file: its bytes
+        #: The bytes of all files.
+        self.size = 0
+        #: The ``size`` when the program last asked for a checkpoint in vain; see :mod:`paxos.node.checkpoints.log_budget`.
+        self.excused = 0
+        # Where `values` has stopped: the first instance of a file, an instance in it, and the offset of that instance.
+        self._read_to = 0, 0, _VALUES_AT
+        self._covered = 0  # the instance of the newest checkpoint since the start
+        self._file: File | None = None  # the file that is being written
+        self._first = self._next = self._end = 0  # its first instance, the next one, and its end
+        self._parts: list[bytes] = []  # what the file gets next
+        self._unwritten = 0  # the bytes of these parts
+        self._moves = False  # whether the file has got longer since the last call of `begin`
+        self._finishing = False  # whether a complete file is being verified, or a file is being fetched
+        self._told = ""  # the error of the last copy; on a full disk, it comes many times in a second
+
+    def excuse(self) -> None:
+        """Sets ``excused``."""
+        self.excused = self.size
+
+    def add(self, first: int, end: int, size: int) -> None:
+        """Registers a file that is durable and verified."""
+        self._there[first], self._sizes[first] = end, size
+        self.size, self._read_to = sum(self._sizes.values()), (0, 0, _VALUES_AT)
+
+    # -- at the start
+
+    def open(self, first_instance: int) -> int:
+        """Finds and verifies the files. Returns the first instance that the files or the log have. The log begins with
+        ``first_instance``."""
+        if any([name.startswith(FILE) for name in self._files.names()]):
+            there, damaged = unapplied_in(self._files, self._engine.node.incarnation)
+            for first, end in there.items():
+                try:
+                    self.add(first, end, _verified_size(self._files, _name(first), end - first))
+                except (OSError, DamagedCheckpoint, struct.error) as error:
+                    damaged[_name(first)] = error
+            for name, why in damaged.items():
+                self._damaged(f"the file {name}", why)
+        return reach(self._there, first_instance)
+
+    def _damaged(self, which: str, error: Exception) -> None:
+        self._alarms.sound(
+            "checkpoint-damaged",
+            "%s with values that no checkpoint has is damaged: %s",
+            which,
+            error,
+            error=error,
+        )
+
+    def values(self, first: int) -> list[tuple[int, int, Runs]]:
+        """Returns about ``PIECE`` bytes of the instances from ``first`` on, each as (instance, chain checksum, values).
+
+        The list is empty if no file has ``first``. No file stays open, because the caller may hang in the next instance.
+        """
+        found: list[tuple[int, int, Runs]] = []
+        size = 0
+        while size < PIECE and (file := self.file_with(first)) is not None:
+            start, end, _ = file
+            at = self._read_to[2] if self._read_to[:2] == (start, first) else _VALUES_AT
+            try:
+                with closing(_blocks(self._files, _name(start), at)) as blocks:
+                    while size < PIECE and first < end:
+                        data = next(blocks, b"")
+                        at += _BLOCK.size + len(data)
+                        if _INSTANCE.unpack_from(data)[0] == first:
+                            found.append(_unpack(data))
+                            first, size = first + 1, size + len(data)
+                self._read_to = start, first, at
+            except (OSError, DamagedCheckpoint, struct.error) as error:
+                self._damaged("a file", error)
+                del self._there[start]  # as after a start
+                self.size -= self._sizes.pop(start)
+        return found
+
+    # -- while the node runs
+
+    def end(self, first: int) -> int:
+        """Returns the first instance from ``first`` on that is in no file."""
+        while ends := [end for start, end in self._there.items() if start <= first < end]:
+            first = max(ends)
+        return first
+
+    def begin(self, newest: int, end: int | None = None) -> None:
+        """Copies the values from instance ``newest`` on that are in no file yet. Then the log can be deleted.
+
+        ``newest`` is the instance of the newest checkpoint. The copy ends before the instance ``end``; None: after all chosen
+        instances. Call this repeatedly.
+        """
+        if self._finishing or (self._file is not None and self._moves):
+            self._moves = False
+            return
+        self._give_up()
+        first = self.end(max(newest, self._engine.first_instance()))
+        end = self._engine.chosen() if end is None else end
+        if first >= end:
+            return
+        self._first = self._next = first
+        self._end = end
+        self._moves = True  # the engine gets some time for the first value
+        self._parts, self._unwritten = [], 0
+        try:
+            self._file = self._create(first, end)
+        except OSError as error:
+            self._failed(error)
+            return
+        self._engine.deliver_after(first - 1)  # the engine delivers these values again
+
+    def _create(self, first: int, end: int) -> File:
+        """Removes all unfinished files. Returns a new one that has only its first block."""
+        for name in self._files.names():
+            if name.startswith(FILE) and name.endswith(".new"):
+                self._files.remove(name)
+        file = self._files.create(_name(first) + ".new")
+        try:
+            file.append(_block(_HEAD.pack(first, end, bytes.fromhex(self._engine.node.incarnation))))
+        except OSError:
+            file.close()
+            raise
+        return file
+
+    def commit(self, file: File, first: int, end: int) -> int:
+        """Makes a complete file durable, and verifies it. Returns its size. Runs on a background thread."""
+        name = _name(first)
+        with file:
+            file.sync()
+        size = _verified_size(self._files, name + ".new", end - first)
+        self._files.rename(name + ".new", name)
+        self._files.sync_directory()
+        return size
+
+    def take(self, instance: int, chain: int, runs: Runs) -> None:
+        """Takes an instance that the engine has delivered."""
+        if self._file is None or instance != self._next:
+            return
+        self._moves = True
+        self._next += 1
+        self._parts.append(_pack(instance, chain, runs))
+        self._unwritten += len(self._parts[-1])
+        if self._next < self._end and self._unwritten < PIECE:
+            return
+        data, self._parts, self._unwritten = b"".join(self._parts), [], 0
+        try:
+            self._file.append(data)
+        except OSError as error:
+            self._failed(error)
+            return
+        if self._next == self._end:
+            self._finish(self._file)
+
+    def _finish(self, file: File) -> None:
+        first, end, name = self._first, self._end, _name(self._first)
+        self._file, self._finishing = None, True
+
+        def done(size: int | None, error: BaseException | None) -> None:
+            self._finishing = False
+            if size is None:
+                self._failed(error)
+                return
+            self._told = ""
+            self.add(first, end, size)
+            where = self._files.path + ("" if self._files.path.endswith("-") else "/") + name
+            self._alarms.log(logging.WARNING,
+                "no checkpoint has the instances %d to %d. This node has copied them to the file %s, so that the "
+                "log can get shorter", first, end - 1, where,
+            )  # fmt: skip
+            self._trim_log(end)  # rule 26: only now
+            self.covered(self._covered)
+
+        self._background.run(partial(self.commit, file, first, end), done)
+
+    def stop_copying(self) -> bool:
+        """Gives up an unfinished copy. Returns False while a file is being verified or fetched."""
+        self._give_up()
+        return not self._finishing
+
+    def _give_up(self) -> None:
+        """Closes an unfinished file. The next copy removes the file."""
+        file, self._file, self._parts = self._file, None, []
+        if file is not None:
+            file.close()
+
+    def _failed(self, error: BaseException | None) -> None:
+        self._give_up()
+        if str(error) != self._told:
+            self._told = str(error)
+            self._alarms.log(logging.ERROR, "the values could not be copied, so the log cannot be deleted: %s", error)
+
+    def covered(self, instance: int) -> None:
+        """Removes the files that are not needed any more, because a checkpoint of ``instance`` is durable."""
+        self._covered = max(self._covered, instance)
+        gone = [first for first, end in self._there.items() if end <= instance]
+        names = [_name(first) for first in gone]
+        if self._file is not None and self._first < instance:
+            self._give_up()
+            names.append(_name(self._first) + ".new")
+        for first in gone:
+            del self._there[first]
+            self.size -= self._sizes.pop(first)
+        for name in names:
+            try:
+                self._files.remove(name)
+            except OSError as error:
+                logger.warning("the file %s could not be removed: %s", name, error)
+
+    # -- for transfers; see :mod:`paxos.group.checkpoints.unapplied_transfer`
+
+    def file_with(self, instance: int) -> tuple[int, int, int] | None:
+        """Describes a file that has this instance: its first instance, its end, and its bytes after the first block."""
+        found = ((first, end) for first, end in self._there.items() if first <= instance < end)
+        return next(((first, end, self._sizes[first] - _VALUES_AT) for first, end in found), None)
+
+    def read(self, first: int, offset: int, size: int) -> bytes:
+        """Returns bytes of a file. ``offset`` counts from the end of its first block. Runs on a background thread."""
+        with self._files.open(_name(first)) as file:
+            return file.read(_VALUES_AT + offset, size)
+
+    @contextmanager
+    def receiving(self, first: int, end: int) -> Iterator[File]:
+        """Yields a new file for the values of another node. This node copies no values of its own meanwhile."""
+        if not self.stop_copying():
+            raise StorageError("this node is still verifying a file of its own")
+        with self._create(first, end) as file:
+            self._finishing = True
+            try:
+                yield file
+            finally:
+                self._finishing = False
+
+    def chain_reader(self, instance: int) -> Callable[[], int]:
+        """Returns work for a background thread: it reads the chain checksum after an instance that is in a file."""
+        there = self._there.copy()
+        return lambda: next(values_in(self._files, there, instance))[1]

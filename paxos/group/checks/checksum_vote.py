@@ -1,0 +1,361 @@
+"""Lets the nodes of a group agree on the checksums of their results and states, and writes them into the log (rule 19).
+
+The leader sends its checksums to all members. Each member sends its own for the same ranges to all others. So each node finds
+out by itself whether it differs from the majority. The leader then proposes a record with the checksums on which a majority of
+the voters agrees. :mod:`paxos.group.system.results` applies this record.
+
+- In a busy group, no two nodes are at the same instance. There a record ends a range, and the next record has its checksums.
+  The records ride in the instances of other proposals.
+- In an idle group, all nodes are at the same instance. They compare the open range, so one record ends it and has its checksums.
+  Afterwards the group has no work, and no timer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from paxos.errors import Diverged, PaxosError
+from paxos.group.applying.applier import Applier
+from paxos.group.calls.proposals import Proposals
+from paxos.group.checks.divergence import UNDECIDED, Verdict, decide
+from paxos.group.checks.voters import electorate
+from paxos.group.system.records import Check, Checksums, Samples
+from paxos.group.system.results import NO_SAMPLE, OtherResults, describe, ways_on
+from paxos.group.tasks.messages import AskResults, Objection, ResultChecksums
+from paxos.group.tasks.peers import Peers
+from paxos.group.tasks.runner import Future
+from paxos.machine.samples import LARGEST
+from paxos.native.engine._node_engine import GroupEngine
+
+#: A group is idle after this many ns without an instance.
+IDLE: Final = 1_900_000_000
+#: A busy group needs a record after this many ns. Steps are a second apart, so both times are a little below whole seconds.
+BUSY: Final = 900_000_000
+#: A record that finds no proposal to ride with gets its own instance after so many instances, or after so many ns.
+ALONE_AFTER: Final = 64
+ALONE_NS: Final = 10 * 10**9
+#: The time between two samples is at least this many times as long as a sample takes: in a busy group, and in an idle one.
+SPACING: Final = 100
+IDLE_SPACING: Final = 10
+#: The time limit for a record, in seconds.
+TIMEOUT: Final = 10.0
+#: The bytes of a record without its samples are below this number.
+OVERHEAD: Final = 512
+_FIELDS: Final = ("results", "state")
+#: By node: an objection that this node cannot judge yet, the difference that it has shown, or None.
+_Objections = dict[int, Objection | OtherResults | None]
+
+
+class _Round:
+    """The progress of a comparison whose checksums are not in the log yet. An idle group has no such object."""
+
+    def __init__(self, first: int, applied: int, now: int) -> None:
+        #: The beginning of the open range, and the time at which the leader has noticed it.
+        self.first, self.begun = first, now
+        #: The last applied instance, and the time at which the leader has noticed it.
+        self.applied, self.moved = applied, now
+        #: The newest checksums of each other node, by their keys.
+        self.heard: dict[int, dict[tuple[int, int, int], Checksums]] = {}
+        #: The question of the leader that has not led to a record yet.
+        self.asked: AskResults | None = None
+        #: The outcome of the record, after the leader has made one.
+        self.proposed: Future[Any] | None = None
+        #: The number of questions in a row after which the nodes differed, but no majority agreed.
+        self.undecided = 0
+        #: The samples for the record of a busy group.
+        self.samples: Samples = []
+        #: Whether the record must not wait for a proposal.
+        self.hurried = False
+
+
+class Checks:
+    """Compares the checksums of one group with those of the other nodes. Use it on the applying thread only."""
+
+    __slots__ = (
+        "_applier",
+        "_cost",
+        "_engine",
+        "_objections",
+        "_peers",
+        "_proposals",
+        "_results",
+        "_round",
+        "_sampled",
+    )
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        peers: Peers,
+        applier: Applier,
+        proposals: Proposals,
+    ) -> None:
+        self._engine = engine
+        self._peers = peers
+        self._applier = applier
+        self._proposals = proposals
+        self._results = applier.machines.results
+        self._round: _Round | None = None
+        self._sampled = 0  # the time at which this node has last chosen a sample
+        self._cost = 0
+        self._objections: _Objections | None = None
+        peers.on(Objection, self._on_objection)
+        peers.on(AskResults, self._on_question)
+        peers.on(ResultChecksums, self._on_answer)
+
+    def _present_round(self) -> _Round:
+        if self._round is None or self._round.first != self._results.first:
+            self._proposals.call_back_rider()
+            self._round = _Round(self._results.first, self._applier.applied, self._engine.now())
+        return self._round
+
+    def _computed(self) -> list[Checksums]:
+        """Returns the checksums that may count. Nodes that wait for a verdict must not outvote another one (rule 64)."""
+        doubt = self._applier.failed_calls.doubt
+        return [each for each in self._results.computed() if doubt is None or each.end <= doubt]
+
+    @property
+    def enabled(self) -> bool:
+        """Whether the options allow checks."""
+        return self._results.revision is not None and self._proposals.max_value >= OVERHEAD
+
+    def confirms(self, end: int) -> bool:
+        """Returns whether the checks have confirmed the state after ``end`` instances, or are not enabled (rule 75)."""
+        return not self.enabled or self._results.confirms(end, self._room())
+
+    def _room(self) -> int:
+        """Returns the bytes for the samples of one record, which has them in base64."""
+        return min(LARGEST, (self._proposals.max_value - OVERHEAD) * 3 // 4)
+
+    # -- the leader
+
+    def step(self, leads: bool, hurried: bool) -> bool:
+        """Call this at most once in a second after the group had events. Returns whether another step must follow.
+
+        ``hurried``: a node seems to differ, so the check waits for nothing.
+        """
+        applier, results = self._applier, self._results
+        self.follow_objections()
+        if not results.unrecorded or not self.enabled or applier.stopped or not applier.state.serves:
+            self._round, leads = None, False
+        if not leads:
+            self._proposals.call_back_rider()
+            if self._round is not None:
+                self._round.asked = self._round.proposed = None
+            return False
+        round_, now = self._present_round(), self._engine.now()
+        round_.hurried = hurried
+        if round_.applied != applier.applied:
+            round_.applied, round_.moved = applier.applied, now
+        idle = now - round_.moved >= IDLE and (not hurried or self._may_sample(IDLE_SPACING))
+        if round_.proposed is not None and not round_.proposed.done():
+            if not (idle or hurried or applier.applied - round_.first >= ALONE_AFTER or now - round_.begun >= ALONE_NS):
+                return True
+            if (rider := self._proposals.call_back_rider()) is None:
+                return True  # the record is under way
+            if not idle:
+                self._propose(round_, rider, ride=False)
+                return True
+        round_.proposed = None
+        if idle:  # this may be the last record for a long time, so it waits until it may have a sample
+            due = round_.asked is not None or self._may_sample(IDLE_SPACING)
+        else:
+            due = hurried or (round_.moved == now and now - round_.begun >= BUSY)
+        if due and not applier.suspended and applier.failed_calls.sure(results.first) >= results.first:
+            self._ask(round_, idle)
+        return True
+
+    def _may_sample(self, spacing: int) -> bool:
+        spacing = IDLE_SPACING if self._results.sample_wanted else spacing
+        return self._engine.now() - self._sampled >= spacing * self._results.cost
+
+    def take_cost(self) -> int:
+        """Returns the ns that the sample of the last step will cost when its record is applied, once."""
+        cost, self._cost = self._cost, 0
+        return cost
+
+    def _choose(self) -> Samples:
+        if not self._results.tally.used:
+            return []
+        self._sampled = self._engine.now()
+        return self._results.choose(self._applier.checksum, self._room())
+
+    def _ask(self, round_: _Round, idle: bool) -> None:
+        end = self._applier.applied + 1 if idle else 0
+        if round_.asked is None or round_.asked.end != end:
+            assert self._results.revision is not None
+            round_.asked = AskResults(self._results.revision, [], end, self._choose() if idle else [])
+        if not (idle or round_.hurried or round_.samples) and self._may_sample(SPACING):
+            round_.samples = self._choose()  # now, so that the budget of upkeep pays for it
+            self._cost = self._results.cost
+        self._compute(round_.asked, partial(self._send_question, round_, round_.asked))
+
+    def _send_question(self, round_: _Round, question: AskResults) -> None:
+        if round_.asked is question:
+            own = [each for each in self._computed() if each.end in (round_.first, question.end)]
+            round_.asked = AskResults(question.revision, list(own), question.end, question.samples)
+            if own:
+                self._tell_all(round_.asked)
+            self._judge(round_, asked=True)
+
+    def _record_if_agreed(self, round_: _Round, question: AskResults) -> None:
+        voters = electorate(self._engine)
+        up = self._engine.node.peers()
+        majority, agreed = voters.majority, []
+        for own in map(Checksums._make, question.checksums):
+            answers = self._answers(round_, own)
+            counted, missing = voters.votes(own, answers), voters.nodes - {voters.own, *answers}
+            # Without a majority, the range stays unchecked only if no further answer can be expected.
+            complete = len(counted) >= majority and not any([up.get(node) for node in missing])
+            values: list[int | None] = []
+            for field in _FIELDS:
+                known = [value for each in counted if (value := getattr(each, field)) is not None]
+                value = max(known, key=known.count, default=None)
+                count = known.count(value)
+                exists = field == "results" or own.sample != NO_SAMPLE
+                if exists and count < majority and (count < len(known) or not complete):
+                    return
+                values.append(value if count >= majority else None)
+            agreed.append(Checksums(*own.key, *values))
+        round_.asked = None
+        samples = question.samples if question.end else round_.samples
+        record = Check(round_.first, question.revision, samples, agreed)
+        self._propose(round_, record.encode(), ride=not (question.end or round_.hurried))
+
+    def _propose(self, round_: _Round, record: bytes, *, ride: bool) -> None:
+        outcome: Future[Any] = Future()
+        round_.proposed = outcome
+        try:
+            if ride:
+                self._proposals.add_rider(outcome, record)
+            else:
+                self._proposals.submit_record(outcome, record, TIMEOUT)
+        except PaxosError as error:
+            outcome.set_exception(error)  # the next step tries again
+
+    # -- all members
+
+    def _compute(self, question: AskResults, then: Callable[[], object]) -> None:
+        """Computes the checksums of the open range, if the question is about the present state. Then calls ``then``."""
+        applier = self._applier
+        if question.end != applier.applied + 1 or applier.stopped or question.revision != self._results.revision:
+            then()
+            return
+        work = partial(applier.machines.checksums, question.end, question.samples)
+        if question.samples:
+            applier.run(work, lambda checksums, error: then() if error is None else None)  # the leader asks again
+        else:
+            work()
+            then()
+
+    def _on_question(self, node: int, question: AskResults) -> None:
+        self.send_objection()
+        self._hear(node, question)
+        self._compute(question, partial(self._answer, question))
+
+    def _answer(self, question: AskResults) -> None:
+        """Sends the checksums for the ranges of a question. Leaves out those that this node may still compute."""
+        same = question.revision == self._results.revision
+        own = {each.key: each for each in self._computed()} if same else {}
+        asked = list(map(Checksums._make, question.checksums))
+        never = self._applier.stopped or not same
+        answers = [
+            own.get(each.key, each.unknown()) for each in asked if never or each.key in own or self._passed(each)
+        ]
+        self._tell_all(ResultChecksums(question.revision, list(answers)))
+        self._judge(self._present_round(), asked=True)
+
+    def _passed(self, checksums: Checksums) -> bool:
+        return checksums.end <= self._results.first
+
+    def _tell_all(self, message: ResultChecksums) -> None:
+        self._peers.tell(self._engine.node.peers(), message)
+
+    def _on_answer(self, node: int, answer: ResultChecksums) -> None:
+        self._hear(node, answer)
+        self._judge(self._present_round())
+
+    def _hear(self, node: int, message: ResultChecksums) -> None:
+        if message.revision == self._results.revision:
+            self._present_round().heard[node] = {each[:3]: Checksums(*each) for each in message.checksums}
+
+    @staticmethod
+    def _answers(round_: _Round, own: Checksums) -> dict[int, Checksums]:
+        return {node: heard[own.key] for node, heard in round_.heard.items() if own.key in heard}
+
+    def _judge(self, round_: _Round, *, asked: bool = False) -> None:
+        """Stops this node if it is wrong, or if no majority agrees. Otherwise a leader may make its record."""
+        if self._applier.stopped or self._applier.state.closed or self._results.revision is None:
+            return
+        voters = electorate(self._engine)
+        undecided = False
+        for own in self._computed():
+            answers = self._answers(round_, own)
+            for field in _FIELDS:
+                known = {node: value for node, each in answers.items() if (value := getattr(each, field)) is not None}
+                if getattr(own, field) is None or not known:
+                    continue
+                verdict = decide(getattr(own, field), known, voters)
+                undecided = undecided or verdict is Verdict.OPEN
+                if verdict is Verdict.WRONG:
+                    self._applier.failures.diverge(
+                        own.first, self._applier.failures.explain(OtherResults(describe(own, field), own.first))
+                    )
+                    return
+                if verdict is Verdict.NOBODY or (verdict is Verdict.OPEN and round_.undecided >= UNDECIDED):
+                    self._applier.failures.diverge(
+                        own.first, self._nobody_is_right(describe(own, field), self._results.revision)
+                    )
+                    return
+        if asked:
+            round_.undecided = round_.undecided + 1 if undecided else 0
+        if round_.asked is not None and round_ is self._present_round() and self._is_sent(round_.asked):
+            self._record_if_agreed(round_, round_.asked)
+
+    # -- the last results before a restart
+
+    def send_objection(self) -> None:
+        """Tells the other nodes if the replay has contradicted the tail. They may have the same code, but no tail."""
+        if self._results.objects and (tail := self._results.tail) is not None:
+            self._tell_all(Objection(tail.revision, [tail.checksums[-1]], tail.checksums[-1].end, tail.samples))
+
+    def _on_objection(self, node: int, objection: Objection) -> None:
+        if objection.revision == self._results.revision and objection.checksums:
+            self._objections = {node: objection} | (self._objections or {})
+            self.follow_objections()
+
+    def follow_objections(self) -> None:
+        """Stops this node if a majority objects, and if it differs from what one of them has computed before its restart."""
+        applier, objections = self._applier, self._objections
+        if objections is None or applier.stopped:
+            return
+        for node, objection in objections.items():
+            if isinstance(objection, Objection) and objection.end <= applier.applied + 1 and not applier.applying:
+                tail = Checksums(*objection.checksums[-1])
+                work = partial(applier.machines.contradicts, tail, objection.samples, applier.applied + 1)
+                applier.run(work, partial(self._judged, objections, node, tail.first))
+
+    def _judged(self, objections: _Objections, node: int, first: int, what: str | None, _: object) -> None:
+        objections[node] = None if what is None else OtherResults(what, first)
+        voters = electorate(self._engine)
+        against = voters.nodes & objections.keys()
+        # Often only the leader has applied the last values. So one of these nodes is enough to show a difference.
+        errors = [error for each in sorted(against) if isinstance(error := objections[each], OtherResults)]
+        if errors and len(against) >= voters.majority and not self._applier.stopped:
+            self._applier.failures.diverge(errors[0].instance, self._applier.failures.explain(errors[0]))
+        self.follow_objections()
+
+    def _is_sent(self, question: AskResults) -> bool:
+        """Returns whether a question has all checksums of this node. A sample may still be taken on another thread."""
+        return not question.end or any([each[1] == question.end for each in question.checksums])
+
+    @staticmethod
+    def _nobody_is_right(what: str, revision: int) -> Diverged:
+        return Diverged(
+            f"{what} differ between the nodes, and no majority agrees. All nodes stop applying, because it is not known "
+            "which nodes are right. If the state machine is not deterministic, correct it: paxos.testing.check_determinism "
+            "helps to find the error. If the corrected nodes stop again, their checkpoints differ: make a new cluster from "
+            f"their directories with `paxos recover --copies`. {ways_on(revision)}"
+        )

@@ -1,0 +1,266 @@
+"""Checks that all nodes have the same values, by comparing their chain checksums after the same instance.
+
+Once a second, each node selects an instance, and asks the other nodes for their chain checksums after this instance. It
+selects the highest instance that a majority of the voters knows. If the node has not learned this instance yet, it
+selects its own newest instance. Each node knows the checksums of all instances in its log, so the other nodes can
+answer for the same instance. A node that has compared all its instances asks only every ten seconds.
+
+The majority of the voters decides which node is wrong (rule 19). Members without a vote are compared as well, but do
+not count for the majority. A node that differs from the majority takes these steps:
+
+- It stops applying values, and gives up the leadership.
+- It stops voting (rule 28). Its log holds values that were not chosen, so its promises and accepted values are not
+  reliable either. At its next start, the node sets the log aside and joins again.
+- At its next start it does not trust its checkpoints either, except those that hold only instances in which it agreed
+  with a majority earlier.
+
+If no majority agrees, all nodes stop applying, because it is not known which nodes are right. If missing answers could
+still lead to a majority, a node first waits for them, for at most 10 comparisons.
+"""
+
+from __future__ import annotations
+
+import enum
+import itertools
+from collections import Counter
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from paxos.alarm import Alarms
+from paxos.errors import Diverged
+from paxos.group.checks.voters import Voters, electorate
+from paxos.group.tasks.messages import AskChain, Chain
+from paxos.group.tasks.peers import Peers
+from paxos.group.tasks.runner import Future, Tasks
+from paxos.native.engine._node_engine import GroupEngine
+
+#: Seconds between two comparisons. Each comparison waits this long for answers.
+EVERY: Final = 1.0
+#: Without new instances, only one of so many comparisons takes place.
+IDLE_LOOKS: Final = 10
+#: Seconds between two attempts to mark a wrong log.
+MARK_AGAIN: Final = 10
+#: If this many comparisons in a row find a difference but no majority, a node stops waiting for missing answers.
+UNDECIDED: Final = 10
+
+
+class Verdict(enum.Enum):
+    """The outcome of a comparison of checksums for this node (rule 19)."""
+
+    EQUAL = "all nodes that answered agree with this one"
+    RIGHT = "the majority agrees with this node"
+    WRONG = "the majority has another checksum"
+    OPEN = "no majority agrees yet, but the missing answers may lead to a majority"
+    NOBODY = "no majority agrees, and the missing answers cannot change that"
+    UNHEARD = "no voter has answered"
+
+
+def decide(own: int, answers: Mapping[int, int], voters: Voters) -> Verdict:
+    """Decides whether this node is wrong.
+
+    - ``own``: the checksum of this node.
+    - ``answers``: the checksums of the other nodes that have answered. Those of members without a vote are compared, but
+      do not count for the majority.
+    """
+    if {own}.issuperset(answers.values()):
+        return Verdict.EQUAL
+    counted = Counter(voters.votes(own, answers))
+    if {own}.issuperset(counted):
+        return Verdict.RIGHT if counted else Verdict.UNHEARD
+    value, count = counted.most_common(1)[0]
+    if count >= voters.majority:
+        return Verdict.RIGHT if value == own else Verdict.WRONG
+    return Verdict.OPEN if count + len(voters.nodes) - counted.total() >= voters.majority else Verdict.NOBODY
+
+
+class Divergence:
+    """Compares this node's values in one group with the values of the other nodes. Use it on the applying thread only.
+
+    ``stop(instance, error)`` must make this node stop applying values. If this node turns out to be wrong and ``heal`` is True,
+    it writes a mark into its data directory. Because of this mark, the next start sets the log aside. With ``timed``, a task
+    compares once a second. Otherwise the owner calls ``catch_up``, so that an idle group needs no timer.
+    """
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        peers: Peers,
+        tasks: Tasks,
+        alarms: Alarms,
+        stop: Callable[[int, Diverged], object],
+        *,
+        heal: bool = True,
+        timed: bool = True,
+    ) -> None:
+        self._engine = engine
+        self._peers = peers
+        self._tasks = tasks
+        self._stop = stop
+        self._alarms = alarms
+        self._heal = heal
+        self._number = 0  # number of the present comparison
+        self._instance = -1  # the instance of the present comparison; -1: no comparison is running
+        self._own = 0  # this node's chain checksum at `_instance`; 0: not known
+        self._answers: dict[int, int] = {}  # chain checksums of the other nodes, by node
+        self._chosen: dict[int, int] = {}  # chosen watermarks from the answers to the previous comparison, by node
+        self._heard: dict[int, int] = {}  # chosen watermarks from the answers to the present comparison, by node
+        # By instance: the questions that wait for a chain checksum from this node's engine, with their senders.
+        self._questions: dict[int, list[tuple[int, AskChain]]] = {}
+        self._undecided = 0
+        #: This node and a majority have the same values in all instances below this one.
+        self.compared = 0
+        #: The reason why this node has stopped applying. None: no difference was found.
+        self.diverged: Diverged | None = None
+        self._answered_by = 0  # until this time, answers may be on their way
+        peers.on(AskChain, self._on_question)
+        peers.on(Chain, self._on_answer)
+        if timed:
+            tasks.start(self._compare_regularly())
+
+    # -- comparing
+
+    @property
+    def _ended(self) -> bool:
+        return self._tasks.closed or self.diverged is not None
+
+    async def _compare_regularly(self) -> None:
+        for look in itertools.cycle(range(IDLE_LOOKS)):
+            await self._tasks.sleep(max(EVERY, self._peers.stretch(0)))
+            if self._ended:
+                return
+            if self._instance >= 0:
+                self._conclude()
+            if look == 0 or self._undecided or self.compared < self._engine.chosen():
+                self.compare()
+
+    def catch_up(self, chosen: int) -> bool:
+        """Does the next step of a comparison: begins it, or ends it.
+
+        Begins none if all instances below ``chosen`` were compared. Returns whether another step must follow.
+        """
+        if self._ended:
+            return False
+        if self._instance >= 0:
+            if self._tasks.now() < self._answered_by:
+                return True
+            self._conclude()
+        elif self.compared < chosen:
+            self.compare()
+            return True
+        return self.compared < chosen
+
+    def compare(self) -> None:
+        """Starts a comparison now. Asks all other nodes for their chain checksum at one instance."""
+        if not self._engine.node.formed() or self._ended:
+            return
+        own = self._engine.chosen()
+        voters = electorate(self._engine)
+        known = sorted(voters.votes(own, self._chosen), reverse=True) or [own]
+        common = known[min(voters.majority, len(known)) - 1]
+        instance = min(own, common) - 1
+        self._number = (self._number + 1) & 0xFFFFFFFF
+        self._instance = max(instance, 0)
+        self._own = 0
+        self._answers, self._heard = {}, {}
+        self._answered_by = self._peers.deadline(0)
+        for node in self._engine.node.peers():
+            self._peers.send(node, AskChain(self._number, self._instance))
+        self._ask_engine(self._instance)
+
+    def _conclude(self) -> None:
+        """Ends the present comparison, and acts on its answers."""
+        instance, self._instance = self._instance, -1
+        self._chosen, answers = self._heard, self._answers
+        if not self._own or not answers:
+            return
+        voters = electorate(self._engine)
+        verdict = decide(self._own, answers, voters)
+        self._undecided = self._undecided + 1 if verdict is Verdict.OPEN else 0
+        if verdict is Verdict.EQUAL:
+            if len(voters.votes(self._own, answers)) >= voters.majority:
+                self.compared = instance + 1
+        elif verdict is Verdict.WRONG:
+            self._in_the_minority(instance)
+        elif verdict is Verdict.NOBODY or self._undecided >= UNDECIDED:
+            self._nobody_is_right(instance, answers)
+
+    # -- diverged
+
+    def _in_the_minority(self, instance: int) -> None:
+        todo = (
+            "restart this node: it then sets its log aside, and fetches everything from the other nodes"
+            if self._heal
+            else "open this node again with the option self_repair=True: it then moves its log to quarantine/, and "
+            "fetches everything from the other nodes"
+        )
+        error = self.diverged = Diverged(
+            f"the values of this node are not those of the majority: the first difference is between instances "
+            f"{self.compared} and {instance}. This node stops applying and voting; {todo}"
+        )
+        self._stop(instance, error)
+        self._engine.node.stop_voting()
+        if self._heal:
+            self._distrust(self.compared, str(error))
+
+    def old_copy(self, why: str) -> None:
+        """Call this if the log is an old copy (rule 31). Even if the next start reaches no other node, it sets the log
+        aside. The values in the log were chosen, so the checkpoints stay."""
+        # The alarm asks for a restart. Without the mark, the next start could vote with this log.
+        self._distrust((1 << 64) - 1, why, lambda: self._alarms.sound("old-copy", "%s", why))
+
+    def _distrust(self, first: int, why: str, then: Callable[[], None] = lambda: None) -> None:
+        """Marks the log as wrong from instance ``first`` on, and calls ``then``. Tries again if the disk refuses."""
+        mark = partial(self._engine.distrust, first, why)
+        # The first write begins now, and not in a later step, because the program may close the node after the alarm.
+        self._tasks.start(self._repeat_until_marked(self._tasks.submit(mark), mark, then))
+
+    async def _repeat_until_marked(
+        self, writing: Future[None], mark: Callable[[], None], then: Callable[[], None]
+    ) -> None:
+        while (error := await writing.error()) is not None:
+            self._alarms.sound(
+                "heal-failed",
+                "this node cannot mark its log as wrong: %s. It tries again every %d seconds. Do not restart the node "
+                "before the disk takes the mark, because the next start would use the log again",
+                error,
+                MARK_AGAIN,
+            )
+            await self._tasks.sleep(MARK_AGAIN)
+            writing = self._tasks.submit(mark)
+        then()
+
+    def _nobody_is_right(self, instance: int, answers: dict[int, int]) -> None:
+        said = ", ".join(f"node {node}: {chain:08x}" for node, chain in sorted(answers.items()))
+        self.diverged = Diverged(
+            f"the values of the nodes differ, and no majority agrees: the chain checksum after instance {instance} is "
+            f"{self._own:08x} here, {said}. All nodes stop applying, because it is not known which nodes are right. "
+            "Keep all data directories, compare the logs, and restore a backup into new directories"
+        )
+        self._stop(instance, self.diverged)
+
+    # -- messages
+
+    def _on_question(self, node: int, question: AskChain) -> None:
+        self._ask_engine(question.instance, (node, question))
+
+    def _on_answer(self, node: int, answer: Chain) -> None:
+        if answer.number == self._number:
+            self._heard[node] = answer.chosen
+            if answer.chain and answer.instance == self._instance:
+                self._answers[node] = answer.chain
+
+    # -- checksums from the engine
+
+    def _ask_engine(self, instance: int, *questions: tuple[int, AskChain]) -> None:
+        if instance not in self._questions:
+            self._questions[instance] = []
+            self._engine.ask_chain(instance)
+        self._questions[instance] += questions
+
+    def known(self, instance: int, chain: int) -> None:
+        """Handles the engine's answer to ``ask_chain``. ``chain`` is 0 if the engine does not know the checksum."""
+        if instance == self._instance:
+            self._own = chain
+        for node, question in self._questions.pop(instance, ()):
+            self._peers.send(node, Chain(question.number, question.instance, chain, self._engine.chosen()))

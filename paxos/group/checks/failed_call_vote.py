@@ -1,0 +1,419 @@
+"""Lets the nodes agree whether an undeclared exception is the outcome of its call (rule 64).
+
+A node that has met such an exception is *in doubt*: no answer, read, event or checkpoint leaves it. It asks the other nodes for
+their failed calls and their checksums, and proposes the verdict. The leader asks at once, the others only if no verdict comes.
+
+A node in doubt stops after the instance, and looks for the verdict in the later instances without applying them. So all nodes
+compare the same state. And each verdict ends the whole doubt, so that a stream of failing calls cannot starve reads and
+checkpoints. The leader first applies all instances that it has, so one verdict serves many calls. Safety does not depend on
+where a node stops.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from paxos.alarm import Alarms
+from paxos.errors import PaxosError, ValueTooLarge
+from paxos.group.applying.applier import Applier
+from paxos.group.calls.proposals import Proposals
+from paxos.group.calls.reads import Reads
+from paxos.group.calls.withheld import ANY_NODE
+from paxos.group.checks.checksum_vote import OVERHEAD, TIMEOUT
+from paxos.group.checks.voters import electorate
+from paxos.group.members.known_leader import Leadership
+from paxos.group.members.member_table import ALPHA, NOBODY, Table
+from paxos.group.system.deploy.initial import other_initial
+from paxos.group.system.failed_calls import OtherInitial, OtherOutcome, as_verdict, comparisons_in, first_difference
+from paxos.group.system.records import SYSTEM, Check, Checksums, Samples, Verdict
+from paxos.group.system.results import difference
+from paxos.group.tasks.background import Background
+from paxos.group.tasks.messages import MOST_FAILURES, AskFailures, Failures
+from paxos.group.tasks.peers import Peers
+from paxos.group.tasks.runner import Future
+from paxos.machine._checksums import checksum_of
+from paxos.machine.samples import LARGEST
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine.engine_events import Chosen, Event
+
+#: Seconds between two questions of a node in doubt.
+AGAIN: Final = 0.25
+#: With each so many of these questions, the node applies the instances that wait. Otherwise they could fill its memory.
+CATCH_UP: Final = 8
+#: After so many of them, it raises an alarm.
+OVERDUE: Final = 40
+#: A majority waits this many ns for a node that has taken calls.
+SILENT: Final = 3 * 10**9
+#: The time between two samples is at least this many times as long as a sample takes. The same holds for choosing.
+SPACING: Final = 40
+#: The same exception of the same method raises one alarm in this many ns.
+QUIET: Final = 60 * 10**9
+#: The bytes of a failure in a record are below this number.
+EACH: Final = 150
+
+
+class _Round:
+    """The work for the verdict on the instance ``first``. At its beginning, ``chosen`` instances were known to be chosen."""
+
+    def __init__(self, first: int, chosen: int, leads: bool) -> None:
+        self.first, self.chosen = first, chosen
+        #: The node applies the instances below this one, and then waits.
+        self.goal = 0
+        self.ticks = 0
+        #: Whether this node must ask next, and whether it first applies all that it has.
+        self.asks = self.catches_up = leads
+        self.question: AskFailures | None = None
+        #: The checksums of this node, by their ends and samples.
+        self.checksums: dict[tuple[int, int], Checksums] = {}
+        #: The newest answer of each node, also of this one.
+        self.heard: dict[int, Failures] = {}
+        #: The outcome on a majority, and the time since which it is known.
+        self.agreed: tuple[Verdict, int] | None = None
+        self.proposed: Future[object] | None = None
+
+
+class Verdicts:
+    """Ends the doubts of one group. Use it on the applying thread only.
+
+    The functions ``released`` do what has waited for a verdict. The callbacks of ``background`` run between instances.
+    """
+
+    __slots__ = (
+        "_alarmed", "_alarms", "_applier", "_background", "_backlog", "_calls", "_engine", "_leadership", "_peers",
+        "_proposals", "_questions", "_read", "_reads", "_records", "_released", "_replayed", "_results", "_round",
+        "_sample", "_sampled", "busy",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        peers: Peers,
+        background: Background,
+        alarms: Alarms,
+        applier: Applier,
+        proposals: Proposals,
+        reads: Reads,
+        leadership: Leadership,
+        released: Sequence[Callable[[], object]],
+    ) -> None:
+        self._engine, self._peers, self._background, self._alarms = engine, peers, background, alarms
+        self._applier, self._proposals, self._leadership, self._released = applier, proposals, leadership, released
+        self._calls, self._results = applier.failed_calls, applier.machines.results
+        self._reads = reads
+        self._round: _Round | None = None
+        self._backlog: deque[Chosen] | None = None  # the instances that wait; an empty deque would be large
+        self._records: list[tuple[int, Check | Verdict]] = []  # those in the backlog, with their instances
+        self._read = 0  # `_records` is complete below this instance
+        self._questions: dict[int, AskFailures] = {}  # by node: those that this node cannot answer yet
+        self._sampled = 0  # the time at which this node has last asked for a sample
+        self._sample: tuple[Samples, int] = [], 0  # that sample, and the time until which it serves again
+        self._alarmed: dict[str, int] = {}  # the time of the last alarm for each text
+        self._replayed = engine.recovered().chosen
+        #: Whether all events must pass :meth:`next_event`. It is a flag, so that calls without an error pay nothing.
+        self.busy = False
+        self._calls.watch(self._on_doubt)
+        peers.on(AskFailures, self._on_question)
+        peers.on(Failures, self._on_answer)
+
+    def _on_doubt(self) -> None:
+        """Runs in the middle of an instance, on the thread of the state machine."""
+        self.busy = True
+        if self._leadership.leader_id == self._applier.state.node_id and not self._applier.own_thread:
+            self._reads.prompt()  # so the others apply the instance at the same time
+
+    def _has_work(self) -> bool:
+        calls = self._calls
+        return bool(calls.raised or calls.unreported or self._round or self._backlog or self._questions)
+
+    # -- the order of events
+
+    def next_event(self, events: deque[Event]) -> Event | None:
+        """Takes from ``events``, and returns what the group must handle next. None: nothing, or the group must wait."""
+        applier = self._applier
+        while events:
+            if type(event := events.popleft()) is not Chosen or not self._has_work():
+                return event
+            self._keep(event)
+        while self._has_work() and not applier.applying and not applier.state.closed:
+            if applier.stopped or applier.suspended:
+                self._answer_questions()
+            elif self._is_released():
+                self._release()
+                continue
+            elif self._calls.doubt is None:
+                self._answer_questions()
+            elif self._step(round_ := self._present_round(self._calls.doubt)):
+                continue
+            elif self._backlog and round_.goal <= self._backlog[0].instance == applier.applied + 1:
+                return None
+            return self._backlog.popleft() if self._backlog else None
+        self.busy = applier.applying or self._has_work()  # a call may fail on another thread just now
+        return None
+
+    def _keep(self, event: Chosen) -> None:
+        self._backlog = self._backlog or deque()
+        self._backlog.append(event)
+        applied = self._applier.applied
+        if event.instance == max(self._read, applied + 1):  # after a gap, a record may seem to be the first verdict
+            self._read = event.instance + 1
+            if found := [(event.instance, record) for record in comparisons_in(event.runs)]:
+                self._records = [each for each in self._records if each[0] > applied] + found
+
+    def _present_round(self, first: int) -> _Round:
+        if self._round is None:
+            leads = self._leadership.leader_id == self._applier.state.node_id
+            self._round = _Round(first, max(self._engine.chosen(), self._results.tail_end), leads)
+            self._background.later(self._peers.stretch(AGAIN), partial(self._tick, first))
+        return self._round
+
+    def _step(self, round_: _Round) -> bool:
+        """Does the next step of a node in doubt. Returns False if it needs an instance, a message or a timer first."""
+        end = self._applier.applied + 1
+        try:
+            if (verdict := self._verdict_on(round_.first)) is not None:
+                round_.goal = verdict.end
+                return self._follow(round_, verdict, end)
+        except OtherOutcome as error:
+            self._applier.failures.overruled(end - 1, error)
+            return True
+        if max(self._read, end) >= round_.chosen and round_.catches_up:
+            round_.goal, round_.catches_up = max(round_.goal, self._read), False
+        questions = [each for each in self._questions.values() if each.first == round_.first]
+        round_.goal = max([round_.goal, *(each.end for each in questions)])
+        if end < round_.goal and self._backlog:
+            return False
+        if any(each.end == end and self._computes(round_, each.samples) for each in questions):
+            return True
+        self._answer_questions()
+        if round_.asks and end >= round_.goal and max(self._read, end) >= round_.chosen:  # else the log may have it
+            self._ask(round_, end)
+            return True
+        return False
+
+    def _computes(self, round_: _Round, samples: Samples) -> bool:
+        """Begins to compute the checksums of the present state, perhaps on another thread. False: they are known already."""
+        applier = self._applier
+        if (key := (applier.applied + 1, checksum_of(samples))) in round_.checksums:
+            return False
+
+        def done(checksums: Checksums | None, error: BaseException | None) -> None:
+            if checksums is not None:
+                round_.checksums[key] = checksums
+            elif error is not None:
+                applier.fail(error)
+
+        applier.run(partial(applier.machines.checksums, key[0], samples), done)
+        return True
+
+    # -- a chosen verdict
+
+    def _verdict_on(self, instance: int) -> Verdict | None:
+        """Returns the verdict on an instance, if the backlog has it. Raises OtherOutcome for an earlier instance."""
+        judged = self._calls.judged
+        for at, record in self._records:
+            if at > self._applier.applied and (verdict := as_verdict(record, judged)) is not None and verdict.end <= at:
+                if (judged := verdict.end) > instance:
+                    return verdict
+                self._calls.compare(verdict, instance)
+        return None
+
+    def _follow(self, round_: _Round, verdict: Verdict, end: int) -> bool:
+        """Ends the doubt, or raises OtherOutcome. Returns False if more instances must be applied first."""
+        if end < verdict.end and verdict.failures:
+            return False
+        self._calls.compare(verdict, end)
+        if (theirs := verdict.checksums) is not None and verdict.revision == self._results.revision:
+            if theirs.end == end and self._computes(round_, verdict.samples):
+                return True
+            if (found := difference(round_.checksums.values(), [theirs])) is not None:
+                raise OtherOutcome(found[0], round_.first)
+        self._calls.confirm(verdict.end)
+        own = Table.decode(self._engine.membership()).find(self._engine.node.node_id) or NOBODY
+        # The node has joined ALPHA instances before `since`. For an observer, no leader fills these instances.
+        joining, new = own.incarnation != self._engine.node.incarnation, max(self._replayed, own.since - ALPHA)
+        if joining or any([record is verdict and at < new for at, record in self._records]):
+            self._calls.unreported.clear()  # neither a restart nor a new disk may repeat old alarms
+        return True
+
+    def _is_released(self) -> bool:
+        return bool(self._calls.unreported) or (self._round is not None and self._round.first != self._calls.doubt)
+
+    def _release(self) -> None:
+        round_, own = self._round, self._applier.state.node_id
+        if round_ and round_.proposed is not None and self._applier.withheld.takers_since(round_.first) - {own}:
+            self._reads.prompt()  # the callers at other nodes wait for the verdict, too
+        self._round, now = None, self._engine.now()
+        for what in list(self._calls.unreported):
+            instance, error = self._calls.unreported.pop(what)
+            if now - self._alarmed.get(what, now - QUIET) >= QUIET:
+                self._alarmed[what] = now
+                self._alarms.sound(
+                    "command-failed",
+                    "%s at instance %d. The group goes on. In a class without a table, the call may be half done. "
+                    "Deploy a correction, or declare the exception with raises=; see docs/how-to/repair.md. This alarm "
+                    "comes at most once in a minute",
+                    what, instance, level=logging.ERROR, instance=instance, error=error,
+                )  # fmt: skip
+        self._applier.withheld.release(self._applier.sure)
+        self._reads.answer()
+        for call in self._released:
+            call()
+
+    # -- all members
+
+    def _on_question(self, node: int, question: AskFailures) -> None:
+        self.busy = True
+        self._questions[node] = question
+
+    def _answer_questions(self) -> None:
+        applier, calls = self._applier, self._calls
+        if max(self._read, applier.applied + 1) < self._results.tail_end and not applier.stopped:
+            return  # after a crash, the log may not say yet that a verdict below the tail is chosen
+        for node, question in list(self._questions.items()):
+            if question.first >= calls.judged:  # else the sender will find the verdict in the log
+                own = self._own_answer(question)
+                follows = own.sure == question.first and own.end < question.end and not applier.stopped
+                if own.sure >= question.first and own.end > question.first and not follows:
+                    self._peers.send(node, own)
+                elif not applier.stopped:
+                    continue
+            del self._questions[node]
+
+    def _own_answer(self, question: AskFailures) -> Failures:
+        calls, results, end = self._calls, self._results, self._applier.applied + 1
+        compared = results.tail is not None and results.tail.revision == results.revision
+        if compared and calls.sure(end) <= question.first < results.tail_end:
+            # The last process has stored its tail without a doubt. So unless the log has a verdict, the call had succeeded there.
+            return Failures(question.first, results.tail_end, results.tail_end, [], False, None, None)
+        failures = [each.key for each in calls.open.values() if each.instance >= question.first]
+        known = failures[MOST_FAILURES][0] if len(failures) > MOST_FAILURES else end
+        own = None if self._round is None else self._round.checksums.get((question.end, checksum_of(question.samples)))
+        sure, stopped = min(calls.sure(end), known), self._applier.stopped
+        initial = calls.open[question.first].initial if question.first in calls.open else ()
+        return Failures(question.first, sure, end, failures[:MOST_FAILURES], stopped, results.revision, own, initial)
+
+    # -- the node that asks
+
+    def _tick(self, first: int) -> None:
+        if (round_ := self._round) is None or not first == round_.first == self._calls.doubt or self._applier.stopped:
+            return
+        round_.ticks += 1
+        round_.asks = True
+        round_.catches_up |= round_.ticks % CATCH_UP == 0
+        if round_.ticks == OVERDUE:
+            what, error = next(iter(self._calls.raised[first].errors.items()), ("__init__ has run", None))
+            self._alarms.sound(
+                "command-failed",
+                "%s at instance %d. This node answers no calls until a majority of the voters has the same outcome. It has "
+                "only heard the nodes %s: start or repair the others",
+                what, first, sorted(round_.heard), instance=first, error=error,
+            )  # fmt: skip
+        self._background.later(self._peers.stretch(AGAIN), partial(self._tick, first))
+        self._engine.poke()
+
+    def _room(self) -> int:
+        """Returns the bytes that a record has for its failures, and also for its samples."""
+        return max(self._proposals.max_value - OVERHEAD, 0) // 2
+
+    def _due_sample(self) -> Samples:
+        """Returns the sample for a question, if one is due. To choose a sample takes several times as long as to take it."""
+        now, (samples, until) = self._engine.now(), self._sample
+        if self._results.revision is None or now - self._sampled < SPACING * self._results.cost:
+            return []
+        self._sampled = now
+        if now >= until:
+            samples = self._results.choose(self._applier.checksum, min(LARGEST, self._room() * 3 // 4))  # base64
+            self._sample = samples, now + SPACING * (self._engine.now() - now)
+        return samples
+
+    def _ask(self, round_: _Round, end: int) -> None:
+        if round_.question is None or round_.question.end != end:
+            if end > round_.first + 1 or self._applier.own_thread:  # else `_on_doubt` has done it
+                self._reads.prompt()  # otherwise the others hear only after some ms that the instance is chosen
+            round_.question = AskFailures(round_.first, end, self._due_sample())
+        if not self._computes(round_, round_.question.samples):
+            round_.asks = False
+            self._peers.tell(self._engine.node.peers(), round_.question)
+            self._on_answer(self._applier.state.node_id, self._own_answer(round_.question))
+
+    def _on_answer(self, node: int, answer: Failures) -> None:
+        round_, own = self._round, self._applier.state.node_id
+        if round_ is None or not answer.first == round_.first == self._calls.doubt or self._applier.stopped:
+            return
+        round_.heard[node] = answer
+        if round_.question is None or own not in round_.heard:
+            return
+        takers = self._applier.withheld.takers_since(round_.first)
+        if ANY_NODE in takers:
+            takers = {own, *self._engine.node.peers()}
+        if any([_has_succeeded(round_.heard[node]) for node in takers & round_.heard.keys()]):
+            self._propose(round_, Verdict(round_.first, round_.first + 1))
+            return
+        if round_.agreed is None:
+            self._count(round_, round_.question)
+        if round_.agreed is not None:
+            verdict, since = round_.agreed
+            if takers <= round_.heard.keys() or self._engine.now() - since >= SILENT:
+                self._propose(round_, verdict)
+        elif answer.sure == round_.first and answer.end > round_.question.end and not answer.stopped:
+            round_.goal, round_.asks = max(round_.goal, answer.end), True  # that node cannot go back
+
+    def _count(self, round_: _Round, question: AskFailures) -> None:
+        """Sets ``agreed`` if a majority has the outcome of this node. Stops this node if no majority can have it."""
+        voters = electorate(self._engine)
+        majority, own = voters.majority, self._own_answer(question)
+        failed = bool(self._calls.raised[round_.first].errors)
+        shared = [
+            _shared(own, answer, question.end, failed) for node, answer in round_.heard.items() if node in voters.nodes
+        ]
+        ends = sorted([end for end in shared if end is not None and end > round_.first], reverse=True)
+        if len(voters.nodes) - shared.count(round_.first) < majority or _has_succeeded(own):
+            why = max(other_initial(own.initial, answer.initial) for answer in round_.heard.values())
+            self._applier.failures.overruled(self._applier.applied, OtherInitial(why, round_.first) if why else None)
+        elif len(ends) >= majority:
+            most = min(self._room() // EACH + 1, MOST_FAILURES)
+            failures = [
+                each for each in self._calls.open.values() if round_.first <= each.instance < ends[majority - 1]
+            ]
+            end = failures[most].instance if len(failures) > most else ends[majority - 1]
+            checksums = Checksums(*own.checksums) if own.checksums and end == question.end else None
+            samples = question.samples if checksums else []
+            verdict = Verdict(round_.first, end, failures[:most], own.revision, samples, checksums)
+            round_.agreed = verdict, self._engine.now()
+
+    def _propose(self, round_: _Round, verdict: Verdict) -> None:
+        if round_.proposed is None or round_.proposed.done():
+            round_.proposed, deadline = Future(), self._engine.now() + int(TIMEOUT * 1e9)
+            try:
+                self._proposals.submit_unchecked(round_.proposed, verdict.encode(), deadline, SYSTEM)
+            except ValueTooLarge:  # max_value has no room for any verdict
+                self._applier.failures.overruled(self._applier.applied)
+            except PaxosError as error:
+                round_.proposed.set_exception(error)  # the next answer tries again
+
+
+def _has_succeeded(answer: Failures) -> bool:
+    """Returns whether no call of the instance in question has failed at a node. It may then have acknowledged them."""
+    return answer.sure > answer.first and not (answer.failures and answer.failures[0][0] == answer.first)
+
+
+def _shared(own: Failures, other: Failures, end: int, failed: bool) -> int | None:
+    """Returns the instance below which two nodes have the same outcomes, up to ``end``. None: it is not known yet.
+
+    ``failed``: whether a call of the first instance has failed here.
+    """
+    same = first_difference(own.failures, other.failures, end)
+    if other.sure > other.first:
+        return min(same, other.sure)
+    if same < min(end, other.end):
+        return same  # a later call differs, so the checksums say nothing about the earlier ones
+    if own.checksums is None or other.checksums is None or own.checksums[1:3] != other.checksums[1:3]:
+        if other.stopped and not failed:
+            return own.first + 1  # otherwise nodes that get equal arguments one by one would each stop again
+        return own.first if other.stopped else None
+    differs = own.revision == other.revision and difference([Checksums(*own.checksums)], [Checksums(*other.checksums)])
+    return own.first if differs else end

@@ -1,0 +1,152 @@
+"""The newest events of a group (rule 48). They are a part of the system state machine, so each checkpoint has them."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterator
+from typing import Final
+
+import msgspec
+
+from paxos.group.events.feeds import EACH_EVENT, Entry, size_of
+from paxos.machine._checksums import Tally
+from paxos.machine.context import Context
+
+#: The bytes of events that a group keeps.
+DEFAULT_LIMIT: Final = 4 << 20
+_HEAD: Final = struct.Struct("<QQqQ")  # `limit`, `end`, `dropped_at`, the count of kept events
+_SIZE: Final = struct.Struct("<I")  # of a piece
+_PIECE: Final = 1 << 20  # bytes; a piece ends with the event that passes this size
+_LARGEST_PIECE: Final = 2 * _PIECE
+_read_piece: Final = msgspec.msgpack.Decoder(list[Entry]).decode
+
+
+class EventLog:
+    """Numbers the events of a group from 1 on, and keeps the newest ones. Use it only while no other thread applies values.
+
+    ``context`` has the present instance. Each event also counts for the checksum in ``tally``.
+    """
+
+    __slots__ = (
+        "_context", "_entries", "_first", "_listener", "_news", "_size", "_tally", "dropped_at", "end", "limit",
+    )  # fmt: skip
+
+    def __init__(self, context: Context, tally: Tally) -> None:
+        self._context = context
+        self._tally = tally
+        #: The most bytes that the kept events may count.
+        self.limit = DEFAULT_LIMIT
+        #: The number of the newest event. 0: there was none.
+        self.end = 0
+        #: The instance of the newest event that is not kept any more.
+        self.dropped_at = -1
+        # The kept events begin at the index `_first`. A list finds an event by its number at once, which a deque does not.
+        self._entries: list[Entry] = []
+        self._first = self._size = 0
+        self._listener: Callable[[], object] | None = None
+        self._news: list[Entry] | None = []
+
+    @property
+    def begin(self) -> int:
+        """All events with higher numbers are kept."""
+        return self.end - (len(self._entries) - self._first)
+
+    @property
+    def size(self) -> int:
+        """The bytes that the kept events count."""
+        return self._size
+
+    def set_limit(self, limit: int) -> None:
+        """Sets ``limit``, and drops the events that no longer fit."""
+        self.limit = limit
+        self._drop_oldest()
+
+    def add(self, machine: int, topic: bytes, data: bytes) -> None:
+        """Is the :data:`paxos.machine.events.Record` of a state machine, once it has ``machine``."""
+        self.end = number = self.end + 1
+        entry = number, self._context.instance, machine, topic, data
+        self._tally.add(max(entry[1], 0), machine, [topic, data], True, number)
+        self._entries.append(entry)
+        self._size += len(topic) + len(data) + EACH_EVENT
+        if self._size > self.limit:
+            self._drop_oldest()
+        listener, news = self._listener, self._news  # with own_thread, the last subscriber may leave at any moment
+        if listener is not None and news is not None:
+            news.append(entry)
+            if len(news) == 1:
+                listener()
+
+    def _drop_oldest(self) -> None:
+        entries = self._entries
+        while self._size > self.limit:
+            _, self.dropped_at, _, topic, data = entries[self._first]
+            self._size -= len(topic) + len(data) + EACH_EVENT
+            entries[self._first] = _DROPPED
+            self._first += 1
+        if 2 * self._first > len(entries):
+            del entries[: self._first]
+            self._first = 0
+
+    def after(self, number: int) -> Iterator[Entry]:
+        """Yields the events with higher numbers. ``number`` must be between ``begin`` and ``end``."""
+        count = len(self._entries)
+        return map(self._entries.__getitem__, range(count - (self.end - number), count))
+
+    def end_before(self, instance: int) -> int | None:
+        """Returns the value that ``end`` had before an instance. None: some later events are not kept."""
+        at = len(self._entries)
+        while at > self._first and self._entries[at - 1][1] >= instance:
+            at -= 1
+        return None if self.dropped_at >= instance else self.end - (len(self._entries) - at)
+
+    # -- the news
+
+    def listen(self, listener: Callable[[], object] | None) -> None:
+        """Collects the new events from now on, and calls ``listener`` after the first one. None: collects no more."""
+        self._listener, self._news = listener, []
+
+    def take_news(self) -> list[Entry] | None:
+        """Returns the events since the last call, even if they are not kept. None: a checkpoint has replaced the log."""
+        news, self._news = self._news, []
+        return news
+
+    # -- checkpoints
+
+    def snapshot(self, write: Callable[[bytes], object]) -> None:
+        """Writes the state to a checkpoint."""
+        write(_HEAD.pack(self.limit, self.end, self.dropped_at, self.end - self.begin))
+        piece: list[Entry] = []
+        size = 0
+        for entry in self.after(self.begin):
+            piece.append(entry)
+            size += len(entry[3]) + len(entry[4]) + EACH_EVENT
+            if size >= _PIECE or entry[0] == self.end:
+                data = msgspec.msgpack.encode(piece)
+                write(_SIZE.pack(len(data)) + data)
+                piece, size = [], 0
+
+    def restore(self, take: Callable[[int], bytes]) -> None:
+        """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
+        limit, end, dropped_at, count = _HEAD.unpack(take(_HEAD.size))
+        entries: list[Entry] = []
+        while len(entries) < count:
+            (size,) = _SIZE.unpack(take(_SIZE.size))
+            if size > _LARGEST_PIECE:
+                raise ValueError(
+                    f"the events in the checkpoint have a piece of {size} bytes; the limit is {_LARGEST_PIECE}"
+                )
+            entries += _read_piece(take(size))
+        if [entry[0] for entry in entries] != [*range(end - count + 1, end + 1)]:
+            raise ValueError(f"the events in the checkpoint do not have the {count} numbers up to {end}")
+        self.limit, self.end, self.dropped_at = limit, end, dropped_at
+        self._entries, self._first, self._size = entries, 0, size_of(entries)
+        self.withdraw_news()
+
+    def withdraw_news(self) -> None:
+        """Makes the subscribers start again, without the events that they have not got yet."""
+        self._news = None
+        if (listener := self._listener) is not None:
+            listener()
+
+
+_DROPPED: Final[Entry] = 0, 0, 0, b"", b""

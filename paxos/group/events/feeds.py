@@ -1,0 +1,181 @@
+"""Feeds: the events that wait for one subscriber.
+
+A *source* fills a feed: the publisher of a group at a node, or a channel at a client. The subscriber attaches the feed to its
+source. The source detaches it if the feed is full, or after an error. The subscriber attaches it again when it has taken all
+events. So a slow subscriber costs bounded memory, and delays nobody.
+
+The two sides may run on different threads. There is no lock, so the order of the steps in each method matters.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final, Protocol, TypeAlias
+
+from paxos.group.events.cursors import cursor_text, parse_cursor
+from paxos.group.tasks.completion import NOBODY, Completion, UserError, complete
+from paxos.group.tasks.runner import Future, run_call
+
+#: An event: its number, its instance, the id of its state machine, its topic, and its value. An empty value was refused.
+Entry: TypeAlias = tuple[int, int, int, bytes, bytes]
+#: The bytes that an event counts besides its topic and its value. They pay for its objects.
+EACH_EVENT: Final = 200
+#: A feed takes no more events while this many bytes wait in it.
+ROOM: Final = 1 << 20
+
+
+def size_of(entries: Sequence[Entry]) -> int:
+    """Returns the bytes that events count."""
+    size = 0
+    for entry in entries:  # most lists have one event, and for these `sum` takes three times as long
+        size += len(entry[3]) + len(entry[4]) + EACH_EVENT
+    return size
+
+
+class Source(Protocol):
+    """Fills feeds."""
+
+    number: int
+    """Each feed that follows this source has got its events up to this number."""
+    checks: int
+    """In a node, this number rises in each second. A client watches its node in another way."""
+
+
+class Feed:
+    """The events of one subscriber. Raises ConfigError.
+
+    The subscriber wants the topics that begin with ``prefix``. ``machine`` is the id or the class of their state machine, or
+    None for all. The source may be without a working node for ``timeout`` seconds.
+    """
+
+    __slots__ = (
+        "_number", "_put", "_request", "_source", "_taken", "attached", "class_of", "closed", "entries", "error", "machine",
+        "origin", "prefix", "started", "timeout", "waiters",
+    )  # fmt: skip
+
+    def __init__(self, prefix: bytes, machine: int | type | None, after: str | None, timeout: float) -> None:
+        self.prefix, self.machine, self.timeout = prefix, machine, timeout
+        #: The origin of the cursors. Empty until the source has told it, if the subscriber has given no cursor.
+        self.origin, self._number = ("", 0) if after is None else parse_cursor(after)
+        self.entries: deque[Entry] = deque()
+        #: Returns the class of a state machine by its id. The source sets this before the first event.
+        self.class_of: Callable[[int], type]
+        #: Whether a source answers for this feed. The subscriber sets this, and the source clears it.
+        self.attached = False
+        #: Whether a source has ever accepted the feed.
+        self.started = False
+        #: Whether the subscriber is gone. The source notices this by itself, so that a finalizer can close a feed.
+        self.closed = False
+        self.error: BaseException | None = None
+        self.waiters: list[Completion] = []
+        self._request: Completion = NOBODY  # of the last `attach`
+        self._source: Source | None = None
+        self._put = self._taken = 0  # bytes; each side writes only one of the two
+
+    @property
+    def full(self) -> bool:
+        """Whether the source must detach the feed before it adds events."""
+        return self._put - self._taken >= ROOM
+
+    def checks(self) -> int | None:
+        """Returns ``checks`` of the source. None: the feed follows no source."""
+        source = self._source
+        return None if source is None else source.checks
+
+    def reached(self) -> int:
+        """Returns the number up to which the feed has got its events."""
+        source = self._source
+        number = 0 if source is None else source.number
+        return max(
+            number if self._source is source else 0, self._number
+        )  # the source may have gone on without this feed
+
+    def wake(self) -> None:
+        """Wakes those who wait for a change of the feed."""
+        while self.waiters:
+            try:
+                waiter = self.waiters.pop()
+            except IndexError:
+                return  # the subscriber has just given up
+            complete(waiter, None)
+
+    # -- the side of the source; it calls `wake` after `put` and `follow`
+
+    def start(self, origin: str, number: int, class_of: Callable[[int], type]) -> None:
+        """Notes that a source has accepted the feed. The next event has a higher number than this one."""
+        self._number, self.class_of = number, class_of
+        self.origin, self.started = origin, True
+
+    def put(self, entries: Sequence[Entry], size: int, number: int) -> None:
+        """Adds the events up to ``number``. They count ``size`` bytes."""
+        self._put += size
+        self.entries.extend(entries)
+        self._number = number
+
+    def follow(self, source: Source) -> None:
+        """Notes that the feed has all events of its source, and gets the next ones."""
+        self._source = source
+
+    def unfollow(self) -> None:
+        """Notes that the source may go on without this feed."""
+        self._number = self.reached()
+        self._source = None
+
+    def detach(self, error: BaseException | None = None) -> None:
+        """Gives the feed back to its subscriber, who gets ``error`` after the waiting events."""
+        self.unfollow()
+        self.error = error
+        self.attached = False
+        self.wake()
+
+    # -- the side of the subscriber
+
+    def attach(self, subscribe: Callable[[Completion, Feed], object]) -> None:
+        """Gives the feed to a source with the call ``subscribe``. If that call fails, the feed is detached with its error."""
+        self.attached = True
+        run_call(self._attach(subscribe), NOBODY)
+
+    async def _attach(self, subscribe: Callable[[Completion, Feed], object]) -> None:
+        request: Future[None] = Future()
+        self._request = request
+        try:
+            subscribe(request, self)
+            await request
+        except Exception as error:
+            self._request = NOBODY  # the request and the traceback would keep the subscriber alive in a cycle
+            self.detach(error.args[0] if type(error) is UserError else error.with_traceback(None))
+
+    def close(self) -> None:
+        """Notes that the subscriber is gone. It wakes nobody, so a finalizer may call it."""
+        self.closed = True
+        complete(self._request, None)  # the source may forget it
+
+    def take_error(self) -> BaseException | None:
+        """Returns the error with which the source has detached the feed, but only once."""
+        error, self.error = self.error, None
+        return error
+
+    def take(self) -> Entry | None:
+        """Returns the next event, if there is one."""
+        try:
+            entry = self.entries.popleft()
+        except IndexError:
+            return None
+        self._taken += len(entry[3]) + len(entry[4]) + EACH_EVENT
+        return entry
+
+    def take_all(self) -> list[Entry]:
+        """Returns all waiting events. Call this on the thread of the source."""
+        entries = [*self.entries]
+        self.entries.clear()
+        self._taken = self._put
+        return entries
+
+    def cursor(self) -> str | None:
+        """Returns the cursor before the next event that ``take`` gives. None: the source has not told it yet."""
+        origin, number = self.origin, self.reached()  # first, because the source adds the events before it goes on
+        with contextlib.suppress(IndexError):
+            number = self.entries[0][0] - 1
+        return cursor_text(origin, number) if origin else None

@@ -1,0 +1,353 @@
+"""Hands the events of a group to the feeds of its subscribers on this node (rules 48 and 49).
+
+A feed begins after a linearizable read. So this node has reached the cursor of the feed, wherever that cursor comes from. The
+feed first gets the events that the log keeps, and then each new one. New events do not go through the log. So a feed of a
+quiet topic is never too late, however much the other topics get.
+
+A group with waiting subscribers sends no message. It relies on the check that its leader is alive.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from paxos.errors import ConfigError, EventsLost, NotAvailable, PaxosError, group_title
+from paxos.group.applying.applier import Applier
+from paxos.group.calls.reads import Reads
+from paxos.group.events.cursors import cursor_text, origin_of, same_group
+from paxos.group.events.feeds import EACH_EVENT, ROOM, Entry, Feed, size_of
+from paxos.group.life_cycle.state import GroupState
+from paxos.group.members.known_leader import Leadership
+from paxos.group.tasks.background import Background
+from paxos.group.tasks.completion import Completion, complete_with
+from paxos.group.tasks.runner import Future, run_call
+from paxos.machine.choice import Choice
+from paxos.native.engine._node_engine import GroupEngine
+
+_START_AGAIN: Final = "Read the state again with with_cursor=True, and subscribe after the cursor of that read"
+#: A feed that must search more events than this waits for its turn. After a restart, a thousand of them may come at once.
+_FEW: Final = 100
+#: One turn searches about this many events. The node then does its other work for `_PAUSE` seconds.
+_SLICE: Final = 20_000
+_PAUSE: Final = 0.001
+#: A publisher tries so many lengths of prefixes without a look at the topics.
+_FEW_LENGTHS: Final = 8
+
+
+class Arrival(NamedTuple):
+    """The state of a group on this node when a subscription arrives."""
+
+    chosen: int
+    """This node knows that so many instances were chosen."""
+    ended: int
+    """So many proposals of this process have ended."""
+
+
+class Publisher:
+    """The subscribers of one group. ``arrival`` and ``attach`` may be called on any thread.
+
+    Use all other methods on the applying thread only. The callbacks of ``background`` must run between two instances.
+    """
+
+    # A node may have thousands of groups, and most of them have no subscribers.
+    __slots__ = (
+        "_applier",
+        "_background",
+        "_by_prefix",
+        "_choice",
+        "_engine",
+        "_history",
+        "_in_doubt",
+        "_late",
+        "_leadership",
+        "_lengths",
+        "_log",
+        "_origin",
+        "_reads",
+        "_seen",
+        "_stalled_since",
+        "_state",
+        "checks",
+        "feeds",
+        "number",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        applier: Applier,
+        reads: Reads,
+        leadership: Leadership,
+        choice: Choice,
+        background: Background,
+    ) -> None:
+        self._engine, self._applier, self._reads, self._leadership = engine, applier, reads, leadership
+        self._choice, self._background = choice, background
+        self._state: GroupState = applier.state
+        self._log = applier.machines.system.events
+        #: The feeds that get each new event, with the id of the state machine that they want.
+        self.feeds: dict[Feed, int | None] = {}
+        #: These feeds have got their events up to this number.
+        self.number = 0
+        #: Rises in each second, unless the applying thread is blocked.
+        self.checks = 0
+        self._by_prefix: dict[bytes, dict[Feed, int | None]] = {}
+        self._lengths: dict[int, int] = {}  # how many of these prefixes have each length
+        # The feeds that wait for a slice. None: `_run_slice` will not be called.
+        self._late: deque[tuple[Feed, Future[None]]] | None = None
+        self._in_doubt = False  # whether `_run_slice` waits for a verdict
+        self._history: object = None  # what `_origin` was made of
+        self._origin = ""
+        self._seen = -1  # the last applied instance at the last check
+        self._stalled_since: int | None = None
+
+    # -- cursors
+
+    def origin(self) -> str:
+        """Returns the origin of the cursors of the present state.
+
+        A node may have applied a value before the cluster has skipped it. Its later events then had other numbers.
+        """
+        system, node = self._applier.machines.system, self._engine.node
+        history = node.formed(), system.agreed.epoch, len(system.skipped)
+        if history != self._history:
+            self._history = history
+            self._origin = origin_of(self._state.name, (node.signature() if history[0] else "", *history[1:]))
+        return self._origin
+
+    def cursor(self) -> str:
+        """Returns the cursor of the present state. Call this between two instances."""
+        return cursor_text(self.origin(), self._log.end)
+
+    def classes(self) -> dict[int, type]:
+        """Returns the classes of the typed state machines, by their ids."""
+        owners = {id_: machine.commands_of for id_, machine in self._applier.by_id.items()}
+        return {id_: owner for id_, owner in owners.items() if owner is not None}
+
+    # -- the start of a feed
+
+    def arrival(self) -> Arrival:
+        """Returns the argument of ``attach`` for a subscription that arrives now."""
+        submitted = self._engine.submitted()
+        heard, pending, _ = self._engine.backlog()
+        return Arrival(max(heard, self._applier.applied + 1), submitted - pending)
+
+    def attach(
+        self, feed: Feed, done: Completion, timeout: float, arrival: Arrival, names: tuple[str, ...] = ()
+    ) -> None:
+        """Begins to fill a feed. ``done`` gets None, or the error. Raises the errors that are certain at once.
+
+        ``names`` has the name of the class of the state machine, if a client has asked for one.
+        """
+        if (refusal := self._state.refusal(None, "subscribe")) is not None:
+            raise refusal
+        machine = self._choice.of_subscriber(feed.machine, names)
+        first = next(iter(self._applier.by_id)) if machine is None else machine
+        read: Future[object] = Future()
+        # The coroutine must wait before the read can end. Only then does it go on inside the read, on the applying thread.
+        run_call(self._admit(read, feed, machine, arrival), done)
+        self._reads.submit(read, (), False, first, "linearizable", None, timeout)
+
+    async def _admit(self, read: Future[object], feed: Feed, machine: int | None, arrival: Arrival) -> None:
+        try:
+            await read
+        except NotAvailable:
+            if self._state.serves:  # the advice for a late read does not fit a subscriber
+                raise self._cut_off() from None
+            raise
+        if self._behind(feed) > _FEW:
+            if self._late is None:
+                self._late = deque()
+                self._background.soon(self._run_slice)
+            admitted: Future[None] = Future()
+            self._late.append((feed, admitted))
+            await admitted
+        self._start(feed, machine, arrival)
+
+    def _cut_off(self) -> PaxosError:
+        return self._state.explain(
+            NotAvailable(
+                "this node has no leader, or does not catch up with it. So it cannot tell the next event. No event was "
+                "lost: go on with this subscription, or subscribe at another node after its cursor"
+            )
+        )
+
+    def _behind(self, feed: Feed) -> int:
+        """Returns the number of events that the start of a feed searches."""
+        number = feed.reached()
+        return self._log.end - number if feed.origin and self._log.begin <= number <= self._log.end else 0
+
+    def go_on(self) -> None:
+        """Does the work that has waited for a verdict (rule 64)."""
+        self._publish()
+        if self._in_doubt:
+            self._run_slice()
+
+    def _run_slice(self) -> None:
+        self._in_doubt = self._applier.failed_calls.doubt is not None
+        if self._in_doubt:
+            return
+        if not self._late:
+            self._late = None
+            return
+        searched = 0
+        try:
+            while self._late and searched < _SLICE:
+                feed, admitted = self._late.popleft()
+                if not admitted.done():
+                    searched += _FEW + self._behind(feed)
+                    admitted.set_result(None)
+        finally:  # only now, or the next turn would be due at once
+            self._background.later(_PAUSE, self._run_slice)
+
+    def _start(self, feed: Feed, machine: int | None, arrival: Arrival) -> None:
+        if not self.classes():
+            raise ConfigError(
+                f"{group_title(self._state.name)} has no paxos.Replicated, and only such a class emits events"
+            )
+        self._publish()
+        number = self._checked_number(feed) if feed.origin else self._present_number(arrival)
+        feed.start(self.origin(), number, self.classes().__getitem__)
+        if feed.full:  # the feeds of a client share a budget
+            feed.detach()
+            return
+        entries, size, prefix = [], 0, feed.prefix
+        for entry in self._log.after(number):
+            if entry[3].startswith(prefix) and machine in (None, entry[2]):
+                entries.append(entry)
+                size += len(entry[3]) + len(entry[4]) + EACH_EVENT
+                if size >= ROOM:
+                    feed.put(entries, size, entry[0])
+                    feed.detach()
+                    return
+        feed.put(entries, size, self._log.end)
+        self._add(feed, machine)
+        feed.wake()
+
+    def _present_number(self, arrival: Arrival) -> int:
+        """Returns the number after which a feed without a cursor begins. Raises EventsLost.
+
+        The read index leaves out all commands that had returned. But a later write of this node may have overtaken the read.
+        Its caller expects to get its events. So after a write, the feed begins with what this node knew at its arrival.
+        """
+        index = self._reads.index()
+        has_written = self._engine.submitted() > arrival.ended
+        if (number := self._log.end_before(min(arrival.chosen, index) if has_written else index)) is not None:
+            return number
+        raise EventsLost(
+            f"{group_title(self._state.name)} has emitted more events than it keeps while this subscription began: try again"
+        )
+
+    def _checked_number(self, feed: Feed) -> int:
+        """Returns the number in the cursor of a feed. Raises ConfigError or EventsLost."""
+        log, group = self._log, group_title(self._state.name)
+        number = feed.reached()
+        cursor = cursor_text(feed.origin, number)
+        if not same_group(feed.origin, self.origin()):
+            raise ConfigError(
+                f"the cursor {cursor!r} belongs to another group than {group}. Keep a cursor for each group"
+            )
+        if feed.origin != self.origin() or number > log.end:
+            raise EventsLost(
+                f"the cursor {cursor!r} is of another epoch of {group}, or of another cluster. A restore, a recovery, a drop "
+                f"and a skipped value end all cursors. {_START_AGAIN}"
+            )
+        if number < log.begin:
+            raise EventsLost(
+                f"{group} no longer has {log.begin - number:,} events after the cursor {cursor!r}, because it keeps only "
+                f"{log.limit:,} bytes of events. {_START_AGAIN}. admin.set_event_limit() gives subscribers more time"
+            )
+        return number
+
+    def _add(self, feed: Feed, machine: int | None) -> None:
+        if not self.feeds:
+            self.number, self._stalled_since = self._log.end, None
+            self._log.listen(lambda: self._background.soon(self._publish))
+        self.feeds[feed] = machine
+        if len(self.feeds) == 1:
+            self.tell_patience()
+        if feed.prefix not in self._by_prefix:
+            self._by_prefix[feed.prefix] = {}
+            self._lengths[len(feed.prefix)] = self._lengths.get(len(feed.prefix), 0) + 1
+        self._by_prefix[feed.prefix][feed] = machine
+        feed.follow(self)
+
+    def _remove(self, feed: Feed, error: BaseException | None = None) -> None:
+        prefix = feed.prefix
+        del self.feeds[feed], self._by_prefix[prefix][feed]
+        if not self._by_prefix[prefix]:
+            del self._by_prefix[prefix]
+            self._lengths[len(prefix)] -= 1
+            if not self._lengths[len(prefix)]:
+                del self._lengths[len(prefix)]
+        if not self.feeds:
+            self._log.listen(None)
+            self.tell_patience()
+        feed.detach(error)
+
+    def tell_patience(self) -> None:
+        """A follower applies the instances of a state on disk in longer runs, unless a subscriber would wait for that."""
+        if self._applier.marked is not None:
+            self._engine.set_patient(not self.feeds)
+
+    # -- new events
+
+    def _publish(self) -> None:
+        """Gives the new events to the feeds of their topics. The work for an event does not grow with the other feeds."""
+        if not self.feeds or not self._state.serves:  # after a failure, the log may have a part of an instance
+            return
+        if self._applier.failed_calls.doubt is not None:
+            return
+        news = self._log.take_news()
+        if news is None or next(iter(self.feeds)).origin != self.origin():
+            for feed in list(self.feeds):  # each starts again, and learns then whether it can go on
+                self._remove(feed)
+            return
+        matched: dict[bytes, list[Entry]] = {}
+        for length in self._useful_lengths(news):
+            for entry in news:
+                if (prefix := entry[3][:length]) in self._by_prefix and len(prefix) == length:
+                    matched.setdefault(prefix, []).append(entry)
+        end = self.number + len(news)
+        for prefix, entries in matched.items():
+            size = size_of(entries)
+            for feed, machine in list(self._by_prefix[prefix].items()):
+                if feed.closed or feed.full:
+                    self._remove(feed)
+                elif machine is None:
+                    feed.put(entries, size, end)
+                    feed.wake()
+                elif own := [entry for entry in entries if entry[2] == machine]:
+                    feed.put(own, size_of(own), end)
+                    feed.wake()
+        self.number = end
+
+    def _useful_lengths(self, news: list[Entry]) -> Iterable[int]:
+        """Returns the lengths of the prefixes that may match. A client could subscribe to thousands of longer ones."""
+        if len(self._lengths) <= _FEW_LENGTHS:
+            return self._lengths
+        return [n for n in range(max([len(entry[3]) for entry in news], default=0) + 1) if n in self._lengths]
+
+    # -- the end of feeds
+
+    def check(self) -> None:
+        """Call this once in a second while there are feeds. It removes closed ones, and notices that this node is cut off."""
+        now, applied = self._engine.now(), self._applier.applied
+        follows_leader = self._leadership.now is not None and self._engine.backlog()[0] <= applied + 1
+        if follows_leader or applied != self._seen:
+            self._stalled_since = None
+        elif self._stalled_since is None:
+            self._stalled_since = now
+        self._seen, self.checks = applied, self.checks + 1
+        stalled = 0.0 if self._stalled_since is None else (now - self._stalled_since) / 1e9
+        for feed in [feed for feed in self.feeds if feed.closed or feed.timeout < stalled]:
+            self._remove(feed, self._cut_off())
+
+    def end(self) -> None:
+        """Ends all feeds with an error. Call this when the group takes no calls any more."""
+        for feed in list(self.feeds):
+            self._remove(feed, self._state.refusal(None, "subscribe"))
+        while self._late and (refusal := self._state.refusal(None, "subscribe")) is not None:
+            complete_with(self._late.popleft()[1], refusal)

@@ -1,0 +1,1 @@
+"""Whether a group works on this node, and what a failure of the whole group means."""

@@ -1,0 +1,227 @@
+"""Decides what an error means for a group: its next state, the alarm, and the advice for the operator."""
+
+from __future__ import annotations
+
+import logging
+
+from paxos.alarm import Alarms, ends_process
+from paxos.errors import ConfigError, Diverged, SchemaDiffers, UnknownVersion, WrongDirectory, error_repr
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.life_cycle.state import GroupState
+from paxos.group.system.failed_calls import OtherInitial, OtherOutcome
+from paxos.group.system.folders import SET_ASIDE, is_full_disk, lacks_descriptors
+from paxos.group.system.machines import Machines
+from paxos.group.system.marks import MarkedMachines
+from paxos.group.system.results import OtherResults, ways_on
+from paxos.group.system.skip_list import ValueId, advice
+from paxos.group.system.wrong_state import note_wrong
+from paxos.native.engine._node_engine import GroupEngine
+
+
+class FailureHandler:
+    """Stops one group after an error. Use it on the applying thread only."""
+
+    __slots__ = ("_alarms", "_engine", "_machines", "_marked", "_state", "failed_at")
+
+    def __init__(self, engine: GroupEngine, state: GroupState, machines: Machines, alarms: Alarms) -> None:
+        self._engine = engine
+        self._state = state
+        self._machines = machines
+        self._marked = machines if isinstance(machines, MarkedMachines) else None
+        self._alarms = alarms
+        #: The instance at which the user's code has last stopped the group, or None.
+        self.failed_at: int | None = None
+
+    def apply_failed(self, instance: int, error: BaseException) -> None:
+        """Takes the error with which an instance has ended."""
+        if isinstance(error, OtherResults):
+            self.diverge(error.instance, self.explain(error), own=error.own)
+            return
+        # Ctrl-C counts as a failure, too, because only a part of the instance may have been applied.
+        self._state.set_table_at(self._machines.table_at)
+        self.fail(instance, error, None if self._is_too_old(error) else instance + 1, self._machines.failed)
+        if ends_process(error):
+            raise error
+
+    def overruled(self, applied: int, error: OtherOutcome | None = None) -> None:
+        """Stops a node that differs from a verdict (rule 64). Without ``error``, no majority can confirm its failed call."""
+        calls = self._machines.system.failed_calls
+        if error is not None and error.instance < calls.sure(applied + 1):  # its outcome may have left the node
+            self._missed_failure(applied, error)
+            return
+        assert calls.doubt is not None
+        instance = error.instance if error is not None and error.instance in calls.raised else calls.doubt
+        if isinstance(error, OtherInitial) or not calls.raised[instance].errors:
+            self._began_otherwise(applied, instance, error)
+            return
+        what, raised = self._machines.blame_raised(instance, applied)
+        why = f". {what}, but " + ("no majority has the same outcome" if error is None else f"{error.what} differ")
+        self._state.set_table_at(self._machines.table_at)
+        self.fail(instance, raised, applied + 1, self._machines.failed, why)
+
+    def _began_otherwise(self, applied: int, instance: int, error: OtherOutcome | None) -> None:
+        """The node has waited for the verdict on its initial attributes. So nothing of this state has left it."""
+        if self._machines.table_at is None:
+            self._machines.complete_table(applied, ())
+        self._state.set_table_at(self._machines.table_at)
+        if isinstance(error, OtherInitial):
+            text = (
+                f"{error.what} differ between this node and its group. Restart each node that says so with the arguments "
+                "that the group had at first, or at the upgrade that added the attribute. Or run `paxos admin checkpoint` "
+                "at a node that works. To change a setting, use a command"
+            )
+            self.fail(instance, SchemaDiffers(text), applied + 1)
+        else:
+            diverged = self.explain(error or OtherOutcome(f"the results or the state at instance {instance}", instance))
+            self._alarms.sound("diverged", "%s", diverged, instance=instance)
+            self._state.fail(diverged, str(diverged), applied + 1)
+
+    def _missed_failure(self, applied: int, error: OtherOutcome) -> None:
+        """A failed call has succeeded here. So it does at each new node after its cause is gone, and only a checkpoint helps."""
+        if any(each.instance > error.instance for each in CheckpointStore(self._engine.files()).list()):
+            self.diverge(error.instance, self.explain(error))  # no other node may get such a checkpoint
+            return
+        text = (
+            f"{error.what} differ, so the answers of this node since then were wrong. It stops applying, but still votes. Run "
+            "`paxos admin checkpoint` at a node that works: this node then fetches its state; see docs/how-to/repair.md"
+        )
+        self._alarms.sound("diverged", "%s", text, instance=error.instance)
+        self._state.set_table_at(self._machines.table_at)
+        self._state.fail(Diverged(text), text, applied + 1)
+
+    def restore_failed(self, applied: int, checkpoint: int, error: BaseException) -> None:
+        """Takes the error with which the restore of the checkpoint of this instance has ended."""
+        self._state.set_table_at(None)  # the table may be restored in part
+        retired = isinstance(error, UnknownVersion) and not self._is_too_old(error)
+        resumes_from = checkpoint + 1 if retired else None
+        if self._state.stopped and isinstance(error, UnknownVersion):
+            self._alarms.log(
+                logging.WARNING, "the checkpoint of instance %d does not help this node: %s", checkpoint, error
+            )
+            self._state.fail(error, str(error), resumes_from)
+        else:
+            self.fail(applied + 1, error, resumes_from)
+
+    def _is_too_old(self, error: BaseException) -> bool:
+        """Returns whether the code of this node lacks newer rules or formats. Then it can use no later checkpoint either."""
+        agreed = self._machines.agreed
+        return isinstance(error, SchemaDiffers) or (isinstance(error, UnknownVersion) and agreed.too_old)
+
+    def fail(
+        self,
+        instance: int,
+        error: BaseException,
+        resumes_from: int | None = None,
+        value: ValueId | None = None,
+        why: str = "",
+    ) -> None:
+        """Raises the alarm, and stops before ``instance``. ``value`` is the value that has failed, if it is known."""
+        if isinstance(error, SchemaDiffers):
+            self._alarms.sound(
+                "schema-differs", "%s. This node applies no values, but still votes", error, instance=instance
+            )
+            self._state.fail(error, str(error), resumes_from)
+            return
+        if isinstance(error, UnknownVersion):
+            self._alarms.sound(
+                "unknown-version",
+                "%s. Until then it applies nothing. If that version is an old one, and another node has a later checkpoint, this "
+                "node continues with that checkpoint by itself",
+                error, instance=instance,
+            )  # fmt: skip
+            self._state.fail(error, str(error), resumes_from)
+            return
+        if isinstance(error, WrongDirectory) and resumes_from is None:  # else `apply` has raised it
+            self._foreign_state(instance, error)
+            return
+        if self._marked is not None and is_full_disk(error):
+            # A checkpoint would need more room. And a replay uses another table of groups, which must not pass for the real one.
+            if self._state.table_at is not None:
+                self._state.set_table_at(self._marked.table_reached(instance - 1))
+            cause, way_out = "the disk is full", "Free some space"
+            if lacks_descriptors(error):
+                cause, way_out = "too many files are open", "Close some, or raise the limit with prlimit --nofile"
+            text = f"{cause}, so the state machine cannot store instance {instance}: {error_repr(error)}"
+            self._alarms.sound(
+                "disk-full", "%s. This node applies no values, but still votes. %s: it then continues by itself",
+                text, way_out, instance=instance, error=error,
+            )  # fmt: skip
+            self._state.fail(error, text)
+            return
+        self.failed_at = instance
+        which, way_out = advice(value, self._state.name)
+        self._alarms.sound(
+            "apply-failed",
+            "the state machine raised at instance %d%s. This node stops applying and gives up the leadership, but "
+            "still votes. Give the node what it lacks, such as memory or a module (see docs/how-to/repair.md), and restart the "
+            "node: it continues with instance %d. If another node has a later checkpoint, this node continues with that "
+            "checkpoint by itself%s",
+            instance, which + why, instance, way_out, instance=instance, index=value.index if value else None,
+            checksum=value.checksum if value else None, error=error,
+        )  # fmt: skip
+        text = f"the state machine of this node raised at instance {instance}: {error_repr(error)}"
+        self._state.fail(error, text, resumes_from)
+
+    # -- a state that is not that of the cluster
+
+    def explain(self, error: OtherResults) -> Diverged:
+        """Returns the error for a node whose checksums are not the expected ones, with the ways on."""
+        ways = ways_on(self._machines.results.revision or 0)
+        if error.own:
+            return Diverged(
+                f"{error.what} are not those that this node has computed before its restart. This node stops applying, but "
+                f"still votes. {ways}. If the code before the restart was the wrong one, stop the node, and delete only the "
+                "files checkpoints/shutdown_checksums*. Keep all other files of its data directory"
+            )
+        return Diverged(
+            f"{error.what} are not those of the majority. This node stops applying, but still votes. {ways}. If this node "
+            "stops with the old code, too, the state machine is not deterministic, or a query or other code has changed its "
+            "state. Then keep the node running, and let a node with a new id take its place: `paxos member replace`. Keep "
+            "its data directory until the new node votes"
+        )
+
+    def diverge(self, instance: int, error: Diverged, *, own: bool = False) -> None:
+        """Stops a group whose values or results differ from those of the majority (rule 19).
+
+        ``own``: they only differ from those that this node has computed before its restart.
+        """
+        if self._machines.stored() and (self._marked is not None or not own):
+            self._note_wrong(f"this node was found to differ from others at instance {instance}")
+        self._alarms.sound("diverged", "%s", error, instance=instance)
+        text = f"this node differs from other nodes at instance {instance} and has stopped applying: {error}"
+        self._state.fail(error, text, differs=True)
+
+    def ahead(self, chosen: int, applied: int, claimed: int) -> None:
+        """Stops applying values, because the state machine has applied instances that were never chosen (rule 16).
+
+        Its state may be the last copy of some values. So no checkpoint of another node may replace it.
+        """
+        if self._state.error is None:
+            why = (
+                f"the state machine has applied instance {max(applied, claimed)}, but the cluster is "
+                f"only at instance {chosen}: the state belongs to another cluster, or the cluster has lost its log"
+            )
+            text = f"{why}. Keep the state, because it may be the last copy of some values"
+            if self._marked is not None:
+                # Otherwise the next start would stop here again.
+                self._note_wrong(why)
+                text += f". The next start moves it to {SET_ASIDE}/, and goes on without these values"
+            self._foreign_state(applied, ConfigError(text))
+
+    def _foreign_state(self, instance: int, error: BaseException) -> None:
+        """No method has raised, and no checkpoint may replace this state."""
+        self._alarms.sound(
+            "apply-failed", "%s. This node applies no values, but still votes", error, instance=instance, error=error
+        )
+        self._state.fail(error, str(error), differs=True)
+
+    def _note_wrong(self, why: str) -> None:
+        """Keeps the next start from using the stored states. Call this before the alarm, after which the program may end."""
+        try:
+            note_wrong(self._engine.files(), why)
+        except OSError as failure:
+            self._alarms.sound(
+                "heal-failed",
+                "this node cannot note that its stored state is wrong: %s. Before you restart the node, move the files of "
+                "its state machines to another place", failure,
+            )  # fmt: skip

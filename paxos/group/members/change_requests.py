@@ -1,0 +1,389 @@
+"""Handles requests to change the members of the cluster.
+
+A program may make a request at any node. The node sends the request to the leader. The Python side of the leader then
+takes these steps:
+
+1. It checks the request against the present table, see :func:`paxos.group.members.member_table.judge`.
+2. It gives the next table to the engine, which proposes the table.
+3. After each change of the table, it checks the request again, until the table contains the requested change.
+
+So a repeated request does no harm. A node repeats a request until it gets an answer, or until the time limit has
+passed. A leader that steps down forgets all requests.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import threading
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+
+from paxos.alarm import text_of_peer
+from paxos.errors import (
+    ChangeRefused,
+    ConfigError,
+    NodeClosed,
+    NotAvailable,
+    OutcomeUnknown,
+    Overloaded,
+)
+from paxos.group.members.current_members import KnownMembers
+from paxos.group.members.known_leader import Leader, Leadership
+from paxos.group.members.member_table import (
+    ChangeKind,
+    ClusterView,
+    Members,
+    MembershipChange,
+    Table,
+    judge,
+    true_from,
+)
+from paxos.group.members.own_place import OwnPlace
+from paxos.group.tasks.completion import Completion, nanoseconds
+from paxos.group.tasks.messages import ChangeDenied, ChangeDone, RequestChange
+from paxos.group.tasks.peers import Peers
+from paxos.group.tasks.runner import Signal, Task, Tasks
+from paxos.logger import logger
+from paxos.native.engine._node_engine import GroupEngine
+
+#: Seconds between two checks of the leader's requests. The other groups do not report their progress.
+EVERY: Final = 0.05
+#: Seconds after which a node sends an unanswered request again, or gives the engine an unchosen change again.
+AGAIN: Final = 0.25
+SECOND: Final = 1_000_000_000
+#: Maximum number of unfinished requests made at this node. Further requests are refused. A leader also stores at most
+#: this many requests. It ignores further requests from other nodes, and these nodes send them again.
+MOST: Final = 1024
+LONGEST: Final = 4_294_967  # maximum timeout of a request in seconds: a message has 32 bits for the milliseconds
+
+
+@dataclass(slots=True)
+class _OwnRequest:
+    """A request that was made at this node."""
+
+    completion: Completion
+    change: MembershipChange
+    timeout: float
+    deadline: int
+    answer: Members | ChangeRefused | None = None  # the first answer of a leader
+    news: Signal = field(default_factory=Signal)  # notified after an answer, new members, or a new leader
+
+
+@dataclass(slots=True)
+class _AcceptedRequest:
+    """A request that this node must carry out, because it is the leader."""
+
+    change: MembershipChange
+    deadline: int
+    seen: bool  # whether the node that is to leave has been among the members
+
+
+class OtherGroups(Protocol):
+    """The state of all other groups. The first group asks for it before a node leaves the cluster."""
+
+    def any(self) -> bool:
+        """Whether there are other groups, or may be soon."""
+
+    def waits_for(self, node: int, given_up: Collection[str]) -> list[str]:
+        """Returns sentences that say what the changes of the members wait for. ``node`` is to leave; 0: none."""
+
+    def hold(self, node: int, given_up: Collection[str]) -> bool:
+        """Whether a node votes in other groups than those ``given_up``. If so, asks the groups to do without it."""
+
+    def overdue(self, node: int) -> bool:
+        """Whether the first group has waited long enough for the other groups to do without a node."""
+
+    def successor(self, node: int) -> int | None:
+        """Returns the node that takes the place of ``node``. 0: none does. None: ``node`` is not leaving."""
+
+    def leave(self, node: int, instead: int) -> bool:
+        """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
+
+    def removed(self, as_of: int) -> Collection[int] | None:
+        """Returns the ids that were removed, or None if this node has not applied all instances below ``as_of``."""
+
+    def note_removal(self, node: int) -> bool:
+        """Notes that a node is removed. Returns whether this is chosen."""
+
+    def forgotten(self, node: int) -> bool:
+        """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""
+
+
+class MembershipChanges:
+    """The requests to change the ``members`` of the cluster.
+
+    ``request`` may be called on any thread. Use all other methods on the applying thread only. ``addresses`` are the addresses
+    in ``cluster=``, by node. ``failed()`` says whether the state machine of the first group has failed on this node.
+    """
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        peers: Peers,
+        tasks: Tasks,
+        node_tasks: Tasks,
+        leadership: Leadership,
+        members: KnownMembers,
+        place: OwnPlace,
+        groups: OtherGroups,
+        addresses: Mapping[int, str],
+        failed: Callable[[], bool],
+    ) -> None:
+        self._engine = engine
+        self._peers = peers
+        self._tasks = tasks
+        self._node_tasks = node_tasks  # these keep the time limits, also while `apply` runs on its own thread
+        self._leadership = leadership
+        self._members = members
+        self._place = place
+        self._groups = groups
+        self._addresses = addresses
+        self._failed = failed
+        self._node_id = engine.node.node_id
+        # An answer to an earlier process of this node must not match a request of this process.
+        self._numbers = itertools.count((engine.node.restart_count << 32) + 1)
+        self._lock = threading.Lock()  # protects `_numbers` and `_own`, which other threads use as well
+        self._own: dict[int, _OwnRequest] = {}
+        self._accepted: dict[tuple[int, int], _AcceptedRequest] = {}  # by node and number
+        self._carrying_out: Task | None = None
+        self._news = Signal()  # notified after an accepted request, new members, or a new leader
+        self._ordered: tuple[bytes, int] | None = None  # newest change given to the engine, and when
+        self._handing = 0  # time when this node last asked the engine to hand over the leadership
+        members.after_each_read(self._wake_tasks)
+        leadership.watch(lambda leader: self._wake_tasks())
+        peers.on(RequestChange, self._on_request)
+        peers.on(ChangeDone, self._on_answer)
+        peers.on(ChangeDenied, self._on_answer)
+
+    def _wake_tasks(self) -> None:
+        with self._lock:
+            for request in self._own.values():
+                request.news.notify()
+        self._news.notify()
+
+    # -- requests made at this node
+
+    def request(self, completion: Completion, change: MembershipChange, timeout: float) -> None:
+        """Requests a change. ``completion`` receives the new members, or an error.
+
+        ``timeout`` is in seconds. May be called on any thread. Raises an error if the request is refused at once.
+        """
+        if change.kind is ChangeKind.REPLACE and change.node_id == change.other:
+            raise ConfigError(
+                f"node {change.node_id} cannot replace itself. If its machine has lost its disk, start the node with "
+                "its old id and an empty directory: that needs no change of the members"
+            )
+        request = _OwnRequest(completion, change, timeout, self._engine.now() + nanoseconds(min(timeout, LONGEST)))
+        if self._tasks.closed:
+            raise NodeClosed("the node has been closed")
+        if self._place.outside is not None:
+            raise NotAvailable(f"{self._place.outside}, so it is not a member: ask at another node")
+        with self._lock:
+            # The task of a cancelled request may have ended before its first step, and has then not removed the request.
+            self._own = {number: each for number, each in self._own.items() if not each.completion.done()}
+            if len(self._own) >= MOST:
+                raise Overloaded(f"{MOST} changes of the members are under way at this node, which is the limit")
+            number = next(self._numbers)
+            self._own[number] = request
+        self._node_tasks.start(self._change(number, request), completion)
+
+    async def _change(self, number: int, request: _OwnRequest) -> Members:
+        change, place = request.change, self._place
+        try:
+            self._refuse_voter_as_replacement(change)
+            await self._ask_leader(number, request)
+            answer = request.answer
+            if isinstance(answer, ChangeRefused):
+                raise answer
+            if answer is not None:
+                # The caller should find the change in `members()` of this node.
+                await request.news.until(lambda: self._knows(change, answer) or place.outside, request.deadline)
+                if self._knows(change, answer) or place.outside is None:
+                    return answer
+            if place.outside is not None:
+                return self._outcome_outside(change)
+            raise self._timeout_error(request)
+        except NodeClosed:
+            raise OutcomeUnknown(f"the node was closed; {change} may still happen") from None
+        finally:
+            with self._lock:
+                self._own.pop(number, None)
+
+    def _refuse_voter_as_replacement(self, change: MembershipChange) -> None:
+        """With other groups, both nodes vote for a while. So the leader cannot tell whether the new one has voted before."""
+        old, new = change.other, change.node_id
+        both_vote = change.kind is ChangeKind.REPLACE and {old, new} <= {*self._members.now.voters}
+        if both_vote and self._groups.successor(old) != new:
+            raise ChangeRefused(f"node {new} is a voter already: remove node {old}")
+
+    async def _ask_leader(self, number: int, request: _OwnRequest) -> None:
+        """Sends a request to each new leader, and repeats it. Returns when the request has an answer, when its time limit
+        has passed, or when this node has left the cluster."""
+        change, seen = request.change, False
+        asked: Leader | None = None
+        ask_at = 0
+        while request.answer is None and self._place.outside is None and (now := self._engine.now()) < request.deadline:
+            seen = seen or self._members.now.get(change.goes) is not None
+            leader = self._leadership.now
+            if leader != asked or now >= ask_at:
+                asked, ask_at = leader, self._peers.deadline(AGAIN)
+                if self._leads():
+                    self._accept(self._node_id, number, change, request.deadline, seen)
+                elif leader is not None:
+                    left = (request.deadline - now) // 1_000_000
+                    message = RequestChange(
+                        number, left, change.kind, seen, change.node_id, change.other, change.address,
+                        sorted(change.given_up),
+                    )  # fmt: skip
+                    self._peers.send(leader.node_id, message)
+            await request.news.wait(min(ask_at, request.deadline))
+
+    def _on_answer(self, node: int, answer: ChangeDone | ChangeDenied) -> None:
+        request = self._own.get(answer.number)
+        if request is None or request.answer is not None:
+            return
+        if isinstance(answer, ChangeDenied):
+            request.answer = ChangeRefused(text_of_peer(answer.reason))
+        else:
+            try:
+                request.answer = Table.decode(answer.table).members(answer.chosen)
+            except ValueError as error:
+                logger.warning("an answer to %s cannot be read: %s", request.change, error)
+        request.news.notify()
+
+    def _knows(self, change: MembershipChange, answer: Members) -> bool:
+        """Returns whether the members at this node are as new as the leader's answer, and lack a node that was removed."""
+        members = self._members.now
+        gone = not change.removes or members.get(change.node_id) is None
+        return members.version >= answer.version and gone
+
+    def _outcome_outside(self, change: MembershipChange) -> Members:
+        """This node has left the cluster, so no answer will come. Only a request to remove this node has succeeded."""
+        if self._place.removed and change.removes and change.node_id == self._node_id:
+            left = tuple(member for member in self._members.now.members if member.node_id != self._node_id)
+            return dataclasses.replace(self._members.now, members=left)
+        raise OutcomeUnknown(f"{self._place.outside}: ask another node for the outcome of {change}")
+
+    def _timeout_error(self, request: _OwnRequest) -> OutcomeUnknown:
+        change, leader = request.change, self._leadership.now
+        where = "no leader is known" if leader is None else f"the leader is node {leader.node_id}"
+        reasons = "; ".join([where, *self._groups.waits_for(change.goes, change.given_up)])
+        return OutcomeUnknown(
+            f"{change} was not finished within {request.timeout:g} s, but may still happen: {reasons}. Look at the "
+            "members before you ask again"
+        )
+
+    # -- the work of the leader
+
+    def remove_as_leader(self, node: int) -> None:
+        """Tries for a second to remove a node, as long as this node is the leader.
+
+        This request never goes to the next leader. There it could remove a new member with the same id.
+        """
+        change = MembershipChange.checked(ChangeKind.REMOVE, node, 0, "")
+        self._accept(self._node_id, 0, change, self._peers.deadline(1), True)  # no program's request has the number 0
+
+    def _on_request(self, node: int, request: RequestChange) -> None:
+        try:
+            change = MembershipChange.checked(
+                ChangeKind(request.kind), request.node, request.other, request.address, request.given_up
+            )
+        except ValueError as error:  # ConfigError is a ValueError, too
+            logger.warning(
+                "node %d asks for a change of the members that this node does not understand: %s", node, error
+            )
+            return
+        if len(self._accepted) < MOST or (node, request.number) in self._accepted:
+            self._accept(node, request.number, change, self._engine.now() + request.left * 1_000_000, request.seen)
+
+    def _accept(self, node: int, number: int, change: MembershipChange, deadline: int, seen: bool) -> None:
+        """Takes a new or repeated request of a node."""
+        earlier = self._accepted.get((node, number))
+        self._accepted[node, number] = _AcceptedRequest(
+            change, deadline, seen or (earlier is not None and earlier.seen)
+        )
+        self._news.notify()
+        if self._carrying_out is None or self._carrying_out.done():
+            self._carrying_out = self._tasks.start(self._carry_out_requests())
+
+    def _leads(self) -> bool:
+        leader = self._leadership.now
+        return leader is not None and leader.node_id == self._node_id and self._place.outside is None
+
+    async def _carry_out_requests(self) -> None:
+        while self._accepted and self._leads():
+            self._check_requests(self._engine.now())
+            await self._news.wait(self._engine.now() + nanoseconds(EVERY))
+        self._accepted.clear()  # the nodes send their requests again, to the next leader
+
+    def _check_requests(self, now: int) -> None:
+        """Answers the requests that are done or refused. Gives the first possible change to the engine."""
+        chosen = self._engine.chosen()  # read this first, so that the table is never older
+        data = self._engine.membership()
+        table = Table.decode(data)
+        reached = {self._node_id, *(node for node, up in self._engine.node.peers().items() if up)}
+        busy = table.pending(chosen)
+        for (node, number), request in list(self._accepted.items()):
+            if now >= request.deadline:
+                del self._accepted[node, number]
+                continue
+            request.seen = request.seen or table.find(request.change.goes) is not None
+            change = request.change
+            row = table.find(change.node_id)
+            unknown = row is None if change.kind is ChangeKind.JOIN else change.goes and not request.seen
+            removed = self._groups.removed(true_from(data)) if unknown else ()
+            if removed is None:
+                continue  # the engine may know of a removal whose record is not applied yet
+            request.seen |= change.goes in removed  # a finished change may be repeated
+            comes = not change.removes if row is None else row.departing and change.kind is ChangeKind.PROMOTE
+            if comes and not self._groups.forgotten(change.node_id):
+                continue  # otherwise the groups would also let the new member go
+            in_steps = change.kind is ChangeKind.REPLACE and change.other in table.voters and self._groups.any()
+            if in_steps:
+                # The old node still votes in the other groups. So the new one is added, and the old one goes later.
+                change = MembershipChange(ChangeKind.ADD, change.node_id, 0, change.address)
+            try:
+                wanted = judge(table, change, ClusterView(self._addresses, reached, request.seen, removed))
+            except ChangeRefused as error:
+                self._answer(node, ChangeDenied(number, str(error).encode()))
+                continue
+            if wanted is None:
+                if self._groups.leave(request.change.other, change.node_id) if in_steps else change.done(table):
+                    self._answer(node, ChangeDone(number, chosen, data))
+                continue
+            if change.removes and self._groups.hold(change.node_id, change.given_up):  # rule 44
+                assert row is not None
+                if change.kind is ChangeKind.REMOVE_FORCED or row.departing or not self._groups.overdue(row.node):
+                    continue
+                wanted = table.with_departing(row)  # a group that cannot go on must hold up only itself
+            if change.goes and not self._groups.note_removal(change.goes):
+                continue  # otherwise the node could join again by itself
+            if not busy:
+                busy = True
+                self._order(wanted, change, now)
+
+    def _order(self, wanted: Table, change: MembershipChange, now: int) -> None:
+        """Gives a change to the engine, and repeats this every ``AGAIN`` seconds until the change is chosen.
+
+        The repetition is necessary because the engine may ignore a change without a report.
+        """
+        # A failed node leads only because no other node can take over (rule 17). So it proposes its own removal.
+        if change.removes and change.node_id == self._node_id and not self._failed():
+            if now - self._handing >= self._peers.stretch(1) * SECOND:
+                self._handing = now
+                logger.info("this node is the leader and will be removed: it first hands over the leadership")
+                self._engine.transfer(0)
+            return
+        table = wanted.change()
+        if self._ordered is None or self._ordered[0] != table or now - self._ordered[1] >= AGAIN * SECOND:
+            self._ordered = (table, now)
+            self._engine.change_members(table)
+
+    def _answer(self, node: int, answer: ChangeDone | ChangeDenied) -> None:
+        del self._accepted[node, answer.number]
+        if node == self._node_id:
+            self._on_answer(node, answer)
+        else:
+            self._peers.send(node, answer)

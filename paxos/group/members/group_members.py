@@ -1,0 +1,142 @@
+"""The members of a group follow the members of the cluster.
+
+An operator adds, removes and replaces nodes once, in the first group. The votes in each other group change only by a
+value in its own log (rule 7). So the leader of each group compares the members of its group with those of the cluster,
+and proposes the next step, until they fit. A new incarnation of a member needs no step here: it asks for its place itself
+(rule 10).
+
+The table of groups learns of a new voter only after its promotion. So the leader of a group announces each learner in the
+table before it adds the learner. The removal of a node waits for all groups that have announced it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from paxos.group.members.member_table import LEARNER, OBSERVER, VOTER, Members, Row, Table
+
+#: The smallest number of voters with which a group survives the loss of one of them.
+ENOUGH: Final = 3
+
+
+def staying_voters(cluster: Members, leaving: Mapping[int, int]) -> frozenset[int]:
+    """Returns the voters of the cluster that may hold groups.
+
+    ``leaving`` names for each node that leaves the node that takes its place (0: none). The old node keeps its groups until
+    the new one votes in the cluster. A replacement that began before there were groups does not wait for any group.
+    """
+    voters = frozenset(cluster.voters)
+    gone = {node for node, instead in leaving.items() if instead == 0 or instead in voters}
+    return voters - gone - {member.replaces for member in cluster.members}
+
+
+def wanted_everywhere(cluster: Members, leaving: Mapping[int, int]) -> int:
+    """Returns the number of voters that a group on all nodes wants."""
+    return len(staying_voters(cluster, leaving)) + sum(member.replaces is not None for member in cluster.members)
+
+
+def wanted_hosts(
+    staying: Collection[int],
+    hosts: Collection[int],
+    count: int,
+    load: Mapping[int, int],
+    down: Collection[int] = (),
+    successors: Collection[int] = (),
+) -> frozenset[int]:
+    """Returns the nodes that should hold a group that wants ``count`` voters, as far as there are ``staying`` nodes.
+
+    The group keeps those of its ``hosts`` that stay. For each free place, it takes one of the ``successors`` of the other
+    hosts, or else the node with the lowest ``load``. Nodes that are ``down`` come last, because the group would wait for them.
+    """
+    stay = frozenset(staying).intersection(hosts)
+    free = sorted(set(staying) - stay, key=lambda node: (node in down, node not in successors, load.get(node, 0), node))
+    return stay | frozenset(free[: max(count - len(stay), 0)])
+
+
+def wanted_voters(group: Table, cluster: Table, leaving: Mapping[int, int]) -> frozenset[int]:
+    """Returns the voters that a group on all nodes should have: those of the cluster, without the ones that leave.
+
+    ``leaving`` names for each of them the node that takes its place (0: none). It stays until that node votes here.
+    """
+    gone = {node for node, instead in leaving.items() if instead == 0 or instead in group.voters}
+    return cluster.voters - gone - {row.instead for row in cluster.rows}
+
+
+def dispensable(voters: Collection[int], leaving: Mapping[int, int], down: Collection[int]) -> int:
+    """Returns the voter of a group that need not wait for a successor that is down, or 0.
+
+    This voter is being removed and is down itself, so its vote does not help the group. If it waited, two dead nodes could
+    each be the successor of the other, and neither could leave.
+    """
+    if len(voters) <= ENOUGH:
+        return 0
+    return next((node for node in voters if leaving.get(node) == 0 and node in down), 0)
+
+
+def observers(table: Table) -> frozenset[int]:
+    """Returns the ids of the observers that have joined."""
+    return frozenset(row.node for row in table.rows if row.public_role == "observer" and row.incarnation)
+
+
+def _keeps_majority(group: Table, cluster: Table, gone: int, down: Collection[int]) -> bool:
+    """Whether a majority of the voters are up and have their logs after ``gone`` has left the group (rule 44).
+
+    A voter has lost its log if the cluster knows another incarnation of it. Its vote comes back when the group has taken
+    the new incarnation in. Until then, the group may need the vote of the node that leaves.
+    """
+    left = [row for row in group.rows if row.node in group.voters and row.node != gone]
+    able = [
+        row
+        for row in left
+        if row.node not in down
+        and (known := cluster.find(row.node)) is not None
+        and known.incarnation == row.incarnation
+    ]
+    return 2 * len(able) > len(left)
+
+
+def next_members(
+    group: Table,
+    cluster: Table,
+    wanted: Collection[int],
+    following: Collection[int] | None = (),
+    spare: int = 0,
+    down: Collection[int] = (),
+) -> Table | None:
+    """Returns the next table of members of a group, or None if the group has the ``wanted`` voters and the observers
+    ``following``. If ``following`` is None, the group must have no observers.
+
+    New voters come first, each in place of a voter that must go. So the group never has fewer voters than before.
+    The voter ``spare`` does not wait for its successor: see :func:`dispensable`. A voter stays as long as the others are no
+    majority without the nodes that are ``down``.
+    """
+    # Nodes without a vote that have left the cluster go before all others come, because the table may be full. An observer
+    # that is being promoted has another role in the cluster for a while. It stays until the group promotes it.
+    for row in group.rows:
+        if row.node and row.role in (OBSERVER, LEARNER) and cluster.find(row.node) is None:
+            return group.without(row.node)
+        if row.role == OBSERVER and following is None and row.node not in wanted:
+            return group.without(row.node)
+    unwanted = [row for row in group.rows if row.node and row.role in (VOTER, LEARNER) and row.node not in wanted]
+    replaced = {row.instead for row in group.rows if row.instead}
+    for node in sorted(wanted):
+        there, known = group.find(node), cluster.find(node)
+        if (there is None or there.role == OBSERVER) and known is not None and known.incarnation:
+            instead = next((row.node for row in unwanted if row.role == VOTER and row.node not in replaced), 0)
+            return group.put(Row(node, LEARNER, known.inc_hi, known.inc_lo, instead=instead))
+    if needless := group.learners.difference(wanted):  # their removal must not wait for a learner that is down
+        return group.without(min(needless))
+    if group.learners:
+        if spare and _keeps_majority(group, cluster, spare, down):
+            return group.without(spare)
+        if not (group.learners.issubset(down) and len(group.voters) > ENOUGH):
+            return None  # the next step comes after the learner has caught up, and has become a voter
+        unwanted = [row for row in unwanted if row.node not in replaced]  # only these need not wait for a dead learner
+    for row in unwanted:
+        if _keeps_majority(group, cluster, row.node, down):
+            return group.without(row.node)
+    for node in sorted(set(following or ()) - {row.node for row in group.rows}):
+        if (known := cluster.find(node)) is not None:
+            return group.put(Row(node, OBSERVER, known.inc_hi, known.inc_lo))
+    return None

@@ -1,0 +1,72 @@
+"""Decides whether a batch is applied, and keeps its results (rule 39). :mod:`paxos.group.system.callers` explains the table."""
+
+from typing import Any, Final, final
+
+from typing_extensions import disjoint_base
+
+from paxos.group.system.answers import Answer
+
+__test__: dict[str, str]
+
+#: The number of a batch is less than this far above the watermark.
+WINDOW: Final[int]
+#: The names of the nodes begin with these bytes. In the name of a client, as many bytes stand for its user. The id follows.
+NODES: Final[bytes]
+
+def client_name(user: bytes, operator: bool, secret: bytes) -> bytes:
+    """Returns the name of a client in records. Its id is a hash of what the client sends, so no client can choose an id."""
+
+@final
+class Batch:
+    """A batch that was applied, or is applied in the present instance."""
+
+    #: The answer to a second copy until the batch has its results, or None.
+    given: Any
+    @property
+    def stored(self) -> list[Any] | None:
+        """For each result: itself if it is bytes or None, else a list with its MessagePack, or the number of a verdict."""
+
+@final
+class Caller:
+    @property
+    def name(self) -> bytes:
+        """The name in its first batch. The caller counts for that user."""
+    @property
+    def until(self) -> int:
+        """The latest expiry of its batches."""
+    @property
+    def due(self) -> int:
+        """After this time, the table looks at ``until`` again."""
+    @property
+    def watermark(self) -> int: ...
+    @property
+    def batches(self) -> dict[int, Batch]: ...
+
+@disjoint_base
+class CallerStore:
+    """The native part of ``CallerTable``. Its method ``repeat(stored, count)`` returns the answer to a late copy of a batch."""
+
+    batches: Final[int]
+    most_callers: Final[int]
+    most_batches: Final[int]
+    def __init__(self, budget: int, most_callers: int, most_batches: int) -> None: ...
+    @property
+    def callers(self) -> dict[bytes, Caller]: ...
+    @property
+    def size(self) -> int:
+        """The bytes of all kept results."""
+    def admit(self, name: bytes, number: int, watermark: int, expiry: int, count: int, time: int) -> Any:
+        """Takes a record. Returns a :class:`Batch` if its values must be applied. Then set ``given``, and call :meth:`keep`.
+
+        Otherwise returns the answer, or ``given`` of the first copy.
+        """
+    def keep(self, batch: Batch, results: list[object]) -> None:
+        """Keeps copies of the results of a batch."""
+    def add_caller(self, name: bytes, until: int, due: int, watermark: int) -> Caller: ...
+    def add_batch(self, caller: Caller, number: int) -> Batch: ...
+    def store(self, batch: Batch, stored: list[Any]) -> None:
+        """Is :meth:`keep` for results that have the form of ``Batch.stored``."""
+    def enter(self, record: bytes, start: int, time: int) -> bool:
+        """Takes a record on the fast path. Returns whether its values must be applied, from the index ``start`` on."""
+    def leave(self, results: list[object]) -> list[Answer]:
+        """Takes the results of an instance on the fast path. Returns an answer for each call of :meth:`enter`."""

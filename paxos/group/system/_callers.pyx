@@ -1,0 +1,305 @@
+# cython: language_level=3
+"""Decides whether a batch is applied, and keeps its results (rule 39). See the stub _callers.pyi."""
+cimport cython
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from libc.stdint cimport uint64_t
+from libc.string cimport memcpy
+from paxos.native.engine._call_head cimport CallHead
+
+from collections import OrderedDict, defaultdict
+from hashlib import blake2b
+from heapq import heappop, heappush
+
+from paxos.group.system import answers
+
+# These limits are part of the format, because all nodes must use the same ones.
+cdef enum:
+    NUMBERS = 4096
+    AT_ONCE = 16                    # a batch looks at no more callers whose time may be over
+    PARTS = 8                       # a user leaves one of this many parts of the room to the others. Operators have one more
+    PREFIX = 5                      # the bytes of a name before the id: the role, and a checksum of the user
+    EACH = 48                       # the bytes that a result takes besides its content
+
+cdef enum:
+    NODE, USER, OPERATOR            # the roles
+
+WINDOW = NUMBERS
+NODES = bytes(PREFIX)
+
+cdef object Answer = answers.Answer
+cdef object DONE = answers.Verdict.DONE
+cdef object FENCED = answers.Verdict.FENCED
+cdef Py_ssize_t MAX_RESULT = answers.MAX_RESULT
+
+
+cdef object _stored(result):
+    """Returns a copy of a result, or NOT_KEPT if a later attempt would not get the same result."""
+    if result is None or (type(result) is bytes and len(<bytes>result) <= MAX_RESULT):
+        return result
+    if result is FENCED:
+        return int(FENCED)
+    data = answers.packed(result)
+    return int(answers.Verdict.NOT_KEPT) if data is None else [data]
+
+
+def client_name(bytes user not None, bint operator, bytes secret not None):
+    role = bytes([OPERATOR if operator else USER])
+    return role + blake2b(user).digest()[:PREFIX - 1] + blake2b(secret).digest()[:16 - PREFIX]
+
+
+cdef inline bytes _id_in(bytes name):
+    if len(name) != 16:
+        raise ValueError(f"the name of a caller must have 16 bytes, but it is {name!r}")
+    return PyBytes_FromStringAndSize(<const char *>name + <int>PREFIX, 16 - PREFIX)     # a slice takes much longer
+
+
+cdef inline bint _has_room(Py_ssize_t own, Py_ssize_t total, Py_ssize_t limit, int role) except -1:
+    """Returns whether a user may take another place. It has `own` of the `total` places that are taken."""
+    if role == OPERATOR:
+        limit += limit // PARTS
+    return role == NODE or own < (PARTS - 1) * (limit - total)
+
+
+@cython.final
+cdef class _Share:
+    """The places and bytes of one user in the table. The nodes count as one user."""
+
+    cdef Py_ssize_t callers, batches, size
+    cdef object ranks               # the ids of the callers by their `rank`, the oldest first
+
+
+@cython.final
+cdef class Batch:
+    """See the stub _callers.pyi."""
+
+    cdef bytes caller
+    cdef object number
+    cdef Py_ssize_t size
+    cdef readonly list stored
+    cdef public object given
+
+
+@cython.final
+cdef class Caller:
+    """See the stub _callers.pyi."""
+
+    cdef readonly bytes name
+    cdef readonly uint64_t until, due, watermark
+    cdef readonly dict batches
+    cdef bytes id
+    cdef _Share share
+    cdef Py_ssize_t size
+    cdef int rank                   # `size` has at most this many bits. It stays when `size` falls, so most batches need no move
+
+
+@cython.final
+cdef class _Entered:
+    """A batch whose values the fast path applies next."""
+
+    cdef Batch batch
+    cdef Py_ssize_t start, end
+    cdef object answer
+
+
+cdef class CallerStore:
+    """See the stub _callers.pyi."""
+
+    cdef readonly dict callers
+    cdef readonly Py_ssize_t size, batches, most_callers, most_batches
+    cdef Py_ssize_t budget
+    cdef dict shares
+    cdef list queue                 # a heap with (due, id) of each caller
+    cdef list entered
+    # With many groups, each object that a batch visits is a miss of the processor's cache. These two fields save seven.
+    cdef uint64_t first_due         # no caller is due before this time
+    cdef Caller last                # the caller of the last batch, or None
+
+    def __cinit__(self):
+        self.callers, self.shares, self.queue, self.entered = {}, {}, [], []
+
+    def __init__(self, Py_ssize_t budget, Py_ssize_t most_callers, Py_ssize_t most_batches):
+        self.budget, self.most_callers, self.most_batches = budget, most_callers, most_batches
+
+    cpdef admit(self, bytes name, uint64_t number, uint64_t watermark, uint64_t expiry, Py_ssize_t count, uint64_t time):
+        cdef Batch batch
+        if number < watermark or number - watermark >= NUMBERS:
+            return answers.MALFORMED
+        if self.first_due < time:
+            self.forget(time)
+        if self.last is None or self.last.name != name:
+            self.last = self.callers.get(_id_in(name))
+        cdef Caller caller = self.last
+        if caller is not None:
+            self.acknowledge(caller, watermark)
+            if number < caller.watermark:
+                return answers.ACKNOWLEDGED
+            batch = caller.batches.get(number)
+            if batch is not None:
+                return self.repeat(batch.stored, count) if batch.given is None else batch.given
+        if time > expiry:
+            return answers.EXPIRED
+        if not self.has_room(name, caller):
+            return answers.FULL
+        if caller is None:
+            caller = self.add_caller(name, expiry, expiry, watermark)
+        caller.until = max(caller.until, expiry)
+        return self.add_batch(caller, number)
+
+    cdef bint has_room(self, bytes name, Caller caller) except -1:
+        """Returns whether the table takes a new batch. The place of a caller includes one batch."""
+        if caller is not None:
+            return not caller.batches or _has_room(caller.share.batches, self.batches, self.most_batches, name[0])
+        cdef _Share share = self.shares.get(name[:PREFIX])
+        return _has_room(0 if share is None else share.callers, len(self.callers), self.most_callers, name[0])
+
+    cpdef Caller add_caller(self, bytes name, uint64_t until, uint64_t due, uint64_t watermark):
+        cdef Caller caller = Caller.__new__(Caller)
+        caller.until, caller.due, caller.watermark, caller.batches = until, due, watermark, {}
+        caller.name, caller.id, caller.share = name, _id_in(name), self.shares.get(name[:PREFIX])
+        if caller.share is None:
+            caller.share = self.shares[name[:PREFIX]] = _Share()
+            caller.share.ranks = defaultdict(OrderedDict)
+        caller.share.callers += 1
+        self.callers[caller.id] = caller
+        heappush(self.queue, (due, caller.id))
+        self.first_due = min(self.first_due, due)
+        return caller
+
+    cpdef Batch add_batch(self, Caller caller, number):
+        cdef Batch batch = Batch.__new__(Batch)
+        batch.caller, batch.number = (<Caller?>caller).id, number
+        caller.batches[number] = batch
+        self.count(caller, 1, 0)
+        return batch
+
+    @cython.final
+    cdef inline int count(self, Caller caller, Py_ssize_t batches, Py_ssize_t size) except -1:
+        """Notes that a caller has this many more batches, and bytes of results."""
+        caller.size += size
+        caller.share.size += size
+        self.size += size
+        caller.share.batches += batches
+        self.batches += batches
+        return 0
+
+    cpdef keep(self, Batch batch, list results):
+        self.store(batch, [_stored(result) for result in results])
+
+    cpdef store(self, Batch batch, list stored):
+        (<Batch?>batch).given = None
+        cdef Caller caller = self.last
+        if caller is None or caller.id is not batch.caller:
+            caller = self.callers.get(batch.caller)
+        if caller is None or caller.batches.get(batch.number) is not batch:
+            return                  # a later record has acknowledged the batch
+        batch.stored, batch.size = stored, EACH * len(stored)
+        for each in stored:
+            content = each[0] if type(each) is list else each
+            if type(content) is bytes:
+                batch.size += len(<bytes>content)
+        self.count(caller, 0, batch.size)
+        if caller.size >> caller.rank:
+            self.set_rank(caller)
+        while self.size > self.budget:
+            self.drop_results()
+
+    cdef int set_rank(self, Caller caller) except -1:
+        ranks = caller.share.ranks
+        if caller.rank:
+            del ranks[caller.rank][caller.id]
+            if not ranks[caller.rank]:
+                del ranks[caller.rank]
+        caller.rank = (<object>caller.size).bit_length()
+        if caller.rank:
+            ranks[caller.rank][caller.id] = None
+        return 0
+
+    cdef int drop_results(self) except -1:
+        """The user with the most bytes loses the results of its caller with the highest rank, unless that rank is outdated."""
+        cdef _Share share, largest = None
+        cdef Batch batch
+        for share in self.shares.values():
+            if largest is None or share.size > largest.size:
+                largest = share
+        id = next(iter(largest.ranks[max(largest.ranks)]))
+        cdef Caller caller = self.callers[id]
+        if caller.size >> (caller.rank - 1):
+            for batch in caller.batches.values():
+                batch.stored, batch.size = None, 0
+            self.count(caller, 0, -caller.size)
+        return self.set_rank(caller)
+
+    cdef int acknowledge(self, Caller caller, uint64_t watermark) except -1:
+        if watermark <= caller.watermark:
+            return 0
+        if watermark - caller.watermark <= <uint64_t>len(caller.batches):
+            while caller.watermark < watermark:
+                self.drop_batch(caller, caller.watermark)
+                caller.watermark += 1
+        else:
+            for number in [each for each in caller.batches if each < watermark]:
+                self.drop_batch(caller, number)
+            caller.watermark = watermark
+        return 0
+
+    cdef int drop_batch(self, Caller caller, number) except -1:
+        cdef Batch batch = caller.batches.pop(number, None)
+        if batch is not None:
+            self.count(caller, -1, -batch.size)
+        return 0
+
+    cdef int forget(self, uint64_t time) except -1:
+        """Forgets some callers whose time is over. Only a batch causes this, so other values need not look at the table."""
+        cdef Caller caller
+        for _ in range(AT_ONCE):
+            if not self.queue or <uint64_t>(<tuple>self.queue[0])[0] >= time:
+                break
+            id = heappop(self.queue)[1]
+            caller = self.callers[id]
+            if caller.until >= time:
+                caller.due = caller.until
+                heappush(self.queue, (caller.due, id))
+                continue
+            del self.callers[id]
+            self.count(caller, -len(caller.batches), -caller.size)
+            self.set_rank(caller)
+            caller.share.callers -= 1
+            if not caller.share.callers:
+                del self.shares[caller.name[:PREFIX]]
+        self.first_due, self.last = self.queue[0][0] if self.queue else 0, None
+        return 0
+
+    # -- the fast path
+
+    def enter(self, bytes record not None, Py_ssize_t start, uint64_t time):
+        cdef CallHead head
+        cdef _Entered entered
+        if <size_t>len(record) < sizeof(CallHead):
+            raise ValueError(f"the record of a batch has {sizeof(CallHead)} bytes or more, but this one has {len(record)}")
+        memcpy(&head, <const char *>record, sizeof(CallHead))
+        cdef Py_ssize_t count = head.count or 1
+        name = PyBytes_FromStringAndSize(<const char *>head.caller, sizeof(head.caller))
+        found = self.admit(name, head.number, head.watermark, head.expiry, count, time)
+        if type(found) is not Batch:
+            self.entered.append(found)
+            return False
+        entered = _Entered.__new__(_Entered)
+        entered.batch, entered.start, entered.end = found, start, start + count
+        entered.batch.given = entered
+        self.entered.append(entered)
+        return True
+
+    def leave(self, list results not None):
+        cdef list found = self.entered
+        cdef _Entered entered
+        cdef Py_ssize_t i
+        self.entered = []
+        for i in range(len(found)):
+            if type(found[i]) is _Entered:
+                entered = found[i]
+                if entered.answer is None:          # else this is a second copy
+                    own = results[entered.start:entered.end]
+                    self.keep(entered.batch, own)
+                    entered.answer = Answer(DONE, own)
+                found[i] = entered.answer
+        return found

@@ -1,0 +1,489 @@
+# cython: language_level=3
+"""The memory of the table of keys. See the stub _keystore.pyi. The rules are in keys.py.
+
+Four arrays have one item for each key: entries, their users, the buckets of a hash table, and a heap. They lie in small pages,
+and grow and shrink by one item at a time (linear hashing). So no step copies or rehashes the table.
+"""
+cimport cython
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.mem cimport PyMem_RawFree, PyMem_RawMalloc, PyMem_RawRealloc
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.string cimport memcmp, memcpy, memset
+from paxos.native.engine._prefetch cimport prefetch
+
+import os
+
+cdef enum:
+    PAGE = 64               # keys
+    SINGLE = 320            # pages that are allocated one by one
+    SLAB = 32               # later pages that are allocated together. Small blocks would leave gaps of a fifth between them
+    DIGEST = 16             # bytes of a key, and of a fingerprint
+    PAIR = 32               # bytes of both
+    INLINE = 14             # bytes of the longest result that lies in its entry
+    APART = 255             # the `size` of an entry whose result has memory of its own
+    LONGEST = 4096          # bytes of a result
+    OVERHEAD = 48           # bytes that such memory takes beside the result
+    SAVED = 56              # bytes at the beginning of an entry that a checkpoint has
+    ROW = 60                # these bytes, and the user
+    PARTS = 16              # a user leaves one of this many parts of its room to the others
+    RESERVE = 64            # one of this many parts of the limit is only for the user 0
+    PIECE = 4096            # entries that are written or read at once
+    AHEAD = 4               # keys between two steps of loading memory in advance
+    MOST = 0x7FFF0000       # keys
+
+cdef uint32_t NOBODY = 0xFFFFFFFFU
+
+cdef struct Entry:
+    uint8_t key[DIGEST]
+    uint8_t fingerprint[DIGEST]
+    uint64_t until
+    uint8_t state
+    uint8_t size
+    uint8_t data[INLINE]    # the result, or the address of its Result
+    uint32_t next           # in the same bucket
+    uint32_t place          # in the heap
+
+cdef struct Page:
+    Entry entries[PAGE]
+    uint32_t users[PAGE]    # in an entry, padding would double their size
+    uint32_t buckets[PAGE]
+    uint32_t heap[PAGE]
+
+# The bytes of the result follow.
+cdef struct Result:
+    Result *older
+    Result *newer
+    uint32_t entry
+    uint32_t size
+
+# Callers choose the keys. With secret factors, they cannot choose keys that share a bucket. Only the speed depends on these.
+cdef uint64_t FACTORS[5]
+cdef bytes SECRET = os.urandom(sizeof(FACTORS))
+memcpy(FACTORS, <const char *>SECRET, sizeof(FACTORS))
+
+
+@cython.overflowcheck(False)
+cdef inline uint32_t _hash(const uint8_t *key) noexcept:
+    cdef uint32_t words[4]
+    memcpy(words, key, DIGEST)
+    cdef uint64_t total = FACTORS[4] + FACTORS[0] * words[0] + FACTORS[1] * words[1]
+    return <uint32_t>((total + FACTORS[2] * words[2] + FACTORS[3] * words[3]) >> 32)
+
+
+cdef inline const uint8_t *_digest(bytes data) except NULL:
+    if data is None or len(data) != DIGEST:
+        raise ValueError(f"a key and a fingerprint have {DIGEST} bytes")
+    return <const uint8_t *><const char *>data
+
+
+cdef inline Result *_apart(Entry *entry) noexcept:
+    cdef Result *result = NULL
+    if entry.size == APART:
+        memcpy(&result, entry.data, sizeof(result))
+    return result
+
+
+cdef inline bint _begins_block(size_t page) noexcept:
+    return page < SINGLE or page % SLAB == 0
+
+
+cdef bytes _exactly(object take, Py_ssize_t size):
+    cdef bytes data = take(size)
+    if data is None or len(data) != size:
+        raise ValueError("the keys in the checkpoint end early")
+    return data
+
+
+@cython.final
+cdef class KeyStore:
+    """See the stub _keystore.pyi."""
+
+    cdef Page **pages
+    cdef size_t page_count, page_room
+    cdef uint32_t count
+    cdef uint32_t mask          # the lowest number of the form 2**n - 1 that is at least count - 1
+    cdef Result *oldest
+    cdef Result *newest
+    cdef size_t budget
+    cdef readonly size_t result_bytes
+    cdef uint32_t user, own     # the selected user, and the number of its keys
+    cdef dict shares            # this number for each other user that has keys
+
+    def __cinit__(self, size_t budget):
+        self.budget, self.shares = budget, {}
+
+    def __dealloc__(self):
+        cdef size_t index
+        while self.oldest != NULL:
+            self.drop_result(self.entry(self.oldest.entry))
+        for index in range(self.page_count):
+            if _begins_block(index):
+                PyMem_RawFree(self.pages[index])
+        PyMem_RawFree(self.pages)
+
+    def __len__(self):
+        return self.count
+
+    cdef inline Entry *entry(self, uint32_t index) noexcept:
+        return &self.pages[index // PAGE].entries[index % PAGE]
+
+    cdef inline uint32_t *bucket(self, uint32_t index) noexcept:
+        return &self.pages[index // PAGE].buckets[index % PAGE]
+
+    cdef inline uint32_t *heap(self, uint32_t place) noexcept:
+        return &self.pages[place // PAGE].heap[place % PAGE]
+
+    cdef inline uint32_t *user_of(self, uint32_t index) noexcept:
+        return &self.pages[index // PAGE].users[index % PAGE]
+
+    # -- the shares
+
+    cdef inline int select(self, uint32_t user) except -1:
+        """The keys of a batch come and go together, so most keys need no look-up of their user."""
+        if user != self.user:
+            if self.own:
+                self.shares[self.user] = self.own
+            self.user, self.own = user, self.shares.pop(user, 0)
+        return 0
+
+    cpdef size_t room(self, size_t limit, uint32_t user) except? 0:
+        self.select(user)
+        if user:
+            limit -= limit // RESERVE
+        cdef size_t free = limit - self.count if limit > self.count else 0
+        cdef size_t for_others = (free + self.own) // PARTS if user else 0
+        return free - min(free, for_others)
+
+    # -- the hash table
+
+    cdef inline uint32_t *bucket_of(self, const uint8_t *key) noexcept:
+        cdef uint32_t index = _hash(key) & self.mask
+        return self.bucket(index if index < self.count else index & (self.mask >> 1))
+
+    cdef uint32_t *link(self, const uint8_t *key) noexcept:
+        """Returns the link to the entry of a key, or the empty link at the end of its bucket. The table must have a bucket."""
+        cdef uint32_t *link = self.bucket_of(key)
+        while link[0] != NOBODY and memcmp(self.entry(link[0]).key, key, DIGEST) != 0:
+            link = &self.entry(link[0]).next
+        return link
+
+    cdef inline uint32_t index_of(self, const uint8_t *key) noexcept:
+        return self.link(key)[0] if self.count else NOBODY
+
+    cdef inline void load_entry(self, uint32_t index, int steps) noexcept:
+        """Begins to load the entry that lies `steps` places after `index` in its bucket."""
+        while steps and index != NOBODY:
+            index = self.entry(index).next
+            steps -= 1
+        if index != NOBODY:
+            prefetch(self.entry(index), 2 * sizeof(Entry))      # an entry may lie in two cache lines
+
+    cdef void look_ahead(self, const uint8_t *pairs, size_t left) noexcept:
+        """Begins to load what the next new keys need: their buckets, and those that they split. `left` keys are at `pairs`.
+
+        A large table does not fit into the caches of a processor, and each key reads about five places in it.
+        """
+        cdef int steps
+        cdef uint32_t ahead
+        if self.count < PAGE or left <= 4 * AHEAD:
+            return
+        prefetch(self.bucket_of(pairs + PAIR * 4 * AHEAD), 1)
+        for steps in range(3):
+            ahead = <uint32_t>(AHEAD * (3 - steps))
+            self.load_entry(self.bucket_of(pairs + PAIR * ahead)[0], steps)
+            self.load_entry(self.bucket((self.count + ahead) & (self.mask >> 1))[0], steps)
+
+    cdef uint32_t existing(self, bytes key) except? 0xFFFFFFFFU:
+        cdef uint32_t index = self.index_of(_digest(key))
+        if index == NOBODY:
+            raise KeyError(key)
+        return index
+
+    cdef void spread(self, uint32_t index) noexcept:
+        """Puts each entry of a chain into the bucket that it has now."""
+        cdef Entry *entry
+        cdef uint32_t following
+        while index != NOBODY:
+            entry = self.entry(index)
+            following, entry.next = entry.next, NOBODY
+            self.link(entry.key)[0] = index
+            index = following
+
+    cdef int add_page(self) except -1:
+        cdef size_t room = 2 * self.page_room + 1
+        cdef Page **pages
+        if self.page_count == self.page_room:
+            pages = <Page **>PyMem_RawRealloc(self.pages, room * sizeof(Page *))
+            if pages == NULL:
+                raise MemoryError()
+            self.pages, self.page_room = pages, room
+        if _begins_block(self.page_count):
+            self.pages[self.page_count] = <Page *>PyMem_RawMalloc(sizeof(Page) * (1 if self.page_count < SINGLE else SLAB))
+        else:
+            self.pages[self.page_count] = self.pages[self.page_count - 1] + 1
+        if self.pages[self.page_count] == NULL:
+            raise MemoryError()
+        self.page_count += 1
+        return 0
+
+    cdef int append(self, const Entry *new) except -1:
+        """Adds an entry whose key the table does not have, for the selected user."""
+        cdef uint32_t index = self.count, chain
+        if index == MOST:
+            raise MemoryError()
+        if index == self.page_count * PAGE:
+            self.add_page()
+        self.count += 1
+        self.own += 1
+        self.user_of(index)[0] = self.user
+        if index > self.mask:
+            self.mask = 2 * self.mask + 1
+        self.bucket(index)[0] = NOBODY
+        chain = self.bucket(index & (self.mask >> 1))[0]
+        self.bucket(index & (self.mask >> 1))[0] = NOBODY
+        self.spread(chain)
+        memcpy(self.entry(index), new, SAVED)
+        self.entry(index).next = NOBODY
+        self.link(new.key)[0] = index
+        self.settle(index, index)
+        return 0
+
+    cdef int remove(self, uint32_t index) except -1:
+        """Removes an entry. The last entry takes its place."""
+        cdef Entry *entry = self.entry(index)
+        cdef uint32_t last = self.count - 1, place = entry.place, chain
+        self.select(self.user_of(index)[0])
+        self.own -= 1
+        self.drop_result(entry)
+        self.link(entry.key)[0] = entry.next
+        if index != last:
+            self.link(self.entry(last).key)[0] = index
+            entry[0] = self.entry(last)[0]
+            self.user_of(index)[0] = self.user_of(last)[0]
+            self.heap(entry.place)[0] = index
+            if entry.size == APART:
+                _apart(entry).entry = index
+        chain = self.bucket(last)[0]
+        self.count = last
+        if last <= (self.mask >> 1) + 1:
+            self.mask >>= 1
+        self.spread(chain)
+        if place != last:
+            self.settle(self.heap(last)[0], place)
+        if last == (self.page_count - 1) * PAGE:
+            self.page_count -= 1
+            if _begins_block(self.page_count):
+                PyMem_RawFree(self.pages[self.page_count])
+        return 0
+
+    # -- the heap
+
+    cdef inline bint before(self, uint32_t one, uint32_t other) noexcept:
+        """The order depends only on the content. So all nodes forget the same keys, whatever their history."""
+        cdef Entry *a = self.entry(one)
+        cdef Entry *b = self.entry(other)
+        return a.until < b.until or (a.until == b.until and memcmp(a.key, b.key, DIGEST) < 0)
+
+    cdef inline void put(self, uint32_t index, uint32_t place) noexcept:
+        self.heap(place)[0] = index
+        self.entry(index).place = place
+
+    cdef void settle(self, uint32_t index, uint32_t place) noexcept:
+        """Puts an entry into the heap, which has a gap at `place`."""
+        cdef uint32_t child
+        while place and self.before(index, self.heap((place - 1) // 2)[0]):
+            self.put(self.heap((place - 1) // 2)[0], place)
+            place = (place - 1) // 2
+        while place < self.count // 2:
+            child = 2 * place + 1
+            if child + 1 < self.count and self.before(self.heap(child + 1)[0], self.heap(child)[0]):
+                child += 1
+            if not self.before(self.heap(child)[0], index):
+                break
+            self.put(self.heap(child)[0], place)
+            place = child
+        self.put(index, place)
+
+    # -- results
+
+    cdef void drop_result(self, Entry *entry) noexcept:
+        cdef Result *result = _apart(entry)
+        if result != NULL:
+            if result.older == NULL:
+                self.oldest = result.newer
+            else:
+                result.older.newer = result.newer
+            if result.newer == NULL:
+                self.newest = result.older
+            else:
+                result.newer.older = result.older
+            self.result_bytes -= result.size + OVERHEAD
+            PyMem_RawFree(result)
+        entry.size = 0
+        memset(entry.data, 0, INLINE)
+
+    cdef int set_result(self, uint32_t index, bytes data) except -1:
+        cdef Entry *entry = self.entry(index)
+        cdef size_t size = <size_t>len(data)
+        if size > LONGEST:
+            raise ValueError(f"a result of {size} bytes is above the limit of {LONGEST}")
+        self.drop_result(entry)
+        if size <= INLINE:
+            entry.size = <uint8_t>size
+            memcpy(entry.data, <const char *>data, size)
+            return 0
+        cdef Result *result = <Result *>PyMem_RawMalloc(sizeof(Result) + size)
+        if result == NULL:
+            raise MemoryError()
+        result.older, result.newer, result.entry, result.size = self.newest, NULL, index, <uint32_t>size
+        memcpy(result + 1, <const char *>data, size)
+        if self.newest == NULL:
+            self.oldest = result
+        else:
+            self.newest.newer = result
+        self.newest = result
+        self.result_bytes += size + OVERHEAD
+        entry.size = APART
+        memcpy(entry.data, &result, sizeof(result))
+        while self.result_bytes > self.budget:
+            entry = self.entry(self.oldest.entry)
+            self.drop_result(entry)
+            entry.state = 0
+        return 0
+
+    # -- for Python
+
+    def get(self, bytes key):
+        cdef uint32_t index = self.index_of(_digest(key))
+        if index == NOBODY:
+            return None
+        cdef Entry *entry = self.entry(index)
+        cdef Result *result = _apart(entry)
+        if result == NULL:
+            data = PyBytes_FromStringAndSize(<char *>entry.data, entry.size)
+        else:
+            data = PyBytes_FromStringAndSize(<char *>(result + 1), result.size)
+        return PyBytes_FromStringAndSize(<char *>entry.fingerprint, DIGEST), entry.until, entry.state, data
+
+    def add(self, bytes key, bytes fingerprint, uint64_t until, uint8_t state, uint32_t user):
+        cdef Entry new
+        memset(&new, 0, sizeof(new))
+        memcpy(new.key, _digest(key), DIGEST)
+        memcpy(new.fingerprint, _digest(fingerprint), DIGEST)
+        new.until, new.state = until, state
+        cdef uint32_t index = self.index_of(new.key)
+        if index != NOBODY:
+            self.remove(index)
+        self.select(user)
+        self.append(&new)
+
+    def add_new(self, bytes digests not None, size_t start, uint64_t until, size_t limit, uint32_t user):
+        cdef const uint8_t *pairs = <const uint8_t *><const char *>digests
+        cdef size_t at = start, count = <size_t>len(digests) // PAIR
+        cdef Entry new
+        memset(&new, 0, sizeof(new))
+        new.until = until
+        limit = self.count + self.room(limit, user)     # this selects the user
+        while at < count and self.count < limit and self.index_of(pairs + PAIR * at) == NOBODY:
+            self.look_ahead(pairs + PAIR * at, count - at)
+            memcpy(new.key, pairs + PAIR * at, DIGEST)
+            memcpy(new.fingerprint, pairs + PAIR * at + DIGEST, DIGEST)
+            self.append(&new)
+            at += 1
+        return at
+
+    def extend(self, bytes key, uint64_t until):
+        cdef uint32_t index = self.existing(key)
+        cdef Entry *entry = self.entry(index)
+        if until > entry.until:
+            entry.until = until
+            self.settle(index, entry.place)
+
+    def keep(self, bytes key, uint8_t state, bytes result not None):
+        cdef uint32_t index = self.existing(key)
+        self.entry(index).state = state
+        self.set_result(index, result)
+
+    def keep_bytes(self, bytes digests not None, uint8_t state, list results not None):
+        cdef const uint8_t *pairs = <const uint8_t *><const char *>digests
+        cdef list others = []
+        cdef Py_ssize_t at
+        cdef uint32_t index = self.count
+        if len(digests) != PAIR * len(results):
+            raise ValueError(f"{len(results)} results need {PAIR * len(results)} bytes of keys and fingerprints")
+        for at in range(len(results)):
+            result = results[at]
+            if type(result) is not bytes:
+                others.append(at)
+            elif len(<bytes>result) <= LONGEST:
+                # New keys usually lie one after the other.
+                if index >= self.count or memcmp(self.entry(index).key, pairs + PAIR * at, DIGEST) != 0:
+                    index = self.index_of(pairs + PAIR * at)
+                if index == NOBODY:
+                    raise KeyError(digests[PAIR * at:PAIR * at + DIGEST])
+                self.entry(index).state = state
+                self.set_result(index, <bytes>result)
+                index += 1
+        return others
+
+    def forget(self, uint64_t time, size_t most):
+        while most and self.count and self.entry(self.heap(0)[0]).until < time:
+            self.remove(self.heap(0)[0])
+            most -= 1
+
+    def save(self, write):
+        cdef uint32_t head[2]
+        cdef uint32_t start = 0, index, count
+        cdef Entry saved
+        cdef bytes piece
+        cdef Result *result = self.oldest
+        cdef list parts = []
+        head[0], head[1] = self.count, 0
+        while result != NULL:
+            head[1] += 1
+            result = result.newer
+        write(PyBytes_FromStringAndSize(<char *>head, sizeof(head)))
+        while start < self.count:
+            count = min(self.count - start, <uint32_t>PIECE)
+            piece = PyBytes_FromStringAndSize(NULL, count * ROW)
+            for index in range(count):
+                saved = self.entry(start + index)[0]
+                if saved.size == APART:
+                    saved.size = 0
+                    memset(saved.data, 0, INLINE)
+                memcpy(<char *>piece + index * ROW, &saved, SAVED)
+                memcpy(<char *>piece + index * ROW + <int>SAVED, self.user_of(start + index), ROW - SAVED)
+            write(piece)
+            start += count
+        result = self.oldest
+        while result != NULL:
+            parts.append(PyBytes_FromStringAndSize(<char *>&result.entry, sizeof(head) + result.size))
+            result = result.newer
+            if result == NULL or len(parts) == 256:
+                write(b"".join(parts))
+                parts = []
+
+    def load(self, take, uint8_t states):
+        cdef uint32_t head[2]
+        cdef uint32_t keys, results, index, count, user
+        cdef Entry new
+        cdef bytes piece = _exactly(take, sizeof(head))
+        memcpy(head, <const char *>piece, sizeof(head))
+        keys, results = head[0], head[1]
+        while keys:
+            count = min(keys, <uint32_t>PIECE)
+            piece = _exactly(take, count * ROW)
+            for index in range(count):
+                memcpy(&new, <const char *>piece + index * ROW, SAVED)
+                memcpy(&user, <const char *>piece + index * ROW + <int>SAVED, ROW - SAVED)
+                self.select(user)
+                if new.size > INLINE or new.state >= states or self.index_of(new.key) != NOBODY:
+                    raise ValueError("a key in the checkpoint is not valid, or is there twice")
+                self.append(&new)
+            keys -= count
+        for index in range(results):
+            piece = _exactly(take, sizeof(head))
+            memcpy(head, <const char *>piece, sizeof(head))
+            if head[0] >= self.count or head[1] > LONGEST:
+                raise ValueError(f"the keys in the checkpoint have a result of {head[1]} bytes for entry {head[0]}")
+            self.set_result(head[0], _exactly(take, head[1]))

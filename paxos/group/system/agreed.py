@@ -1,0 +1,471 @@
+"""The agreed state of a group: the times, the version of the rules, and keys (rules 37 to 39).
+
+The agreed state is a part of the system state machine. In the first group it also has the format of the cluster, and the
+versions of all kinds: see :mod:`paxos.group.system.deploy.version_table`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from paxos.errors import SchemaDiffers, UnknownVersion
+from paxos.group.system.answers import Answer, GivenMany, Runs, Step
+from paxos.group.system.deploy.code_in_force import CodeInForce
+from paxos.group.system.deploy.schemas import FIRST, NO_SCHEMAS, SchemaPending, Schemas, Version, code_of
+from paxos.group.system.deploy.version_table import VersionTable
+from paxos.group.system.keys import KeyTable
+from paxos.group.system.records import (
+    SYSTEM,
+    Bind,
+    Incarnation,
+    KeyedCalls,
+    KeyLimit,
+    Knows,
+    Lifetime,
+    NewEpoch,
+    Quota,
+    Raise,
+    ResetTime,
+    Resume,
+    Rollback,
+    Stamp,
+    sized,
+    take_sized,
+)
+from paxos.group.system.timers import NEVER, Pauses, Timers
+from paxos.machine.context import Context, GroupContext
+from paxos.machine.inspection import NEWEST, known_versions, span_text
+from paxos.machine.replicated import serving
+from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
+from paxos.native.engine import formats
+from paxos.native.engine._timeline import SAVED_BYTES, Timeline
+
+__all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp", "saved_position", "wall_of"]
+
+#: A timestamp with this version wakes no state machine. Its leader lacks the code in force, and waits for the upgrade.
+PAUSED: Final = NEWEST
+_LONGEST: Final = 1 << 28  # bytes of the JSON text in a snapshot
+
+
+class _Saved(msgspec.Struct, omit_defaults=True):
+    """The agreed state in a checkpoint, without the times and the keys."""
+
+    format: int
+    in_force: int
+    rows: dict[int, Knows]
+    kinds: dict[str, int]
+    epoch: int
+    instance: int
+    schemas: Schemas = NO_SCHEMAS
+    unbound: bool = False
+    ancestors: tuple[str, ...] = ()
+    begun: bool = True
+    due: int | None = None
+    pauses: Pauses = {}
+    quota: int = 0
+    paused: bool = False
+    cluster: str = ""
+
+
+def _read_saved(take: Callable[[int], bytes]) -> _Saved:
+    return msgspec.json.decode(take_sized(take, _LONGEST, "versions"), type=_Saved)
+
+
+def saved_position(take: Callable[[int], bytes]) -> tuple[int, int]:
+    """Returns the version in force and ``times.wall`` from the head of a snapshot. The version is 0 if no code has begun."""
+    saved, times = _read_saved(take), Timeline(Context())
+    times.restore(take(SAVED_BYTES))
+    return saved.in_force if saved.begun and saved.instance >= 0 else 0, times.wall
+
+
+def is_stamp(record: bytes) -> bool:
+    """Returns whether a record for the system state machine is a timestamp."""
+    return len(record) == Stamp.LAYOUT.size and record.startswith(Stamp.PREFIX)
+
+
+def wall_of(runs: Runs) -> int:
+    """Returns the wall time in the timestamp of an instance, in ns since 1970. 0: the instance has none."""
+    if not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
+        return 0
+    return int(Stamp.LAYOUT.unpack(stamp)[2])
+
+
+def _has_timers(machine: StateMachine) -> bool:
+    return type(machine).wake_at is not StateMachine.wake_at
+
+
+class Agreed:
+    """The agreed state of one group. It keeps the context of the ``machines`` up to date, and calls their ``wake``.
+
+    ``last`` has the last instance that each state machine has stored itself. ``first``: whether this is the first group.
+    Other threads may read the attributes.
+    """
+
+    def __init__(self, machines: Mapping[int, StateMachine], last: Mapping[int, int], *, first: bool = False) -> None:
+        # The simulator wraps state machines, to check their results. The order of the ids is the order of their events.
+        bare = {id_: unwrapped(machines[id_]) for id_ in sorted(machines)}
+        self.classes: dict[int, type] = {id_: type(machine) for id_, machine in bare.items()}
+        #: The versions that the code of this process knows.
+        self.known = known_versions(self.classes)
+        #: The live code of this process.
+        self.code = code_of(bare)
+        self._first = first
+        self._context = GroupContext()
+        self._machines = bare
+        self._with_timers = {id_: machine for id_, machine in bare.items() if _has_timers(machine)}
+        self._live_timers = bool(self._with_timers)
+        self._timers = Timers(self._context, self.check_values, {})
+        self._last = last
+        self._instance = -1
+        #: Whether the state has changed since the last call of :meth:`clear_news`.
+        self.news = False
+        #: The earliest steady time in ns at which a state machine wants to be woken, or None.
+        self.due: int | None = None
+        #: The newest format that this build knows.
+        self.newest_format = formats.NEWEST
+        #: The format of the cluster. It rises only in the first group.
+        self.format = formats.OLDEST
+        self.in_force = self._next = 1
+        self.times = Timeline(self._context)
+        self._context.share(bare, self.times.last_stamp)
+        self._resets_time = False
+        self.keys = KeyTable()
+        self.versions = VersionTable(lambda: self.in_force)
+        # The signature of a cluster, and those of its ancestors. Other threads must see both change together.
+        self._descent: tuple[str, tuple[str, ...]] = "", ()
+        #: Whether this is a first group with typed state machines that has no schema yet. It must get no values.
+        self.unbound = first and bool(self.code.name)
+        self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
+        #: The classes that serve the typed state machines.
+        self.typed = CodeInForce(bare, self.code, self._applies, self.versions if first else None)
+
+    @property
+    def fast_path(self) -> bool:
+        """Whether an instance without records or a new version needs only ``times.take``, ``pass_time`` and ``plan_wake``."""
+        # The fast path calls `plan_wake` only if the live code has a timer.
+        usual = self.typed.begun and not self.typed.waits and (self._live_timers or not self._with_timers)
+        return usual and self.typed.replaced_at is None and self.known[0] <= self._context.version
+
+    @property
+    def has_timers(self) -> bool:
+        """Whether a state machine has ``wake_at``."""
+        return bool(self._with_timers)
+
+    @property
+    def context(self) -> Context:
+        """The facts that the state machines read from ``self.paxos``."""
+        return self._context
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the last applied instance (rule 43)."""
+        return self._context.epoch
+
+    def raise_epoch(self, least: int) -> None:
+        """Begins a new epoch. A named group also gets its first epoch in this way, before its first instance."""
+        self._context.epoch = max(least, self.epoch + 1)
+
+    def begin_again(self, record: NewEpoch) -> None:
+        """Applies the record that follows the kept instances of a restored or recovered group."""
+        self.raise_epoch(record.least)
+        self._context.paused |= record.paused
+        self._descent = record.cluster, (*self._descent[1], record.parent) if record.parent else ()
+
+    def is_copy(self, signature: str) -> bool:
+        """Returns whether a restore has made this cluster as a copy."""
+        return self._descent == (signature, ())
+
+    def ancestors(self, signature: str) -> tuple[str, ...]:
+        """In the first group: returns the clusters that the cluster with this signature replaces (rule 47)."""
+        cluster, ancestors = self._descent
+        # Before its own record, a new cluster has the state of the old one. It does not know yet whether it is a copy.
+        return ancestors if cluster == signature else ()
+
+    def follow(self, kind: str, schemas: Callable[[], Schemas], group: int = 0) -> None:
+        """Tells the group its kind, its id, and the versions that the node has heard of. Call this before anything else."""
+        self.typed.follow(kind, schemas, group)
+
+    def _find_timers(self) -> None:
+        """Call this after other classes may have begun to serve."""
+        self._with_timers = {id_: each for id_, each in self._machines.items() if _has_timers(serving(each))}
+        if not (self._with_timers or self.typed.lacking):
+            self.due = None
+
+    def clear_news(self) -> None:
+        """Call this when the node has noticed all changes so far."""
+        self.news = False
+
+    def _unknown(self, what: str) -> UnknownVersion:
+        names = " and ".join(kind.__name__ for kind in self.classes.values())
+        return UnknownVersion(
+            f"{what} version {self._context.version} of the rules, but the code of {names} on this node knows "
+            f"{span_text(self.known)}. Start this node with code that knows version {self._context.version}"
+        )
+
+    # -- an instance: begin, the records, check_values, the values, end
+
+    def unheard(self, runs: Runs) -> int:
+        """Returns the version that an instance brings into force, if the node has not heard of its schema yet. Otherwise 0."""
+        if self.typed.heard is None or not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
+            return 0
+        version = int.from_bytes(stamp[4:8], "little")
+        return version if self.typed.heard() < version < PAUSED else 0
+
+    def begin(self, instance: int, runs: Runs) -> None:
+        """Takes the timestamp of an instance, which holds for all its values. Wakes the state machines whose time has come."""
+        self._instance = self._context.instance = instance
+        if self.typed.replaced_at == instance:
+            self.typed.move_to(self.in_force, instance)
+            self._find_timers()
+        if not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
+            return
+        if (version := self.times.take(instance, stamp)) == PAUSED:
+            return
+        # After the first group has a schema, only a record raises its version, because the record binds the next schema.
+        if (version or not self.typed.begun) and not (self.unbound or FIRST in self.versions.schemas.bound):
+            self._next = max(self.in_force, version)
+            self._put_in_force()
+        if self.typed.lacking and (self.typed.lacks_timer_on_disk() or self._is_due()):
+            self.check_values(self.typed.lacking)
+        self.pass_time(self.times.steady)
+
+    def _is_due(self) -> bool:
+        return self.due is not None and self.due <= self.times.steady + 1000  # `due` is rounded
+
+    def pass_time(self, steady: int) -> None:
+        """Forgets old keys, and wakes the state machines whose time has come. Call this with each timestamp, in ns."""
+        self._instance = self._context.instance  # the fast path does not call `begin`
+        self.keys.forget(steady)
+        for id_, machine in self._with_timers.items():
+            if self._applies(id_) and not self.unbound:
+                self._timers.run(id_, machine)
+
+    def _put_in_force(self) -> None:
+        self.news, what = True, f"since instance {self._instance}, the cluster uses"
+        if not self.code.name:
+            self._set_version(self._next)
+            if self.in_force > self.known[1]:
+                raise self._unknown(what)
+            return
+        if self._refusal is not None:
+            raise self._refusal
+        # An idle group may get several versions at once. Each `upgrade_from` expects the state of the version before it.
+        for version in range(self.in_force + 1 if self.typed.begun else self._next, self._next + 1):
+            self._set_version(version)
+            if self._context.version > self.known[1]:
+                raise self._unknown(what)
+            self.typed.move_to(version, self._instance)
+            self._timers.pauses.clear()  # the new code may have the correction
+        self._find_timers()
+
+    def _set_version(self, version: int) -> None:
+        self.in_force = self._context.version = version
+        if self.code.name:
+            self._context.version = (self.typed.bound(version) or Version("")).number
+
+    @property
+    def outdated(self) -> bool:
+        """Whether an upgrade would bring other rules of this process into force."""
+        bound = self.typed.bound(self.in_force)
+        return self._context.version < self.known[1] or (bound is not None and bound.code != self.code.name)
+
+    @property
+    def too_old(self) -> bool:
+        """After UnknownVersion: whether no later checkpoint can help, because this process lacks newer rules or formats."""
+        return not self.typed.has_missed and self._context.version >= self.known[0]
+
+    def rehearse_upgrade(self, instance: int) -> None:
+        """Brings the live code into force, as ``instance`` might. Only for a copy outside of any node."""
+        self.begin(instance, [])
+        self._next = self.known[1]
+        if self.code.name:
+            self._next = self.typed.add_live_version(self.known[1])
+        self._put_in_force()
+        self.end()
+
+    def move(self, instance: int, kind: str, schemas: Schemas, version: int, newest: int) -> None:
+        """For a seed: makes this the state of a named group of ``kind``, and converts it from ``version`` to ``newest``."""
+        self._first = self.unbound = False
+        self.versions.restore({}, {}, NO_SCHEMAS)
+        self.typed.renumber(kind, schemas)
+        self.begin(instance, [])
+        self.in_force, self._next = version, newest
+        self._put_in_force()
+        if self.typed.waits:
+            raise self.typed.missing(newest, "the new group needs")
+
+    def applies(self, machine: int) -> bool:
+        """Returns whether the results of the present instance are known. A state machine may have stored it already."""
+        return self._instance > self._last.get(machine, -1) or has_marks(self._machines[machine])
+
+    def _applies(self, machine: int) -> bool:
+        return self._instance > self._last.get(machine, -1)
+
+    def take_keyed(self, record: KeyedCalls, step: Step, values: list[bytes] | None = None) -> Answer | GivenMany:
+        """Gives the values of a batch to their state machine, except for those whose keys have an outcome already."""
+        return self.keys.take(record, self.times.steady, self.in_force, step, self.applies, values)
+
+    def change(self, change: Knows | Raise | Rollback | Lifetime | KeyLimit | Quota | ResetTime | Resume) -> None:
+        """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
+        self.news = True
+        if isinstance(change, Knows):
+            self.versions.add_row(change)
+        elif isinstance(change, Raise):
+            self._raise_format(change.format)
+            self._next = max(self._next, self.versions.upgrade(change).get(FIRST, 0))
+        elif isinstance(change, Rollback):
+            self._next = max(self._next, self.versions.roll_back(change).get(FIRST, 0))
+        elif isinstance(change, ResetTime):
+            self._resets_time = True  # all values of an instance have the same time
+        elif isinstance(change, Resume):
+            if self._context.paused and self.typed.lacking:
+                self.due = 0  # only the missing code knows the timers that have waited
+            self._context.paused = False
+        elif isinstance(change, Quota):
+            self._context.quota = change.size
+        elif isinstance(change, KeyLimit):
+            self.keys.set_limit(change.keys)
+        else:
+            self.keys.set_lifetime(change.ns, self.times.steady)
+
+    def _raise_format(self, number: int) -> None:
+        if number > self.newest_format:
+            raise UnknownVersion(
+                f"the cluster has format {number}, but this release of paxos knows only the formats up to "
+                f"{self.newest_format}. Start this node with the release that the other nodes run"
+            )
+        self.format = max(self.format, number)
+
+    def check_values(self, machines: Iterable[int]) -> None:
+        """Raises UnknownVersion if one of these state machines would get values under rules or code that this node lacks.
+
+        Raises SchemaDiffers if the state machines of the first group do not fit its schemas.
+        """
+        if self.unbound and any(id_ in self.classes for id_ in machines):
+            self.note_use()
+        if self._refusal is not None:
+            raise self._refusal
+        if not self.typed.begun and any(id_ in self.classes for id_ in machines):
+            self._put_in_force()
+        if self.typed.lacking and any(id_ in self.typed.lacking and self._applies(id_) for id_ in machines):
+            raise self.typed.missing(self.in_force, f"instance {self._instance} needs")
+        if self._context.version < self.known[0] and any(
+            id_ in self.classes and self._applies(id_) for id_ in machines
+        ):
+            raise self._unknown(f"instance {self._instance} needs")
+
+    def end(self) -> None:
+        """Call this after the state machines have applied an instance, or were restored."""
+        if self.typed.restoring:
+            self.typed.after_restore()
+            self._find_timers()
+        if self._next != self.in_force or (self._first and not (self.typed.begun or self.unbound)):
+            self._put_in_force()
+        if self._resets_time:
+            self._resets_time = False
+            self.times.reset_time()
+        # A stored state that is ahead of the replay may belong to a later version than its code would be told.
+        if self._with_timers and self._context.instance >= max(self._last.values(), default=-1):
+            self.plan_wake()
+
+    def plan_wake(self, *_instance: object) -> None:
+        """Sets ``due``. Call this after each instance of a group with timers. It needs no arguments."""
+        first = NEVER
+        for id_, machine in self._with_timers.items():
+            if (at := self._timers.due(id_, machine)) < first:
+                first = at
+        due = int(max(first, 0) * 1e9) if first < NEVER else None
+        if due != self.due and not self.typed.lacking:  # else only the checkpoint knows the timer
+            self.due, self.news = due, True
+
+    # -- the schemas in the first group
+
+    def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int], creator: int = 0) -> None:
+        """See :meth:`VersionTable.begin_kind`."""
+        self.versions.begin_kind(kind, voters, others, creator)
+        self.news = True
+
+    def bind(self, instance: int, record: Bind) -> None:
+        """Applies a record. The group has had no values."""
+        if instance == record.instance and FIRST not in self.versions.schemas.bound:
+            self.versions.raise_to(FIRST, Version(record.code, record.number), record.schema)
+            self.news = True
+            self._check_schemas()
+
+    def note_use(self) -> None:
+        """Call this at a value or a record that a node with typed state machines proposes only after the schema is bound."""
+        if self.unbound:
+            self._check_schemas(used=True)
+
+    def _check_schemas(self, *, used: bool = False) -> None:
+        if self._first:
+            self._refusal = self.versions.schemas.refusal(FIRST, self.code, used=used)
+            self.unbound &= FIRST not in self.versions.schemas.bound
+
+    # -- checkpoints
+
+    def check_restored(self, machines: Iterable[int]) -> None:
+        """Prepares these state machines for the checkpoint that this object has restored. Raises UnknownVersion."""
+        if self._refusal is not None:
+            raise self._refusal
+        old = (
+            self.typed.begun and self._context.version < self.known[0] and any(id_ in self.classes for id_ in machines)
+        )
+        if old or self._context.version > self.known[1]:
+            raise self._unknown("the checkpoint was made under")
+        if self.typed.chooses:
+            self.typed.before_restore(self.in_force, self._context.instance)
+            self._find_timers()
+
+    def snapshot(self, write: Callable[[bytes], object]) -> None:
+        """Writes the state to a checkpoint."""
+        saved = _Saved(
+            self.format,
+            self.in_force,
+            self.versions.rows,
+            self.versions.kinds,
+            self.epoch,
+            self._context.instance,
+            self.versions.schemas,
+            self.unbound,
+            self._descent[1],
+            self.typed.begun,
+            self.due if self.code.name else None,
+            self._timers.pauses,
+            self._context.quota,
+            self._context.paused,
+            self._descent[0],
+        )
+        text = msgspec.json.encode(saved)
+        write(sized(text) + self.times.save())
+        self.keys.snapshot(write)
+
+    def restore(self, take: Callable[[int], bytes]) -> None:
+        """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid.
+
+        Raises SchemaPending, and changes nothing, if the node must first hear of the schema.
+        """
+        saved = _read_saved(take)
+        if self.typed.heard is not None and self.typed.heard() < saved.in_force:
+            raise SchemaPending(saved.in_force)
+        self._raise_format(saved.format)
+        self.versions.restore(saved.rows, saved.kinds, saved.schemas)
+        self._set_version(saved.in_force)
+        self._next, self.due = saved.in_force, saved.due
+        self.typed.note_begun(saved.begun and saved.instance >= 0)
+        self.unbound |= saved.unbound and bool(self.code.name)  # the repair of a stored state goes back
+        self._check_schemas(used=not saved.unbound)
+        self.times.restore(take(SAVED_BYTES))
+        self._context.epoch = saved.epoch
+        self._context.quota = saved.quota
+        self._context.paused = saved.paused
+        self._descent = saved.cluster, saved.ancestors
+        self._timers = Timers(self._context, self.check_values, saved.pauses)
+        self._context.instance = saved.instance
+        self._context.rewind()
+        self._resets_time = False
+        self.keys = KeyTable.restored(take)
+        self.news = True

@@ -1,0 +1,160 @@
+"""The table of callers. A batch of calls without keys is applied once, however often it is proposed (rule 39).
+
+A caller numbers its batches. Each record names the lowest batch whose outcome the caller still waits for: the watermark. The
+table keeps the batches from the watermark on, and applies no batch below it.
+
+A forgotten caller would look like a new one. So each record has an expiry, after which it has no effect, and the table keeps a
+caller until the expiry of each of its applied batches.
+
+So a full table refuses new callers. Each user has a share, so a record names the user before the id. Only the id tells callers
+apart, because a client may be another user at its next node. No decision depends on a result.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from paxos.group.system._callers import NODES, WINDOW, Batch, CallerStore, client_name
+from paxos.group.system.answers import MALFORMED, Answer, Given, GivenMany, Step, Verdict, answer_of
+from paxos.group.system.records import Calls
+from paxos.machine.statemachine import RESERVED, StateMachine
+
+__all__ = ["LEFT_OUT", "NODES", "WINDOW", "CallerTable", "client_name"]
+
+#: A group keeps results of this many bytes. Above that, the user with the most bytes loses those of its largest callers.
+BUDGET: Final = 64 << 20
+#: The places for callers, and for the batches that they have not acknowledged. Both are part of the format.
+MOST_CALLERS: Final = 1 << 17
+MOST_BATCHES: Final = 1 << 19
+
+_TABLE: Final = struct.Struct("<I")  # callers
+_CALLER: Final = struct.Struct("<16sQQQI")  # name, until, due, watermark, batches
+_BATCH: Final = struct.Struct("<QI")  # number, size of the results
+
+
+class _LeftOut(bytes):
+    """The type of ``LEFT_OUT``."""
+
+
+#: Stands for a value of a batch that the cluster has skipped.
+LEFT_OUT: Final = _LeftOut()
+
+#: See ``Batch.stored``.
+_Stored = bytes | list[bytes] | int | None
+_decode_stored: Final = msgspec.msgpack.Decoder(list[_Stored]).decode
+
+
+def _result(stored: _Stored) -> object:
+    if isinstance(stored, list):
+        return msgspec.msgpack.decode(stored[0])
+    return Verdict(stored) if isinstance(stored, int) else stored
+
+
+class CallerTable(CallerStore):
+    """The callers of a group. The table is equal on all nodes at the same instance, except for the results.
+
+    The answer to a batch is DONE with a list of results. Or it is NOT_KEPT, and the list has FENCED or NOT_KEPT in place of some
+    results.
+    """
+
+    __slots__ = ()
+
+    def __init__(self) -> None:
+        super().__init__(BUDGET, MOST_CALLERS, MOST_BATCHES)
+
+    def __len__(self) -> int:
+        return len(self.callers)
+
+    def decided(self) -> list[tuple[bytes, int, int, list[int]]]:
+        """Returns the name, the expiry, the watermark and the batches of each caller. This is for tests."""
+        return [(each.name, each.until, each.watermark, sorted(each.batches)) for each in self.callers.values()]
+
+    def take(
+        self, record: Calls, time: int, step: Step, applies: Callable[[int], bool], values: list[bytes] | None = None
+    ) -> Answer | Given | GivenMany:
+        """Takes a batch. Without ``values``, the record contains the only value.
+
+        ``applies(machine)`` is False if a state machine has stored this instance already.
+        """
+        count = record.count or 1
+        if record.machine >= RESERVED or (record.count and not values):
+            return MALFORMED
+        batch = self.admit(record.caller, record.number, record.watermark, record.expiry, count, time)
+        if type(batch) is not Batch:
+            earlier: Answer | Given | GivenMany = batch
+            return earlier
+        offsets: Sequence[int] = range(count)
+        if record.skipped:
+            offsets = [offset for offset, value in enumerate(values or ()) if value is not LEFT_OUT]
+            values = [value for value in values or () if value is not LEFT_OUT]
+        keep = partial(self._keep, batch, count, offsets, applies(record.machine))
+        given: Given | GivenMany
+        if values is None:
+            given = step.give(record.machine, record.value, partial(_of_one, keep))
+        else:
+            given = step.give_many(record.machine, values, offsets, keep)
+        batch.given = given
+        return given
+
+    def _keep(self, batch: Batch, count: int, offsets: Sequence[int], known: bool, results: list[object]) -> Answer:
+        """Stores the results of the values at ``offsets``, and returns the answer. The other values were skipped."""
+        answer = Answer(Verdict.DONE, results)
+        if not known or len(offsets) < count:
+            found = dict(zip(offsets, results if known else [Verdict.NOT_KEPT] * len(results), strict=True))
+            answer = answer_of([found.get(offset, Verdict.FENCED) for offset in range(count)])
+        self.keep(batch, answer.result)
+        return answer
+
+    def repeat(self, stored: list[_Stored] | None, count: int) -> Answer:
+        """Returns the answer to a late copy of a batch."""
+        return answer_of([Verdict.NOT_KEPT] * count if stored is None else list(map(_result, stored)))
+
+    # -- checkpoints
+
+    def snapshot(self, write: Callable[[bytes], object]) -> None:
+        """Writes the table to a checkpoint."""
+        write(_TABLE.pack(len(self.callers)))
+        for caller in self.callers.values():
+            write(_CALLER.pack(caller.name, caller.until, caller.due, caller.watermark, len(caller.batches)))
+            for number, batch in caller.batches.items():
+                data = b"" if batch.stored is None else msgspec.msgpack.encode(batch.stored)
+                write(_BATCH.pack(number, len(data)) + data)
+
+    @classmethod
+    def restored(cls, take: Callable[[int], bytes]) -> CallerTable:
+        """Reads a table. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
+        table = cls()
+        (callers,) = _TABLE.unpack(take(_TABLE.size))
+        for _ in range(callers):
+            name, until, due, watermark, batches = _CALLER.unpack(take(_CALLER.size))
+            if name[len(NODES) :] in table.callers:
+                raise ValueError(f"the checkpoint has the caller {name.hex()} twice")
+            caller = table.add_caller(name, until, due, watermark)
+            for _ in range(batches):
+                number, size = _BATCH.unpack(take(_BATCH.size))
+                if size > BUDGET:
+                    raise ValueError(f"the callers in the checkpoint have results of {size} bytes for one batch")
+                if number in caller.batches:
+                    raise ValueError(f"the checkpoint has a batch of the caller {name.hex()} twice")
+                batch = table.add_batch(caller, number)
+                if size:
+                    table.store(batch, _restored(take(size)))
+        return table
+
+
+def _of_one(keep: Callable[[list[object]], Answer], result: object, machine: StateMachine) -> Answer:
+    return keep([result])
+
+
+def _restored(data: bytes) -> list[_Stored]:
+    try:
+        stored: list[_Stored] = _decode_stored(data)
+        list(map(_result, stored))  # a bad result must not stop the node later, when a caller asks for it
+    except (msgspec.DecodeError, IndexError, RecursionError) as error:
+        raise ValueError(f"the callers in the checkpoint have results that are not valid: {error}") from error
+    return stored

@@ -1,0 +1,315 @@
+"""Gives the state of each typed state machine to the code that is in force (rule 38).
+
+This code is the user's live class, or a frozen copy. If the node has neither, the group holds the bytes of its checkpoint. It
+can then follow the log only as long as no value arrives and no timer is due. A later version converts these bytes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from paxos.errors import UnknownVersion, kind_title
+from paxos.group.system.deploy.schemas import (
+    FIRST,
+    GUIDE,
+    NO_SCHEMAS,
+    ROLL_BACK,
+    Code,
+    NodeCode,
+    Schemas,
+    Stop,
+    Version,
+)
+from paxos.group.system.deploy.version_table import VersionTable
+from paxos.group.system.records import GroupSchema
+from paxos.group.tasks.garbage import unfreeze
+from paxos.machine.deploy.schema import CONVERSIONS, TIMER, Schema, conversions_in, schema_of
+from paxos.machine.deploy.source import source_of
+from paxos.machine.deploy.steps import Conversions, Steps
+from paxos.machine.replicated import call_steps, convert_state, moves_in_place, serve_new, serve_with, serving, state_in
+from paxos.machine.statemachine import StateMachine, has_marks, stores_state
+
+
+class Taking(NamedTuple):
+    """A version, and the classes that take the commands in it, by the id of the state machine."""
+
+    version: int
+    classes: Mapping[int, type]
+
+
+class Goal(NamedTuple):
+    """The next version, for a trial. The last two fields are those of :class:`Steps`."""
+
+    schema: GroupSchema
+    drop: tuple[str, ...] = ()
+    only_defaults: bool = False
+
+
+class _Choice(NamedTuple):
+    """The class for a state machine in a version, or None. It may only stand in for the right one."""
+
+    kind: type | None
+    stands_in: bool = False
+
+
+class CodeInForce:
+    """The typed ``machines`` of one group. ``applies(id)``: whether a state machine lacks the present instance.
+
+    Only the first group has a ``table``. Other threads may read the attributes.
+    """
+
+    def __init__(
+        self,
+        machines: Mapping[int, StateMachine],
+        code: Code,
+        applies: Callable[[int], bool],
+        table: VersionTable | None,
+    ) -> None:
+        self.kind, self._group, self._table = FIRST, 0, table
+        self._of_node: Callable[[], Schemas] = lambda: NO_SCHEMAS
+        #: In a named group with typed state machines: returns the highest version that the node has heard of.
+        self.heard: Callable[[], int] | None = None
+        #: False until the typed state machines have their first version. A named group takes it from its first timestamp.
+        self.begun = table is None or not code.name
+        #: Whether the group must answer no reads and make no checkpoints, because it waits for a version.
+        self.waits = False
+        #: The last instance at which this process has given the state to other code, or -1.
+        self.converted_at = -1
+        #: Whether :meth:`after_restore` is due.
+        self.restoring = False
+        self.machines = {id_: machines[id_] for id_ in code.schema}
+        self._code = code
+        self._applies = applies
+        self._layouts: dict[int, Schema] = {}  # of the present states; empty before the first version
+        self.taking = Taking(1, {id_: type(machine) for id_, machine in self.machines.items()})
+        #: The state machines whose code this node lacks.
+        self.lacking: frozenset[int] = frozenset()
+        #: Whether newer code takes the place of the code in force, and whether its results are then left unchecked.
+        self.stands_in = self.unchecked = False
+        #: The instance at which newer code will take that place, or None.
+        self.replaced_at: int | None = None
+        #: Whether a conversion runs, or has failed.
+        self.converting = False
+        #: Whether the group has needed code that this node lacks, since its last restore.
+        self.has_missed = False
+        self._watcher: Callable[[GroupSchema, GroupSchema], object] = lambda old, new: None
+
+    def watch(self, call: Callable[[GroupSchema, GroupSchema], object]) -> None:
+        """Calls ``call`` with the old and the new schema, after the code of a version has taken over."""
+        self._watcher = call
+
+    # -- the versions of the kind
+
+    def follow(self, kind: str, schemas: Callable[[], Schemas], group: int) -> None:
+        """Takes the kind and the id of the group, and the versions that the node has heard of."""
+        self.kind, self._of_node, self._group = kind, schemas, group
+        if self._code.name and self._table is None:
+            self.heard, self.begun = lambda: schemas().newest(kind), False
+        self._note(1, {})
+
+    @property
+    def chooses(self) -> bool:
+        """Whether the group has typed state machines, and knows versions for them."""
+        return bool(self._code.name) and (self._table is not None or self.heard is not None)
+
+    def schemas(self) -> Schemas:
+        """Returns the versions by which this group chooses its code."""
+        heard = self._of_node()
+        # The first group has its own versions. But the code that stands in for a version is that of a later one.
+        if self._table is None or (FIRST in heard.accepted and heard.reaches(self._table.schemas)):
+            return heard
+        return replace(self._table.schemas, accepted=heard.accepted)
+
+    def bound(self, version: int) -> Version | None:
+        """Returns a version of this kind, if it is known."""
+        return self.schemas().bound.get(self.kind, {}).get(version)
+
+    def for_mirror(self) -> NodeCode:
+        """Returns what a mirror needs to choose the same code."""
+        return NodeCode(self._code.name, self.kind, self._of_node())
+
+    def add_live_version(self, number: int) -> int:
+        """For a rehearsal: makes the live code the newest version, and returns this version."""
+        schemas, live = self.schemas(), Version(self._code.name, number)
+        if self.bound(schemas.newest(self.kind)) != live:
+            schemas = schemas.with_texts({live.code: self._code.schema}, [live.code]).with_next(self.kind, live)
+        self._of_node = lambda: schemas
+        if self._table is not None:
+            self._table.restore(self._table.rows, self._table.kinds, schemas)
+        return schemas.newest(self.kind)
+
+    def renumber(self, kind: str, schemas: Schemas) -> None:
+        """For a seed: goes on in another kind or cluster."""
+        self.kind, self._of_node, self._table = kind, lambda: schemas, None
+
+    # -- the classes
+
+    def _stop(self) -> Stop | None:
+        """Returns the stop of this group from which on the operator has allowed newer code."""
+        accepted = self.schemas().accepted.get(self.kind)
+        return None if accepted is None else accepted.stops.get(self._group)
+
+    def _choose_all(self, version: int, instance: int) -> dict[int, _Choice]:
+        stop = self._stop()
+        self.replaced_at = stop.instance if stop and 0 < version <= stop.version and instance < stop.instance else None
+        return {id_: self._choose(version, id_, instance) if version else _Choice(None) for id_ in self.machines}
+
+    def _choose(self, version: int, id_: int, instance: int) -> _Choice:
+        def find(version: int) -> type | None:
+            stored = self.schemas().schema(self.kind, version).get(id_)
+            return None if stored is None else self._code.class_for(id_, stored, self.machines[id_])
+
+        found, accepted = find(version), self.schemas().accepted.get(self.kind)
+        stop = self._stop()
+        if accepted is None or version > (last := (stop or accepted).version):
+            return _Choice(found)
+        if accepted.stops and (stop is None or instance < stop.instance):  # callers have got these results
+            return _Choice(found)
+        if found is not None and (stop is None or version < last):
+            return _Choice(found)
+        newer = find(last + 1) if last < self.schemas().newest(self.kind) else type(self.machines[id_])
+        return _Choice(newer, newer not in (None, found))
+
+    def missing(self, version: int, what: str) -> UnknownVersion:
+        """Returns the error for missing code. ``what`` begins its sentence."""
+        self.has_missed = True
+        changes = self.schemas().changes(self.kind, version, self._code)
+        bound = self.schemas().bound.get(self.kind, {})
+        is_earlier = any(each.code == self._code.name for number, each in bound.items() if number < version)
+        return UnknownVersion(
+            f"{what} the code of version {version} of {kind_title(self.kind)}, but {self._code.title} differs from it, and has "
+            f"no frozen copy of it: {changes}. Start this node with that code. Or add a copy to this code with "
+            f"{self._code.freeze_command}; see {GUIDE}" + f". {ROLL_BACK}" * is_earlier
+        )
+
+    def lacks_timer_on_disk(self) -> bool:
+        """Whether missing code may have a timer in a stored state. No checkpoint says when that timer is due."""
+        return any(stores_state(self.machines[id_]) and TIMER in self._layouts[id_] for id_ in self.lacking)
+
+    def note_begun(self, begun: bool) -> None:
+        """Takes ``begun`` from a checkpoint."""
+        self.begun = begun or not self.chooses
+
+    def before_restore(self, version: int, instance: int) -> None:
+        """Prepares the objects that read a checkpoint of a version. ``instance`` is the last one in it."""
+        version, self.restoring = version if self.begun else 0, True
+        stored = self.schemas().schema(self.kind, version)
+        if version and not stored:
+            raise self.missing(version, "the checkpoint needs")
+        self._layouts = dict(stored)
+        self.converting = self.has_missed = False
+        choices = self._choose_all(version, instance)
+        for id_, (found, stands_in) in choices.items():
+            machine = self.machines[id_]
+            if stores_state(machine):
+                serve_with(machine, found if version else type(machine))
+                if version:
+                    self._layouts[id_] = self._layout_on_disk(version, id_, choices[id_])
+            else:
+                serve_with(machine, None if stands_in else found)
+        self._note(version or 1, choices if version else {})
+
+    def after_restore(self) -> None:
+        """Gives the restored state to code that stands in. A group that has not begun ignores its checkpoint."""
+        self.restoring = False
+        for id_, machine in self.machines.items():
+            if not self._layouts:
+                serve_new(machine)
+            elif self.stands_in and id_ not in self.lacking and not stores_state(machine):
+                self._convert(self.taking.version, id_, self.taking.classes[id_])
+
+    def move_to(self, version: int, instance: int) -> None:
+        """Begins with the new objects of a version, or converts the states from the version before. Raises UnknownVersion."""
+        choices = self._choose_all(version, instance)
+        if any(found is None and self._applies(id_) for id_, (found, _) in choices.items()):
+            raise self.missing(version, "the log needs")
+        self.converting = True
+        for id_, (found, _) in choices.items():
+            machine = self.machines[id_]
+            if stores_state(machine) or found is None:
+                self._convert_files(version, id_, choices[id_])
+            elif id_ in self._layouts:
+                self._convert(version, id_, found)
+            else:
+                serve_with(machine, found, new=True)
+                self._took_over(id_)
+        if not any(each.stands_in for each in choices.values()):  # accepted code may have another __init__
+            old = self.schemas().schema(self.kind, version - 1) if self.begun else {}
+            self._watcher(old, self.schemas().schema(self.kind, version))
+        self.converting, self.converted_at, self.begun = False, instance if self.begun else -1, True
+        self._note(version, choices)
+
+    def _steps(self, version: int, id_: int, found: type, count: int | None = None) -> Steps:
+        """Returns what prepares the present state for the class of a version. Raises UnknownVersion."""
+        had = conversions_in(self._layouts.get(id_, {}))
+        try:
+            steps = had.steps_to(Conversions(source_of(found).conversion), count)
+        except TypeError as error:  # code that stands in may lack a conversion
+            raise self.missing(version, f"{error}. The log needs") from None
+        if steps.down and serving(self.machines[id_]).commands_of is None:
+            raise self.missing(version - 1, "the reverse of a conversion needs")
+        return steps._replace(drop=self.schemas().drops.get(self.kind, {}).get(version, ()))
+
+    def _convert(self, version: int, id_: int, found: type) -> None:
+        machine = self.machines[id_]
+        if type(serving(machine)) is not found:
+            convert_state(machine, found, self._layouts[id_], self._steps(version, id_, found))
+            unfreeze()
+        self._took_over(id_)
+
+    def _took_over(self, id_: int) -> None:
+        self._layouts[id_] = schema_of(state_in(serving(self.machines[id_])))
+
+    def _convert_files(self, version: int, id_: int, choice: _Choice) -> None:
+        """Converts a state on disk, in the transaction of the present instance. A new one gets all conversions."""
+        machine, layout, steps = self.machines[id_], self._layout_on_disk(version, id_, choice), Steps()
+        if choice.kind is not None and self._applies(id_):
+            steps = self._steps(version, id_, choice.kind, conversions_in(layout).count)
+        call_steps(serving(machine), steps.down)
+        serve_with(machine, choice.kind)
+        call_steps(serving(machine), steps.up)
+        self._layouts[id_] = layout
+
+    def _layout_on_disk(self, version: int, id_: int, choice: _Choice) -> Schema:
+        """Files outlast a replay. So code that stands in brings its own conversions only in place of one that has failed."""
+        layout, stop = self.schemas().schema(self.kind, version).get(id_, {}), self._stop()
+        if choice.stands_in and choice.kind and stop and stop.converting and version >= stop.version:
+            return layout | {CONVERSIONS: source_of(choice.kind).conversion}
+        return layout
+
+    def _note(self, version: int, choices: Mapping[int, _Choice]) -> None:
+        self.lacking = frozenset(id_ for id_, each in choices.items() if each.kind is None)
+        self.stands_in = any(each.stands_in for each in choices.values())
+        self.unchecked = self.stands_in and self.schemas().accepted[self.kind].alone
+        if self.begun:
+            self.waits = bool(self.lacking) or self.stands_in
+        else:  # a new live object may not be the state with which the group will begin
+            heard = self._of_node()
+            other = self.kind in heard.bound and heard.in_force(self.kind).code != self._code.name
+            self.waits = other or any(
+                has_marks(each) and self._code.schema[id_][CONVERSIONS] for id_, each in self.machines.items()
+            )
+        found = {id_: each.kind for id_, each in choices.items() if each.kind is not None}
+        self.taking = Taking(version, {id_: found.get(id_, type(machine)) for id_, machine in self.machines.items()})
+
+    def needs_trial(self, goal: Goal) -> bool:
+        """Whether the next version may fail, or hold up writes for long."""
+        moves = self._moves(goal)
+        return any(steps.up or steps.down or not moves_in_place(machine, kind) for machine, kind, _, steps in moves)
+
+    def try_upgrade(self, goal: Goal) -> None:
+        """Converts the states in memory, and drops the result. Raises each error of the conversion."""
+        for arguments in self._moves(goal):
+            convert_state(*arguments, trial=True)
+
+    def _moves(self, goal: Goal) -> Iterator[tuple[StateMachine, type, Schema, Steps]]:
+        """Yields the arguments of ``convert_state`` for each state in memory that goes to another class."""
+        for id_, old in self._layouts.items():
+            machine, new = self.machines[id_], goal.schema[id_]
+            kind = self._code.class_for(id_, new, machine)
+            if kind is not None and not stores_state(machine) and type(serving(machine)) is not kind:
+                up, down, *_ = conversions_in(old).steps_to(conversions_in(new))
+                yield machine, kind, old, Steps(up, down, goal.drop, goal.only_defaults)

@@ -1,0 +1,46 @@
+"""Checksums of the attributes that a state takes from ``__init__``, whose arguments are in no log (rule 38).
+
+They count as an outcome of the instance at which a version begins. So they need a verdict, as a failed call does (rule 64).
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+
+from paxos.errors import listed
+from paxos.group.system.records import Initial
+from paxos.machine.codec._checksum import Walk
+from paxos.machine.codec._objects import attributes
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import FIELDS_SET
+from paxos.machine.codec.hints import signature_of
+from paxos.machine.deploy.schema import Schema
+from paxos.machine.replicated import new_object, serving
+from paxos.machine.statemachine import StateMachine
+from paxos.machine.tables.stored import checksums_in
+
+
+@cached
+def _takes_arguments(kind: type[object]) -> bool:
+    return kind.__init__ is not object.__init__ and len(signature_of(kind.__init__).parameters) > 1
+
+
+def initial_checksums(id_: int, root: StateMachine, old: Schema, new: Schema) -> Iterator[tuple[str, int]]:
+    """Yields the attributes that are new, or have a new type. ``old`` is empty in a group that has just begun."""
+    changed = [place.partition(" ") for place in new if new[place] != old.get(place)]
+    names = sorted(name for noun, _, name in changed if noun == "attribute" and name != FIELDS_SET)
+    # The class decides, and not the given arguments: another node may give one that this node leaves at its default.
+    if names and _takes_arguments(kind := type(serving(root))):
+        machine = new_object(root, kind) if old else serving(root)  # a converted state may be large
+        for name in names:
+            walk = Walk(machine, sys.maxsize, exact=False)
+            walk.enter(machine)  # a reference to the state machine must not bring in the other attributes
+            total = walk.whole((attributes(machine) | checksums_in(machine)).get(name))
+            yield f"self.{name}" + (f" of state machine {id_}" if id_ else ""), total & 0xFFFF_FFFF
+
+
+def other_initial(ours: Initial, theirs: Initial) -> str:
+    """Names the attributes that differ. Returns an empty text if none differs."""
+    names = sorted({name for name, _ in {*ours} - {*theirs}} & dict(theirs).keys())
+    return f"the values of {listed(names)} from the arguments of __init__" if names else ""

@@ -1,0 +1,397 @@
+"""The code that a cluster has put in force for each version, and the comparison of a node's code with it (rule 38).
+
+The first group keeps the versions of all typed kinds; see :mod:`paxos.group.system.agreed`. It stores only schemas and checksums.
+The code itself always comes from the program of the node.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Container, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from paxos.errors import ConfigError, SchemaDiffers, kind_title, listed
+from paxos.group.system.records import GroupSchema
+from paxos.logger import logger
+from paxos.machine.deploy.conversion import check_conversion, needed_drops
+from paxos.machine.deploy.frozen import copies_of
+from paxos.machine.deploy.imported import file_of, is_standard
+from paxos.machine.deploy.schema import (
+    CODE,
+    IN_ATTRIBUTES,
+    ON_DISK,
+    STORAGE,
+    Schema,
+    conversions_in,
+    differences,
+    identity,
+    schema_of,
+)
+from paxos.machine.deploy.steps import Conversions
+from paxos.machine.replicated import new_object, state_in
+from paxos.machine.state import State
+from paxos.machine.statemachine import StateMachine
+from paxos.native.log import quarantine_mark
+from paxos.native.log._python_files import Files
+from paxos.native.protocol._codec import checksum
+
+#: The kind of the first group.
+FIRST: Final = ""
+#: The cluster keeps the schemas of this many versions of a kind, and those of all versions whose code a member has.
+RETAINED: Final = 32
+#: The file beside the checkpoints with a copy of the bound schemas; see :mod:`paxos.node.cluster.deploy.schema_guard`.
+FILE: Final = "schemas"
+GUIDE: Final = "docs/how-to/change-your-code.md"
+#: The advice for a node that has the code of an earlier version.
+ROLL_BACK: Final = (
+    "To take a release back, start this node with the newer build again, and run `paxos admin rollback`. When that has "
+    "succeeded, start the previous build"
+)
+_NEW_DIRECTORY: Final = "While you develop, you can instead keep this directory, and start with a new directory"
+_HEAD: Final = struct.Struct("<I16s")  # of the file: the checksum of its rest, and the signature of the cluster
+
+
+class SchemaPending(Exception):
+    """A checkpoint of a named group has a version whose schema this node has not heard of yet. Nothing was restored."""
+
+    def __init__(self, version: int) -> None:
+        super().__init__(f"this node has not heard of the schema of version {version} yet")
+        self.version = version
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Code:
+    """The live code of the typed state machines of a group. All groups with the same classes share one object."""
+
+    #: By the id of the state machine.
+    states: Mapping[int, State] = field(default_factory=dict)
+    schema: GroupSchema = field(default_factory=dict)
+    #: The checksum by which the cluster knows this code. It is empty if all state machines take bytes.
+    name: str = ""
+
+    @property
+    def title(self) -> str:
+        """The names of the classes, for messages."""
+        return " and ".join(state.rules.owner.__name__ for state in self.states.values())
+
+    @property
+    def freeze_command(self) -> str:
+        """The command that adds a copy of earlier code, for messages."""
+        owners = [state.rules.owner for state in self.states.values()]
+        own = [each for each in owners if not is_standard(file_of(each.__module__).name)]  # a recipe has no copies
+        names = " ".join(f"{file_of(each.__module__).name}:{each.__qualname__}" for each in own or owners)
+        return f"`paxos freeze {names} --from OLD_CHECKOUT`"
+
+    def copies(self) -> list[str]:
+        """Returns the checksums of the frozen copies."""
+        return [copy.checksum for state in self.states.values() for copy in copies_of(state.rules.owner)]
+
+    def lacks(self, stored: GroupSchema) -> bool:
+        """Returns whether some stored code is neither this one nor a frozen copy."""
+        other = [each for id_, each in stored.items() if identity(each) != identity(self.schema[id_])]
+        return bool(other) and not {each[CODE] for each in other} <= {*self.copies()}
+
+    def check_copies(self, stored: GroupSchema, machines: Mapping[int, StateMachine]) -> None:
+        """Raises ConfigError if a frozen copy of stored code is there, but cannot be used. ``machines`` are live objects."""
+        for id_, schema in stored.items():
+            if self.class_for(id_, schema, machines[id_]) is None and not self.lacks(stored):
+                raise SchemaDiffers(
+                    f"the frozen copy of {self.title} does not have the schema that the cluster has stored. Give the class the "
+                    f"arguments and the installed libraries that it had before: {listed(_places(stored, self.schema), '; ')}"
+                )
+
+    def class_for(self, id_: int, stored: Schema, root: StateMachine) -> type | None:
+        """Returns the live or frozen class that has a stored schema, or None. ``root`` is an object of the live class.
+
+        Raises ConfigError if the frozen copy cannot be used.
+        """
+        if identity(stored) == identity(self.schema[id_]):
+            return type(root)
+        for kind in [copy.load() for copy in copies_of(type(root)) if copy.checksum == stored[CODE]]:
+            try:
+                if identity(schema_of(state_in(new_object(root, kind)))) == identity(stored):
+                    return kind
+            except TypeError as error:
+                raise ConfigError(f"the frozen copy in {kind.__module__} cannot be used: {error}") from error
+        return None
+
+    def frozen(self, stored: GroupSchema, machines: Mapping[int, StateMachine]) -> Code:
+        """Returns the code of the copies that have a stored schema. Raises ConfigError if one cannot be used."""
+        self.check_copies(stored, machines)
+        classes = {id_: self.class_for(id_, schema, machines[id_]) for id_, schema in stored.items()}
+        if None in classes.values():
+            raise SchemaDiffers(f"this node has no frozen copy of that code. Add one with {self.freeze_command}")
+        return code_of({id_: new_object(machines[id_], kind) for id_, kind in classes.items() if kind})
+
+
+BYTES: Final = Code()
+_codes: dict[object, Code] = {}
+
+
+def code_of(machines: Mapping[int, StateMachine]) -> Code:
+    """Returns the code of new state machines."""
+    states = {id_: state_in(machines[id_]) for id_ in sorted(machines) if machines[id_].commands_of is not None}
+    if not states:
+        return BYTES
+    if (code := _codes.get(key := tuple(states.items()))) is None:
+        schema = {id_: dict(schema_of(state)) for id_, state in states.items()}
+        text = msgspec.json.encode([(id_, identity(each)) for id_, each in schema.items()])
+        code = _codes.setdefault(key, Code(states, schema, hashlib.blake2b(text, digest_size=16).hexdigest()))
+    return code
+
+
+def _places(stored: GroupSchema, own: GroupSchema) -> list[str]:
+    """Returns each difference between code and a stored schema."""
+    found = []
+    for id_ in sorted({*stored, *own}):
+        if id_ not in own:
+            found.append(f"state machine {id_} has typed commands in the cluster, but not in this code")
+        elif id_ not in stored:
+            found.append(f"state machine {id_} has typed commands in this code, but not in the cluster")
+        else:
+            found += differences(stored[id_], own[id_])
+    return found
+
+
+class Version(msgspec.Struct, frozen=True, array_like=True):
+    """One version of a typed kind."""
+
+    code: str
+    """The name of its :class:`Code`."""
+    number: int = 1
+    """``self.paxos.version``, for the classes that number their own rules: state machines of bytes, and those of the library."""
+
+
+class Release(msgspec.Struct, frozen=True):
+    """A build whose code has come into force."""
+
+    codes: dict[str, str]
+    """The name of its code for each kind."""
+    before: dict[str, int]
+    """The earlier version of each kind that it has changed."""
+    rolled_back: bool = False
+
+
+class Stop(msgspec.Struct, frozen=True):
+    """The code of this version has stopped a group."""
+
+    version: int
+    converting: bool
+    """Whether the conversion to this version has failed."""
+    instance: int
+    """The instance that has failed. 0 if the nodes differ, because this code then has no right state."""
+    replayable: bool
+    """Whether a later build can reach this instance without a new checkpoint: by a frozen copy, or by a state on disk."""
+
+
+class Accepted(msgspec.Struct, frozen=True):
+    """The operator's leave to replay values with newer code: see ``paxos admin accept-code``."""
+
+    version: int
+    """The code that follows this version stands in for missing code, up to this version."""
+    stops: dict[int, Stop]
+    """By the id of the group. With stops, the code after each stands in only for its version, and from its instance on."""
+    alone: bool
+    """Whether the cluster has only this node. The results are not compared then."""
+
+
+class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The versions of the typed kinds. Each change makes a new object, so other threads may read an old one."""
+
+    #: By kind and number. A kind whose state machines take bytes has no entry.
+    bound: dict[str, dict[int, Version]] = {}
+    #: By the name of the code: the bound schemas, and those in the rows of the members.
+    texts: dict[str, GroupSchema] = {}
+    #: By kind and version: the attributes and fields that the conversion to this version leaves out.
+    drops: dict[str, dict[int, tuple[str, ...]]] = {}
+    #: The last release. A rollback takes back only this one, so a repeated call does no harm.
+    release: Release | None = None
+    #: For each kind whose newest version is a rollback: the code that it has taken back.
+    withdrawn: dict[str, str] = {}
+    #: These two are facts about one node, by kind. Only its file has them.
+    stopped: dict[str, dict[int, Stop]] = {}
+    accepted: dict[str, Accepted] = {}
+
+    def newest(self, kind: str) -> int:
+        """Returns the highest version of a typed kind, or 0."""
+        return next(reversed(self.bound.get(kind, ())), 0)
+
+    def in_force(self, kind: str) -> Version:
+        """Returns the highest version of a typed kind."""
+        return self.bound[kind][self.newest(kind)]
+
+    def schema(self, kind: str, version: int) -> GroupSchema:
+        """Returns the schema of a version. It is empty if the version is not known, or not known any more."""
+        found = self.bound.get(kind, {}).get(version)
+        return {} if found is None else self.texts.get(found.code, {})
+
+    def versions(self) -> dict[str, int]:
+        """Returns the highest version of each typed kind."""
+        return {kind: self.newest(kind) for kind in self.bound}
+
+    def previous(self) -> dict[str, Version]:
+        """Returns the version that a rollback would add to each kind. It is empty if no rollback is possible."""
+        before = self.release.before if self.release and not self.release.rolled_back else {}
+        return {kind: Version(self.bound[kind][each].code, self.in_force(kind).number) for kind, each in before.items()}
+
+    def accepted_stops(self, kind: str) -> list[Stop]:
+        """Returns the stops for which the operator has allowed other code in place of the code in force."""
+        stops = self.accepted[kind].stops.values() if kind in self.accepted else ()
+        return [each for each in stops if each.version == self.newest(kind)]
+
+    def earlier(self, kind: str, code: Code) -> int:
+        """Returns the last version of a kind that had this code, or 0. Code that a rollback has withdrawn is not earlier."""
+        found = [number for number, each in self.bound.get(kind, {}).items() if each.code == code.name]
+        return 0 if code.name == self.withdrawn.get(kind) else max(found, default=0)
+
+    def reaches(self, other: Schemas) -> bool:
+        """Returns whether this object has come at least as far in the log as ``other``."""
+        return all(self.newest(kind) >= other.newest(kind) for kind in other.bound)
+
+    def with_texts(self, new: Mapping[str, GroupSchema], offered: Iterable[str]) -> Schemas:
+        """Adds texts. Keeps only those that are bound, or whose names are ``offered``."""
+        used = {*offered, *(each.code for versions in self.bound.values() for each in versions.values())}
+        return replace(self, texts={name: text for name, text in {**new, **self.texts}.items() if name in used})
+
+    def with_next(
+        self, kind: str, version: Version, copies: Container[str] = (), drop: tuple[str, ...] = ()
+    ) -> Schemas:
+        """Binds the next version, whose text must be there. Forgets old versions whose code is not among ``copies``."""
+        number = self.newest(kind) + 1
+        kept = {
+            old: each
+            for old, each in self.bound.get(kind, {}).items()
+            if old > number - RETAINED or all(schema[CODE] in copies for schema in self.schema(kind, old).values())
+        }
+        drops = self.drops | {kind: self.drops.get(kind, {}) | {number: drop}} if drop else self.drops
+        withdrawn = {each: code for each, code in self.withdrawn.items() if each != kind}
+        return replace(self, bound=self.bound | {kind: kept | {number: version}}, drops=drops, withdrawn=withdrawn)
+
+    def places(self, stored: str, own: str) -> list[str]:
+        """Returns the differences between the codes with these names. The empty name stands for bytes."""
+        return [] if stored == own else _places(self.texts.get(stored, {}), self.texts.get(own, {}))
+
+    def changes(self, kind: str, version: int, code: Code) -> str:
+        """Describes how code differs from that of a version."""
+        stored = self.schema(kind, version)
+        return listed(_places(stored, code.schema), "; ") if stored else "the cluster has forgotten this version"
+
+    def refusal(self, kind: str, code: Code, *, used: bool = False) -> SchemaDiffers | None:
+        """Returns the error for code that has other state machines than a kind, or None.
+
+        ``used``: the kind has a state. If it has no schema all the same, its state machines take bytes.
+        """
+        stored = self.schema(kind, self.newest(kind))
+        if stored.keys() == code.schema.keys() or not (stored or used):
+            return None
+        names = f" ({code.title})" if code.name else ""
+        return SchemaDiffers(
+            f"the state machines of {kind_title(kind) if kind else 'this node'}{names} are not those of the cluster: "
+            f"{listed(_places(stored, code.schema), '; ')}. No version can add or remove a state machine, or change it between "
+            f"bytes and typed commands. Check the setting {'kinds' if kind else 'state_machine'}=. If the code has changed, "
+            f"restore the old code, and give the new state machine a new kind in kinds=. {_NEW_DIRECTORY}"
+        )
+
+    def check_upgrade(self, kind: str, code: Code, *, may_drop: bool = False) -> tuple[str, ...]:
+        """Is :meth:`check_change` for the live code, but raises SchemaDiffers."""
+        try:
+            return self.check_change(kind, code, code, may_drop=may_drop)
+        except TypeError as error:
+            earlier = self.earlier(kind, code)
+            was = f", which is the code of the earlier version {earlier}," if earlier else ""
+            raise SchemaDiffers(
+                f"{code.title}{was} cannot follow version {self.newest(kind)} of {kind_title(kind)}, so nothing was changed "
+                f"(see {GUIDE}): {error}" + f"\n\n{ROLL_BACK}" * bool(earlier)
+            ) from None
+
+    def check_change(self, kind: str, code: Code, live: Code, *, may_drop: bool) -> tuple[str, ...]:
+        """Raises TypeError if the state of a kind could not be converted for ``code``. Returns what that must drop.
+
+        In a rollback, ``code`` is frozen, and the ``live`` code has the reverses. No upgrade runs a reverse.
+        """
+        newest, drop = self.newest(kind), tuple[str, ...]()
+        corrects = any(each.converting for each in self.accepted_stops(kind))
+        for id_, stored in self.schema(kind, newest).items():
+            if identity(stored) == identity(own := code.schema.get(id_, stored)):
+                continue
+            _check_storage(stored, own)
+            had, has = conversions_in(stored), conversions_in(own)
+            if code is live:
+                had.check_count(has)
+                self._check_unfrozen(kind, id_, code)
+            if corrects:  # a stopped group still has the state of the version before
+                continue
+            for warning in had.edits_in(has) if code is live else ():
+                logger.warning("%s.%s", code.states[id_].rules.owner.__name__, warning)
+            steps = had.steps_to(has)
+            before = live.states[id_].rules.owner
+            if stored[STORAGE] == IN_ATTRIBUTES and may_drop:
+                drop += needed_drops(stored, code.states[id_], steps, before)
+            elif stored[STORAGE] == IN_ATTRIBUTES:
+                check_conversion(stored, code.states[id_], steps, before)
+        return drop
+
+    def _check_unfrozen(self, kind: str, id_: int, code: Code) -> None:
+        """Raises TypeError if code that ``paxos freeze`` has not seen passes over a conversion of the last frozen release."""
+        copies, own = copies_of(code.states[id_].rules.owner), code.schema[id_]
+        seen = {own[CODE], *(self.schema(kind, version)[id_][CODE] for version in self.bound[kind])}
+        if copies and copies[-1].checksum not in seen:
+            try:
+                Conversions(copies[-1].conversion).check_count(conversions_in(own))
+                list(Conversions(copies[-1].conversion).edits_in(conversions_in(own)))
+            except TypeError:
+                raise TypeError(
+                    f"the frozen copy {copies[-1].name} has a conversion that this code lacks. `paxos freeze` shows the ways out"
+                ) from None
+
+    # -- the file
+
+    @staticmethod
+    def read(files: Files, signature: str) -> Schemas:
+        """Returns the schemas in the file. The log and the checkpoints have them, too, so a damaged file does no harm."""
+        if FILE not in files.names():
+            return NO_SCHEMAS
+        try:
+            with files.open(FILE) as file:
+                data = file.read(0, file.size)
+            crc, cluster = _HEAD.unpack_from(data)
+            if crc != checksum(data[4:]):
+                raise ValueError("its checksum is wrong")
+            return msgspec.json.decode(data[_HEAD.size :], type=Schemas) if cluster.hex() == signature else NO_SCHEMAS
+        except (OSError, ValueError, struct.error) as error:
+            logger.warning("%s/%s is damaged, so this node writes it again: %s", files.path, FILE, error)
+            return NO_SCHEMAS
+
+    def write(self, files: Files, signature: str) -> None:
+        """Replaces the file durably. Raises OSError."""
+        data = bytes.fromhex(signature) + msgspec.json.encode(self)
+        quarantine_mark.replace(files, FILE, struct.pack("<I", checksum(data)) + data)
+
+
+NO_SCHEMAS: Final = Schemas()
+
+
+class NodeCode(NamedTuple):
+    """Tells a mirror the name of the live code of its node, the kind of its group, and the versions."""
+
+    name: str
+    kind: str
+    schemas: Schemas
+
+
+def _check_storage(stored: Schema, own: Schema) -> None:
+    before, after = stored[STORAGE], own[STORAGE]
+    if before != after and (before != IN_ATTRIBUTES or after == ON_DISK):
+        raise TypeError(
+            f"the state is {before}, but this code keeps it {after}. Make a group of a new kind, and copy the data with commands"
+        )
+
+
+def with_leave(schemas: Schemas, files: Files, signature: str) -> Schemas:
+    """Adds what ``paxos admin accept-code`` has allowed at a node. A replay must choose the same code as that node."""
+    return replace(schemas, accepted=Schemas.read(files, signature).accepted)

@@ -1,0 +1,205 @@
+"""The version of each kind of groups, and a *row* for each member, which names its code (rule 38). The first group keeps them.
+
+A state machine of bytes numbers its versions itself. The cluster numbers those of a typed kind: each upgrade adds one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from paxos.errors import kind_title, listed
+from paxos.group.system.deploy.schemas import FIRST, NO_SCHEMAS, Release, Schemas, Version
+from paxos.group.system.records import GroupSchema, Incarnation, Knows, Raise, Rollback
+from paxos.machine.deploy.schema import CODE, identity
+from paxos.machine.inspection import UNVERSIONED, Span
+
+
+class VersionTable:
+    """``of_first()`` returns the version that is in force in the first group. Other threads may read the attributes."""
+
+    __slots__ = ("_of_first", "kinds", "rows", "schemas")
+
+    def __init__(self, of_first: Callable[[], int]) -> None:
+        self._of_first = of_first
+        self.restore({}, {}, NO_SCHEMAS)
+
+    def restore(self, rows: dict[int, Knows], kinds: dict[str, int], schemas: Schemas) -> None:
+        """Takes the rows by node, the versions of the named kinds, and the schemas."""
+        self.rows, self.kinds, self.schemas = rows, kinds, schemas
+
+    def add_row(self, row: Knows) -> None:
+        """Replaces the row of a member."""
+        self.rows = {**self.rows, row.node: replace(row, texts={})}
+        self._keep_texts(row.texts)
+
+    def version_of(self, kind: str) -> int:
+        """Returns the version that all groups of a kind must get."""
+        return self.schemas.newest(kind) or (self._of_first() if kind == FIRST else self.kinds.get(kind, 1))
+
+    def rules_of(self, kind: str) -> Version:
+        """Returns the code and the number that are in force for a kind. The code is empty for bytes."""
+        return self.schemas.in_force(kind) if kind in self.schemas.bound else Version("", self.version_of(kind))
+
+    def spans(self, kind: str, members: Iterable[Incarnation]) -> dict[int, Span]:
+        """Returns the versions of a kind that each member knows. Leaves out members that do not have this kind."""
+        found = {}
+        for node, incarnation in members:
+            row = self.rows.get(node)
+            if row is None or row.incarnation != incarnation:
+                found[node] = UNVERSIONED
+            elif kind in row.spans:
+                found[node] = row.spans[kind]
+        return found
+
+    def offers(self, kind: str, members: Iterable[Incarnation]) -> dict[int, str]:
+        """Returns the name of the live code of each member that has a kind. It is empty for bytes.
+
+        A member needs no row as long as it runs the code in force.
+        """
+        found, in_force = {}, self.rules_of(kind).code
+        for node, incarnation in members:
+            row = self.rows.get(node)
+            if row is None or row.incarnation != incarnation or row.codes.get(kind) == "":
+                if in_force:
+                    found[node] = in_force
+            elif kind in row.spans:
+                found[node] = row.codes.get(kind, "")
+        return found
+
+    def possible(
+        self, members: Sequence[Incarnation], only: str | None = None, overrules: Mapping[str, int] = {}
+    ) -> dict[str, Version]:
+        """Returns the kinds whose version can rise, with the code and the highest number that all these members have.
+
+        With ``only``, considers only this kind. A kind without a schema gets none. Code that a rollback has withdrawn counts
+        only if ``overrules`` has the version of that rollback.
+        """
+        found = {}
+        for kind in sorted({kind for row in self.rows.values() for kind in row.spans if only in (None, kind)}):
+            now, codes = self.rules_of(kind), set(self.offers(kind, members).values())
+            number = min((high for _, high in self.spans(kind, members).values()), default=1)
+            code = codes.pop() if now.code and len(codes) == 1 and self._same_machines(now.code, *codes) else now.code
+            if code == self.schemas.withdrawn.get(kind) and overrules.get(kind) != self.version_of(kind):
+                continue
+            if (new := Version(code, max(number, now.number))) != now:
+                found[kind] = new
+        return found
+
+    def _same_machines(self, code: str, other: str) -> bool:
+        return self.schemas.texts.get(code, {}).keys() == self.schemas.texts.get(other, {}).keys()
+
+    def upgrade(self, record: Raise) -> dict[str, int]:
+        """Applies a record, and returns the new version of each kind that has risen."""
+        raised, release = self.possible(record.members, record.kind, record.overrules), self.schemas.release
+        for kind, version in raised.items():
+            self._note_release(kind, version.code)
+        if raised and self.schemas.release is release:  # numbered rules cannot go back, so no earlier release can
+            self.schemas = replace(self.schemas, release=None)
+        return {kind: self.raise_to(kind, version, drop=record.drop) for kind, version in raised.items()}
+
+    def _note_release(self, kind: str, code: str) -> None:
+        """Notes what a rollback must undo. Several records may put the kinds of one release in force."""
+        if self.rules_of(kind).code in ("", code):
+            return
+        last = self.schemas.release
+        if last is None or last.rolled_back or last.codes.get(kind) != code or kind in last.before:
+            last = Release(next(row.codes for row in self.rows.values() if row.codes.get(kind) == code), {})
+        self.schemas = replace(self.schemas, release=replace(last, before=last.before | {kind: self.version_of(kind)}))
+
+    def roll_back(self, record: Rollback) -> dict[str, int]:
+        """Applies a record, and returns the new version of each kind that has gone back."""
+        old = self.schemas
+        if old.release is None or record.versions != old.versions() or not (previous := old.previous()):
+            return {}
+        raised = {kind: self.raise_to(kind, each, old.texts[each.code], record.drop) for kind, each in previous.items()}
+        withdrawn = self.schemas.withdrawn | {kind: old.in_force(kind).code for kind in previous}
+        self.schemas = replace(self.schemas, release=replace(old.release, rolled_back=True), withdrawn=withdrawn)
+        return raised
+
+    def raise_to(
+        self, kind: str, version: Version, schema: GroupSchema | None = None, drop: tuple[str, ...] = ()
+    ) -> int:
+        """Adds the next version of a kind, and returns its number. ``schema`` is that of code that no row has."""
+        if schema is not None:
+            self.schemas = replace(self.schemas, texts=self.schemas.texts | {version.code: schema})
+        if version.code:
+            copies = {copy for row in self.rows.values() for copy in row.copies}
+            self.schemas = self.schemas.with_next(kind, version, copies, drop)
+            self._keep_texts({})
+        number = self.schemas.newest(kind) or version.number
+        if kind != FIRST:
+            self.kinds = self.kinds | {kind: number}
+        return number
+
+    def _founders(self, voters: Sequence[Incarnation], others: Iterable[int], creator: int) -> list[Incarnation]:
+        """Returns the nodes that decide with which version and schema a kind begins. ``creator`` comes first."""
+        members = {node: row.incarnation if (row := self.rows.get(node)) else "" for node in others} | dict(voters)
+        return sorted(members.items(), key=lambda member: member[0] != creator)
+
+    def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int], creator: int = 0) -> None:
+        """Call this before a kind without groups gets one. ``others`` are all nodes that know the kind.
+
+        Such a kind has no old state. So it begins with the highest version that its nodes know. The group is made in any
+        case, because tools replay the table without the rows. So the ``creator`` asks :meth:`first_conflict` before.
+        """
+        members = self._founders(voters, others, creator)
+        version = self.possible(members, kind).get(kind)
+        if creator and kind not in self.schemas.bound and (code := next(iter(self.offers(kind, members).values()), "")):
+            # A member without a row counts as knowing only the number 1. The creator may not know that one any more.
+            lowest = self.spans(kind, members).get(creator, UNVERSIONED)[0]
+            version = Version(code, max(lowest, min(high for _, high in self.spans(kind, members).values())))
+        if version is not None:
+            self._note_release(kind, version.code)
+            self.raise_to(kind, version)
+
+    def _keep_texts(self, new: Mapping[str, GroupSchema]) -> None:
+        offered = (name for row in self.rows.values() for name in row.codes.values())
+        self.schemas = self.schemas.with_texts(new, offered)
+
+    def _conflict(self, kind: str, offers: Mapping[int, str]) -> str | None:
+        """Describes how the code of some nodes differs. Returns None if it is the same."""
+        if len(set(offers.values())) < 2:
+            return None
+        usual = max(offers.values(), key=list(offers.values()).count)
+        same = [node for node, name in offers.items() if name == usual]
+        others = [
+            f"On node {node}: {listed(self.schemas.places(usual, name), '; ')}"
+            for node, name in offers.items()
+            if name != usual
+        ]
+        return ". ".join([f"the new code of {kind_title(kind)} differs from that of the nodes {same}", *others])
+
+    def conflicts(self, members: Sequence[Incarnation], only: str | None = None) -> dict[str, str]:
+        """Returns the kinds for which these members have different new code, with the differences."""
+        found = {}
+        for kind in self.schemas.bound:
+            new = {node: name for node, name in self.offers(kind, members).items() if name != self.rules_of(kind).code}
+            if only in (None, kind) and (conflict := self._conflict(kind, new)) is not None:
+                found[kind] = conflict
+        return found
+
+    def first_conflict(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int]) -> str | None:
+        """Returns how the code differs from which :meth:`begin_kind` would take the first version of a kind, or None."""
+        if kind in self.schemas.bound:
+            return None
+        return self._conflict(kind, self.offers(kind, self._founders(voters, others, 0)))
+
+    def fits(self, member: Incarnation, kinds: Iterable[str]) -> bool:
+        """Returns whether a member has reported the code in force, live or frozen, for these typed kinds."""
+        return self.has_code(member, {kind: self.rules_of(kind) for kind in kinds})
+
+    def has_code(self, member: Incarnation, versions: Mapping[str, Version]) -> bool:
+        """Returns whether a member has reported the code of a version of each of some typed kinds, live or frozen."""
+        row = self.rows.get(member[0])
+        if row is None or row.incarnation != member[1]:
+            return not self.schemas.bound
+        for kind, version in versions.items():
+            stored = self.schemas.texts.get(version.code, {})
+            for live in [self.schemas.texts.get(name, {}) for name in self.offers(kind, [member]).values()]:
+                if live.keys() != stored.keys() or not all(
+                    identity(each) == identity(live[id_]) or each[CODE] in row.copies for id_, each in stored.items()
+                ):
+                    return False
+        return True

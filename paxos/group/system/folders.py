@@ -1,0 +1,192 @@
+"""The folders in which state machines keep their files; see :meth:`paxos.StateMachine.open_files`.
+
+state/<machine>/              a state machine of the first group
+group-<id>/state/<machine>/   a state machine of a named group
+.../<machine>.restoring       says that the folder beside it holds no state, because a restore has not ended
+.../<machine>.ahead           says that the state beside it has values that the log lacks, so that no restore deletes it
+.../<machine>.lease           shows the lease of this node to other processes that read the folder (rule 69)
+.../<machine>.room            exists for a moment, to find out whether a full disk has room again
+set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
+.../<number>/replaced         says that a repair has built all of that state again, so that the next one may delete it
+discarded/<number>/           a folder of a group that has left this node, until it is deleted
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from paxos.kernel import clock_name, sync_path
+from paxos.native.log.freeing import remove_tree
+
+STATE: Final = "state"
+SET_ASIDE: Final = "set-aside"
+DISCARDED: Final = "discarded"
+#: A full disk has room again when a file of this many bytes fits.
+ROOM: Final = 8 << 20
+_NO_LEASE: Final = bytes(24)
+
+
+def lacks_descriptors(error: BaseException | None) -> bool:
+    """Returns whether an error, or its cause, says that too many files are open."""
+    errors = error, error and error.__cause__
+    return any([isinstance(each, OSError) and each.errno in (errno.EMFILE, errno.ENFILE) for each in errors])
+
+
+def is_full_disk(error: BaseException | None) -> bool:
+    """Returns whether an error of a state machine, or its cause, says that the disk is full, or that descriptors lack."""
+    return lacks_descriptors(error) or any(
+        [
+            (isinstance(each, OSError) and each.errno in (errno.ENOSPC, errno.EDQUOT))
+            or getattr(each, "sqlite_errorname", None) in ("SQLITE_FULL", "SQLITE_IOERR_SHMSIZE")
+            for each in (error, error and error.__cause__)
+        ]
+    )
+
+
+class Folders:
+    """The folders below the data directory ``root``. Each change is durable when its method returns.
+
+    Any thread may call the methods, but only while the state machine of the folder has closed its files. Large files
+    are freed in steps, unless ``hurried()``.
+    """
+
+    def __init__(self, root: Path, hurried: Callable[[], bool] = bool) -> None:
+        self.root = root
+        self._hurried = hurried
+        #: Grows while a large folder is emptied.
+        self.steps = 0
+
+    def _freeing(self) -> bool:
+        self.steps += 1
+        return self._hurried()
+
+    def of(self, group: int, machine: int) -> Path:
+        """Returns the folder of a state machine."""
+        return (self.root / f"group-{group}" if group else self.root) / STATE / str(machine)
+
+    def prepare(self, folder: Path) -> None:
+        """Makes sure that a folder exists. Removes what a restore has left that was broken off."""
+        if _flag(folder).exists():
+            remove_tree(folder, lambda: True)  # the other groups wait for the start of this one
+            self.empty(folder)
+        self._make(folder)
+
+    def empty(self, folder: Path) -> None:
+        """Deletes the content of a folder. A crash leaves all of it, or nothing."""
+        self.begin_restore(folder)
+        self.end_restore(folder)
+
+    def begin_restore(self, folder: Path) -> None:
+        """Empties a folder. Until ``end_restore``, its content does not count."""
+        self._make(folder.parent)
+        _flag(folder).touch(0o600)
+        sync_path(folder.parent)
+        remove_tree(folder, self._freeing)
+        self._make(folder)
+
+    def end_restore(self, folder: Path) -> None:
+        """Makes the content of a folder durable, and lets it count."""
+        for place, _, names in os.walk(folder, topdown=False):
+            for name in names:
+                if (path := Path(place, name)).is_file():
+                    sync_path(path)
+            sync_path(Path(place))
+        _flag(folder).unlink()
+        sync_path(folder.parent)
+
+    def is_ahead(self, folder: Path) -> bool:
+        """Returns what ``note_ahead`` has noted last."""
+        return _flag(folder, "ahead").exists()
+
+    def note_ahead(self, folder: Path, ahead: bool) -> None:
+        """Notes whether the state in a folder has values that the log lacks. The files may be open."""
+        if ahead:
+            _flag(folder, "ahead").touch(0o600)
+        else:
+            _flag(folder, "ahead").unlink(missing_ok=True)
+        sync_path(folder.parent)
+
+    def share_lease(self, folder: Path, share: Callable[[int], None]) -> Path:
+        """Makes the file for the lease, and returns it. ``share`` gets its descriptor."""
+        _flag(folder, "lease").touch(0o600)
+        with _flag(folder, "lease").open("r+b") as file:
+            file.write(_NO_LEASE + clock_name())
+            file.flush()
+            share(file.fileno())
+        return _flag(folder, "lease")
+
+    def revoke_lease(self, folder: Path) -> None:
+        """Ends the lease that an earlier process has shown, also for readers that have the file open."""
+        with contextlib.suppress(FileNotFoundError):
+            with _flag(folder, "lease").open("r+b") as file:
+                file.write(_NO_LEASE[: os.fstat(file.fileno()).st_size])  # a full disk may have left it empty
+            _flag(folder, "lease").unlink()
+
+    def has_room(self, folder: Path) -> bool:
+        """Returns whether files can grow beside a folder. The free space would not show a quota. The files may be open."""
+        probe = folder.with_name(f"{folder.name}.room")
+        try:
+            try:
+                probe.write_bytes(bytes(ROOM))
+            finally:
+                probe.unlink(missing_ok=True)
+        except OSError as error:
+            return not is_full_disk(error)  # the state machine will meet another error, too, and report it
+        return True
+
+    def set_aside(self, folder: Path, why: str) -> Path:
+        """Moves a folder away, and leaves an empty one. Returns the new place."""
+        place = self._new_place(SET_ASIDE)
+        (place / "why.txt").write_text(f"{folder.relative_to(self.root)}: {why}\n", "utf-8", "replace")
+        sync_path(place / "why.txt")
+        sync_path(place.parent)
+        folder.rename(place / "state")
+        sync_path(place)
+        self._make(folder)
+        return place
+
+    def note_replaced(self, place: Path) -> None:
+        """Notes that a state that was set aside is no last copy. If this note is lost, the state only stays."""
+        with suppress(OSError):
+            (place / "replaced").touch(0o600)
+
+    def remove_replaced(self, folder: Path) -> None:
+        """Deletes the earlier states of a folder that have that note."""
+        for place in [note.parent for note in self.root.glob(f"{SET_ASIDE}/*/replaced")]:
+            with suppress(FileNotFoundError):  # an operator or another group is deleting it
+                if (place / "why.txt").read_text("utf-8", "replace").startswith(f"{folder.relative_to(self.root)}: "):
+                    remove_tree(place / "state", self._freeing)  # first, so that a crash leaves the note
+                    remove_tree(place, self._freeing)
+
+    def discard(self, folder: Path) -> None:
+        """Moves a folder to the place that is deleted later. To delete it here would take too long."""
+        folder.rename(self._new_place(DISCARDED) / "state")
+        sync_path(folder.parent)  # the deletion must not reach the disk first
+
+    def _new_place(self, name: str) -> Path:
+        top = self.root / name
+        self._make(top)
+        number = max([int(each) for each in os.listdir(top) if each.isdecimal()], default=0)
+        while True:  # the thread of another group may take a number
+            number += 1
+            try:
+                (place := top / f"{number:03d}").mkdir(0o700)
+                return place
+            except FileExistsError:
+                continue
+
+    def _make(self, folder: Path) -> None:
+        if not folder.is_dir():
+            self._make(folder.parent)
+            folder.mkdir(0o700, exist_ok=True)
+            sync_path(folder.parent)
+
+
+def _flag(folder: Path, what: str = "restoring") -> Path:
+    return folder.with_name(f"{folder.name}.{what}")

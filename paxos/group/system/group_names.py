@@ -1,0 +1,20 @@
+"""Clients load this part of :mod:`paxos.group.system.group_table`, but not the table and its files."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from paxos.errors import ConfigError
+from paxos.group.members.member_table import MAX_NAME
+
+#: A call without a time limit waits this many seconds for the table, if its node does not know its group yet.
+FIND_GROUP: Final = 10.0
+
+
+def checked_name(what: str, name: object) -> str:
+    """Checks the name of a group or kind, and returns it. Raises ConfigError if it is not valid."""
+    if not isinstance(name, str) or not name or not name.isprintable():
+        raise ConfigError(f"{what} {name!r}: use a text of printable characters")
+    if (size := len(name.encode("utf-8", "surrogatepass"))) > MAX_NAME:
+        raise ConfigError(f"{what} {name[:20]!r}...: its name has {size} bytes; at most {MAX_NAME} are possible")
+    return name

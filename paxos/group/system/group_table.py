@@ -1,0 +1,425 @@
+"""The table of groups: which groups the cluster has, besides the first one.
+
+The table is a part of the first group's system state machine. Its records make and drop groups, and say which kinds of state
+machines each node knows. The effect of a record depends only on this record and the earlier ones. So the table is the same
+on every node that has applied the same instances.
+
+Each group gets the next free number as its id. No id is used twice: the log of a node may still have records of a dropped
+group, and these records must never belong to a new group.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Final, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from paxos.errors import ConfigError
+from paxos.group.members.member_table import VOTER, Row, Table
+from paxos.group.system import records as r
+from paxos.group.system.group_names import checked_name
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter
+from paxos.native.log._python_files import Files
+
+#: The version of the snapshot.
+VERSION: Final = 3
+#: The largest number of groups of a cluster.
+MAX_GROUPS: Final = 65_536
+#: The users that are no operators share so many of them, and never get the last ``RESERVED`` ones.
+USER_GROUPS: Final = 16_384
+RESERVED: Final = 1024
+
+
+class GroupRow(msgspec.Struct, frozen=True):
+    """One group of the table."""
+
+    id: int
+    name: str
+    kind: str
+    made: int
+    """The instance of the first group that has made this group."""
+    members: tuple[tuple[int, str], ...]
+    """The first voters of the group: node id and incarnation (32 hexadecimal digits), ordered by id."""
+    everywhere: bool
+    """Whether the group follows the voters of the cluster. If not, it works towards ``wanted`` voters."""
+    hosts: tuple[int, ...]
+    """The nodes that hold the group, if it is not on all of them."""
+    voters: tuple[int, ...]
+    """The voters as the leader of the group has last reported them."""
+    epoch: int = 0
+    """The present epoch of the group (rule 43)."""
+    first_epoch: int = 0
+    """The epoch at instance 0. After a restore or a recovery, a record in the log of the group raises it to ``epoch``."""
+    wanted: int = 0
+    """The number of voters that the group wants, if it is not on all nodes. It has fewer hosts while nodes are missing."""
+    placement: int = 0
+    """Counts the changes of the hosts, so that a late proposal of a leader cannot undo the choice of an operator."""
+    owner: str = ""
+    """The user in whose share the group counts. Empty: an operator has made it, or the process of a node."""
+    start: int = 0
+    """The instance of the checkpoint with which the group was brought back. Earlier instances mean nothing (rule 73)."""
+    restoring: bool = False
+    """Whether the group takes no calls yet, because a majority may lack that checkpoint."""
+
+    def taken(self) -> str:
+        """Says why a restore cannot have the name of this group, or why the group takes no calls."""
+        if self.restoring:
+            return f"it is being restored. If that restore was broken off, use `paxos admin drop {self.name}`"
+        return "it exists already, and a restore overwrites nothing. Choose another name"
+
+    def awaits(self, node: int) -> bool:
+        """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
+        return (self.everywhere or node in self.hosts) and node not in self.voters
+
+    def first_members(self, start: int = 0) -> bytes:
+        """Returns the first table of members of the group, as the engine encodes it. Only a seed has a ``start``."""
+        rows = [Row(node, VOTER, int(inc[:16], 16), int(inc[16:], 16)) for node, inc in self.members]
+        return Table(1, 0, tuple(rows)).first(start)
+
+
+class GroupAnswer(msgspec.Struct, frozen=True):
+    """The result of a record: the group, or the reason why nothing was changed."""
+
+    group: GroupRow | None = None
+    refusal: str = ""
+    missing: tuple[int, ...] = ()
+    """The nodes that do not know the kind yet, leave the cluster, or must finish a drop. The same call may succeed later."""
+
+
+def files_of_group(files: Files, group: int) -> Files:
+    """Returns the part of ``checkpoints/`` that belongs to a group."""
+    return files.part(f"g{group}-") if group else files
+
+
+def group_of_file(name: str) -> int:
+    """Returns the id of the group that a file in ``checkpoints/`` belongs to. The names of the first group have no id."""
+    match = re.match(r"g([1-9][0-9]{0,9})-", name)
+    return int(match[1]) if match else 0
+
+
+class _Saved(msgspec.Struct):
+    """The table in a checkpoint. The fields are those of :class:`GroupTable`."""
+
+    next_id: int
+    left: int
+    kinds: dict[int, tuple[str, ...]]
+    leaving: dict[int, int]
+    versions: dict[int, int]
+    joining: dict[int, dict[int, int]]
+    rows: list[GroupRow]
+    dropping: list[int]
+    dropped_epoch: int
+    removed: list[int] = []
+
+
+#: Gets a kind without groups, the voters of its first group, all nodes that know the kind, and the node that makes the group.
+BeginKind = Callable[[str, Sequence[r.Incarnation], Sequence[int], int], None]
+
+
+class TableListener(Protocol):
+    """Learns the changes of the table of groups while the table applies them. A restored checkpoint causes no calls."""
+
+    def made(self, row: GroupRow, /) -> None:
+        """The group is new, or it has other hosts now."""
+
+    def dropped(self, row: GroupRow, /) -> None:
+        """The group was removed from the table."""
+
+
+class GroupTable:
+    """All groups besides the first one. Use it on the applying thread only."""
+
+    def __init__(self, listener: TableListener | None = None) -> None:
+        self.listener = listener
+        self.rows: dict[int, GroupRow] = {}
+        self.names: dict[str, int] = {}
+        #: The kinds that each node knows, as the node has last reported them.
+        self.kinds: dict[int, tuple[str, ...]] = {}
+        #: The nodes that are to leave the cluster, each with the node that takes its place (0: none).
+        self.leaving: dict[int, int] = {}
+        #: The ids whose removal has begun at any time. Such an id does not join by itself.
+        self.removed: set[int] = set()
+        #: The id of the next group. All groups with lower ids were made, and perhaps dropped.
+        self.next_id = 1
+        #: For each group whose voters have changed: the version of its table of members, as its leader has last reported.
+        self.versions: dict[int, int] = {}
+        #: By group: the nodes that may have a vote before the leader reports it. Each has the version of the members to
+        #: which the group may add it.
+        self.joining: dict[int, dict[int, int]] = {}
+        #: The ids of the groups that are being dropped, as an ordered set.
+        self.dropping: dict[int, None] = {}
+        #: The ``start`` of each group that is being restored, by id.
+        self.restoring: dict[int, int] = {}
+        #: Rises with each record and each restore in this process. While it is the same, the table is the same.
+        self.revision = 0
+        self._owned: Counter[str] = Counter()  # the number of groups, by owner
+        self._dropped_epoch = 0  # the highest epoch of all dropped groups
+        self._left = -1  # the last instance at which a node has left
+
+    def find(self, name: str) -> GroupRow | None:
+        """Returns the group with this name, or None."""
+        return self.rows.get(self.names.get(name, 0))
+
+    def has_groups(self, kind: str) -> bool:
+        """Returns whether a group has this kind. The first group has the empty kind, and so have its restored copies."""
+        return not kind or any(row.kind == kind for row in reversed(self.rows.values()))
+
+    def lacks_room(self, owner: str) -> str:
+        """Returns why this owner may have no further group, or an empty text."""
+        count, own = len(self.rows), self._owned[owner]
+        if count >= MAX_GROUPS:
+            return f"there are {MAX_GROUPS} groups already, which is the limit"
+        if owner and not self._room_of_user(own):
+            return (
+                f"the user {owner} has its share of {own} groups. Ask an operator to make this group, or to drop others"
+            )
+        return ""
+
+    def _room_of_user(self, own: int) -> int:
+        """Returns how many more groups a user with ``own`` groups may make."""
+        free = min(USER_GROUPS + self._owned[""], MAX_GROUPS - RESERVED) - len(self.rows)
+        return max(free - (free + own) // 4, 0)  # each user leaves a quarter of its room to the others
+
+    def limits(self) -> list[tuple[str, int, int]]:
+        """Returns the name, the use and the end of each limit. That of the users ends where the first of them is refused."""
+        of_users = len(self.rows) - self._owned[""]
+        room = self._room_of_user(max([own for owner, own in self._owned.items() if owner], default=0))
+        return [("groups", len(self.rows), MAX_GROUPS), ("user-groups", of_users, of_users + room)]
+
+    def nodes_with(self, kind: str) -> list[int]:
+        """Returns the nodes that have reported this kind."""
+        return [node for node, kinds in self.kinds.items() if kind in kinds]
+
+    @property
+    def newest(self) -> int:
+        """The highest id that a group has had so far, or 0."""
+        return self.next_id - 1
+
+    @property
+    def unused(self) -> bool:
+        """Whether no record about groups has ever changed the table."""
+        return self.next_id == 1 and not self.kinds and not self.leaving
+
+    def was_dropped(self, group: int) -> bool:
+        """Returns whether a group with this id once existed, and was dropped.
+
+        A group that is not in the table may also be newer than the table, for example after the restore of a checkpoint.
+        """
+        return 0 < group <= self.newest and group not in self.rows
+
+    def outdated(self, dropped: int) -> bool:
+        """Returns whether the table has, or will first get, only dropped groups: those with ids up to ``dropped``."""
+        return self.newest < dropped or (self.newest == dropped and bool(self.rows))
+
+    def change(self, instance: int, record: r.TableRecord, begin_kind: BeginKind | None = None) -> GroupAnswer:
+        """Applies a record. Calls ``begin_kind`` before a kind without groups gets one."""
+        self.revision += 1
+        match record:
+            case r.CreateGroup():
+                return self._create(instance, record, begin_kind)
+            case r.EndRestore():
+                return self._end_restore(record.group, record.keep)
+            case r.BeginDrop():
+                return self._begin_drop(record.name)
+            case r.DropGroup():
+                return self._drop(record.name, record.group)
+            case r.KnownKinds():
+                self.kinds[record.node] = record.kinds
+                return GroupAnswer()
+            case r.NodeLeaving():
+                return self._note_leaving(instance, record.node, record.instead)
+            case r.NodeRemoved():
+                self.removed.add(record.node)
+                return GroupAnswer()
+            case r.SetHosts():
+                return self._set_hosts(record.group, record.hosts, record.placement)
+            case r.SetVoters():
+                return self._want_voters(record.group, record.voters)
+            case r.NodeJoining():
+                return self._note_joining(record.group, record.version, record.node)
+            case r.ReportVoters():
+                return self._set_voters(record.group, record.version, record.voters, record.learners)
+        raise TypeError(f"the table of groups has no rule for {record!r}")
+
+    def _create(self, instance: int, record: r.CreateGroup, begin_kind: BeginKind | None) -> GroupAnswer:
+        name, kind, seen = record.name, record.kind, record.seen
+        there = self.find(name)
+        if there is not None:
+            if there.id in self.dropping:
+                why = f"the old group is being dropped, which needs a majority of the nodes {list(there.voters)}"
+                return GroupAnswer(refusal=why, missing=there.voters)
+            if there.restoring or isinstance(record, r.RestoreGroup):
+                return GroupAnswer(refusal=there.taken())
+            if there.kind == kind:
+                return GroupAnswer(there)
+            return GroupAnswer(refusal=f"it exists already, with the kind {there.kind!r}")
+        voters = tuple(sorted(record.members))
+        if not voters or not all(re.fullmatch("[0-9a-f]{32}", incarnation) for _, incarnation in voters):
+            return GroupAnswer(refusal=f"the members {voters} are not valid")
+        try:
+            checked_name("group", name)
+            if kind or not isinstance(record, r.RestoreGroup):
+                checked_name("kind", kind)
+        except ConfigError as error:
+            return GroupAnswer(refusal=str(error))
+        if (unknown := self._check_kind(kind, [node for node, _ in voters])) is not None:
+            return unknown
+        if leaving := tuple(node for node, _ in voters if self.leaving.get(node) == 0):
+            # A node that waits for its successor may get the group: its removal has not begun, and will wait for this group.
+            return GroupAnswer(refusal=f"the nodes {list(leaving)} are leaving the cluster", missing=leaving)
+        if seen is not None and seen < self._left:
+            # A voter may have left, and come back with another disk. The old incarnation of that voter would never vote.
+            return GroupAnswer(refusal="the members have changed meanwhile", missing=tuple(node for node, _ in voters))
+        # A restore makes the groups again that the shares have allowed once, perhaps in another order.
+        if why := self.lacks_room(record.owner if record.creator else ""):
+            return GroupAnswer(refusal=why)
+        ids = tuple(node for node, _ in voters)
+        row = GroupRow(self.next_id, name, kind, instance, voters, record.everywhere, ids, ids)
+        epoch = max(record.epoch, self._dropped_epoch + 1)
+        row = replace(row, epoch=epoch, first_epoch=epoch if record.first_epoch is None else record.first_epoch)
+        row = replace(row, wanted=record.wanted or len(ids), owner=record.owner)
+        if isinstance(record, r.RestoreGroup):
+            row = replace(row, start=record.start, restoring=record.restoring)
+        if row.restoring:
+            self.restoring[row.id] = row.start
+        if begin_kind is not None and not self.has_groups(kind):
+            begin_kind(kind, voters, self.nodes_with(kind), record.creator)
+        self.rows[row.id] = row
+        self.names[name] = row.id
+        self._owned[row.owner] += 1
+        self.next_id += 1  # last, so that `was_dropped` is right on other threads, too
+        if self.listener is not None:
+            self.listener.made(row)
+        return GroupAnswer(row)
+
+    def _end_restore(self, group: int, keep: bool) -> GroupAnswer:
+        if self.restoring.pop(group, None) is None:
+            return GroupAnswer()
+        row = self.rows[group]
+        return self._place(replace(row, restoring=False)) if keep else self._drop(row.name, group)
+
+    def _begin_drop(self, name: str) -> GroupAnswer:
+        row = self.find(name)
+        if row is None:
+            return GroupAnswer(refusal=f"there is no group {name!r}")
+        if row.restoring:  # no call has reached the group, so it needs no tombstone
+            return self._drop(name, row.id)
+        self.dropping[row.id] = None
+        return GroupAnswer(row)
+
+    def _drop(self, name: str, group: int) -> GroupAnswer:
+        row = self.find(name)
+        if row is None or group not in (0, row.id):  # each node of a group proposes the record, and some are late
+            return GroupAnswer(refusal=f"there is no group {name!r}")
+        del self.rows[row.id], self.names[name]
+        self._owned[row.owner] -= 1
+        self.dropping.pop(row.id, None)
+        self.restoring.pop(row.id, None)
+        self._dropped_epoch = max(self._dropped_epoch, row.epoch)
+        self.versions.pop(row.id, None)
+        self.joining.pop(row.id, None)
+        if self.listener is not None:
+            self.listener.dropped(row)
+        return GroupAnswer(row)
+
+    def _note_leaving(self, instance: int, node: int, instead: int | None) -> GroupAnswer:
+        if instead is None:
+            self._left = instance
+            self.leaving.pop(node, None)
+            self.kinds.pop(node, None)  # a request of a node that has not caught up cannot make groups there
+        elif self.leaving.keys() - {node}:
+            # If several nodes left at once, a group could lose most of its voters, and then its data.
+            return GroupAnswer(refusal=f"node {min(self.leaving)} leaves first")
+        else:
+            self.leaving[node] = instead
+        return GroupAnswer()
+
+    def _check_kind(self, kind: str, nodes: Sequence[int]) -> GroupAnswer | None:
+        """Returns a refusal if some of the nodes do not know the kind."""
+        if missing := [node for node in nodes if kind not in self.kinds.get(node, ())]:
+            refusal = f"the nodes {missing} do not know the kind {kind!r}: add it to their kinds=, and restart them"
+            return GroupAnswer(refusal=refusal, missing=tuple(missing))
+        return None
+
+    def _set_hosts(self, group: int, hosts: Sequence[int], placement: int) -> GroupAnswer:
+        row = self.rows.get(group)
+        if row is None or row.placement != placement:
+            return GroupAnswer(row)
+        return self._place(replace(row, hosts=tuple(hosts)))
+
+    def _want_voters(self, group: int, voters: Sequence[int] | None) -> GroupAnswer:
+        row = self.rows.get(group)
+        if row is None:
+            return GroupAnswer(refusal="it has been dropped")
+        if row.restoring:
+            return GroupAnswer(refusal=row.taken())
+        if voters is None:
+            return self._place(replace(row, everywhere=True))
+        if not (hosts := tuple(sorted(set(voters)))):
+            return GroupAnswer(refusal="it needs at least one voter")
+        if (refusal := self._check_kind(row.kind, hosts)) is not None:
+            return refusal
+        return self._place(replace(row, everywhere=False, hosts=hosts, wanted=len(hosts)))
+
+    def _place(self, row: GroupRow) -> GroupAnswer:
+        row = self.rows[row.id] = replace(row, placement=row.placement + 1)
+        if self.listener is not None:
+            self.listener.made(row)
+        return GroupAnswer(row)
+
+    def _note_joining(self, group: int, version: int, node: int) -> GroupAnswer:
+        if self.leaving.get(node) == 0:  # the removal of the node may be under way, and would not wait for this group
+            return GroupAnswer(refusal=f"node {node} is leaving the cluster")
+        known = self.joining.get(group, {})
+        if group in self.rows and version >= max(self.versions.get(group, 0), known.get(node, 0)):
+            self.joining[group] = {**known, node: version}
+        return GroupAnswer()
+
+    def _set_voters(self, group: int, version: int, voters: Sequence[int], learners: Sequence[int]) -> GroupAnswer:
+        row = self.rows.get(group)
+        if row is None or version <= self.versions.get(group, 0):
+            return GroupAnswer(row)
+        self.versions[group] = version
+        if still := {node: at for node, at in self.joining.pop(group, {}).items() if at >= version or node in learners}:
+            self.joining[group] = still
+        self.rows[group] = replace(row, voters=tuple(voters))
+        return GroupAnswer(self.rows[group])
+
+    # -- checkpoints
+
+    def snapshot(self, writer: SnapshotWriter) -> None:
+        """Writes the table to a checkpoint."""
+        rows = list(self.rows.values())
+        saved = _Saved(
+            self.next_id,
+            self._left,
+            self.kinds,
+            self.leaving,
+            self.versions,
+            self.joining,
+            rows,
+            list(self.dropping),
+            self._dropped_epoch,
+            sorted(self.removed),
+        )
+        writer.write(bytes([VERSION]) + msgspec.json.encode(saved))
+
+    def restore(self, reader: SnapshotReader) -> None:
+        """Restores the table, without calls of the listener. Raises ValueError if the data is not valid."""
+        data = b"".join(iter(lambda: reader.read(1 << 20), b""))
+        if data[:1] != bytes([VERSION]):
+            raise ValueError(f"the table of groups has format {data[:1].hex()}; this release knows {VERSION}")
+        saved = msgspec.json.decode(data[1:], type=_Saved)
+        self.revision += 1
+        self.rows = {row.id: row for row in saved.rows}
+        self.names = {row.name: row.id for row in saved.rows}
+        self.restoring = {row.id: row.start for row in saved.rows if row.restoring}
+        self._owned = Counter(row.owner for row in saved.rows)
+        self.dropping, self._dropped_epoch = dict.fromkeys(saved.dropping), saved.dropped_epoch
+        self.kinds, self.leaving, self.versions = saved.kinds, saved.leaving, saved.versions
+        self.joining, self.next_id, self._left = saved.joining, saved.next_id, saved.left
+        self.removed = set(saved.removed)

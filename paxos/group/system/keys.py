@@ -1,0 +1,203 @@
+"""The table of keys. A value with a key is applied once, however often it is proposed (rule 39).
+
+The table forgets a key after some steady time. A forgotten key would look like a new one. So each record has an expiry,
+after which it has no effect, and the table keeps a key at least until the expiry of each record that has named it.
+
+No decision depends on a result, because a node whose state machine stores its own state does not learn old results again.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from paxos.group.system._keystore import KeyStore
+from paxos.group.system.answers import EXPIRED, FULL, MALFORMED, Answer, GivenMany, Step, Verdict, answer_of, packed
+from paxos.group.system.callers import LEFT_OUT
+from paxos.group.system.records import AbandonKey, KeyedCalls
+from paxos.machine.statemachine import RESERVED
+
+_SETTINGS: Final = struct.Struct("<QQQ")  # lifetime, limit, the latest expiry under an earlier lifetime
+_NEVER: Final = (1 << 64) - 1
+_EACH: Final = KeyedCalls.EACH
+
+# These numbers are part of the format, because all nodes must use the same ones.
+LIMIT: Final = 2_500_000
+LIFETIME: Final = 3600 * 10**9
+#: An instance forgets at most this many keys. Otherwise the first instance after a quiet hour could take seconds.
+AT_ONCE: Final = 4096
+#: The bytes for all results of a group that do not fit into the entry of their key.
+RESULT_BUDGET: Final = 64 << 20
+#: For an abandoned key.
+NO_FINGERPRINT: Final = bytes(16)
+
+# The states of a key. In the first three, its value was applied. The store sets the state 0 when it drops a result.
+_STATES: Final = range(5)
+_NO_RESULT, _BYTES, _MSGPACK, _SKIPPED, _ABANDONED = _STATES
+
+#: The results for the keys that an instance asks for while they have no result. The same instance may apply their values.
+_Asked = dict[bytes, object]
+
+
+def _key_at(digests: bytes, index: int) -> bytes:
+    return digests[_EACH * index : _EACH * index + 16]
+
+
+class KeyTable:
+    """The keys of a group. The table is equal on all nodes at the same instance, except for the results.
+
+    The answer to a batch is DONE with a list of results. Or it is NOT_KEPT, and the list has verdicts in place of some results.
+    """
+
+    __slots__ = ("_asked", "_old_expiry", "_store", "lifetime", "limit")
+
+    def __init__(self) -> None:
+        self.lifetime = LIFETIME
+        self.limit = LIMIT
+        self._old_expiry = 0  # no call that has begun under an earlier lifetime expires later
+        self._store = KeyStore(RESULT_BUDGET)
+        self._asked: _Asked = {}
+
+    def __len__(self) -> int:
+        return len(self._store)
+
+    def set_lifetime(self, ns: int, time: int) -> None:
+        """Sets the lifetime of new keys."""
+        self._old_expiry = max(self._old_expiry, time + self.lifetime)
+        self.lifetime = ns
+
+    def set_limit(self, keys: int) -> None:
+        """Sets the number of keys from which on new ones are refused."""
+        self.limit = keys
+
+    def forget(self, time: int) -> None:
+        """Forgets the oldest keys whose time is over."""
+        self._store.forget(time, AT_ONCE)
+
+    def take(
+        self,
+        record: KeyedCalls,
+        time: int,
+        version: int,
+        step: Step,
+        applies: Callable[[int], bool],
+        values: list[bytes] | None = None,
+    ) -> Answer | GivenMany:
+        """Takes a batch. Without ``values``, the record contains the only value.
+
+        ``applies(machine)`` is False if a state machine has stored this instance already.
+        """
+        digests = record.rest
+        if values is None and not record.count:
+            digests, values = digests[:_EACH], [LEFT_OUT if record.skipped else digests[_EACH:]]
+        count = record.count or 1
+        if values is None or len(digests) != _EACH * count or record.machine >= RESERVED:
+            return MALFORMED
+        if (until := self._end(time, record.lifetime_start)) < record.expiry:
+            until = record.expiry
+        refusal = None
+        if time > record.expiry:
+            refusal = Verdict.EXPIRED
+        elif record.version not in (0, version):
+            refusal = Verdict.OTHER_VERSION
+        # In such a batch, each key that the table lacks and has room for gets its value applied.
+        usual = refusal is None and not record.skipped and (not record.version or all(values))
+        others: dict[int, object] = {}  # the outcomes of the values that are not applied now, by their indexes
+        at = 0
+        while (at := self._store.add_new(digests, at, until, self.limit, record.user) if usual else at) < count:
+            key, fingerprint = _key_at(digests, at), digests[_EACH * at + 16 : _EACH * (at + 1)]
+            entry = self._store.get(key)
+            if entry is not None and time <= entry[1]:
+                self._store.extend(key, record.expiry)
+                reused = entry[0] != fingerprint and entry[2] != _ABANDONED
+                others[at] = Verdict.OTHER_VALUE if reused else self._outcome(key, *entry[2:])
+            elif refusal is not None:
+                others[at] = refusal
+            elif record.version and not values[at] and values[at] is not LEFT_OUT:
+                others[at] = Verdict.OTHER_VERSION
+            elif entry is None and not self._store.room(self.limit, record.user):
+                others[at] = Verdict.FULL
+            elif values[at] is LEFT_OUT:
+                self._store.add(key, fingerprint, until, _SKIPPED, record.user)
+                others[at] = Verdict.FENCED
+            else:
+                self._store.add(key, fingerprint, until, _NO_RESULT, record.user)
+            at += 1
+        offsets: Sequence[int] = range(count)
+        if others:
+            offsets = [at for at in offsets if at not in others]
+            values = [values[at] for at in offsets]
+        keep = partial(self._keep, digests, offsets, others, self._asked, applies(record.machine))
+        return step.give_many(record.machine, values, offsets, keep)
+
+    def abandon(self, record: AbandonKey, time: int, step: Step) -> Answer | GivenMany:
+        """Answers as for a batch of one call. If the key has no outcome, no value with it is applied from now on."""
+        # No call expires later than a lifetime after a time that its node has seen. So the key outlives all earlier calls.
+        key, until = record.key, max(self._end(time, record.lifetime_start), self._old_expiry)
+        entry = self._store.get(key)
+        if entry is not None and time <= entry[1]:
+            self._store.extend(key, until)
+            others = {0: self._outcome(key, *entry[2:])}
+            return step.give_many(0, [], (), partial(self._keep, key, (), others, self._asked, True))
+        if time > record.expiry:
+            return EXPIRED
+        if entry is None and not self._store.room(self.limit, record.user):
+            return FULL
+        self._store.add(key, NO_FINGERPRINT, until, _ABANDONED, record.user)
+        return answer_of([Verdict.ABANDONED])
+
+    def _end(self, time: int, lifetime_start: int) -> int:
+        end = (
+            time if time > lifetime_start else lifetime_start
+        ) + self.lifetime  # `max` and `min` would slow down each lone call
+        return end if end < _NEVER else _NEVER
+
+    def _outcome(self, key: bytes, state: int, result: bytes) -> object:
+        """Returns the result of a key, or a verdict."""
+        if state == _NO_RESULT:
+            return self._asked.setdefault(key, Verdict.NOT_KEPT)
+        if state in (_BYTES, _MSGPACK):
+            return result if state == _BYTES else msgspec.msgpack.decode(result)
+        return Verdict.FENCED if state == _SKIPPED else Verdict.ABANDONED
+
+    def _keep(
+        self,
+        digests: bytes,
+        offsets: Sequence[int],
+        others: dict[int, object],
+        asked: _Asked,
+        known: bool,
+        results: list[object],
+    ) -> Answer:
+        """Stores the results of the values at ``offsets``, and returns the answer. All records of the instance were taken."""
+        if known:
+            applied = b"".join([digests[_EACH * at : _EACH * (at + 1)] for at in offsets]) if others else digests
+            for at in self._store.keep_bytes(applied, _BYTES, results):
+                if (data := packed(results[at])) is not None:
+                    self._store.keep(_key_at(applied, at), _MSGPACK, data)
+            if not others and not asked:
+                return Answer(Verdict.DONE, results)
+        outcomes = dict(zip(offsets, results if known else [Verdict.NOT_KEPT] * len(results), strict=True))
+        if asked:  # a later call with the same key in this instance gets even a result that cannot be kept
+            self._asked = {}
+            asked |= {key: result for at, result in outcomes.items() if (key := _key_at(digests, at)) in asked}
+        for at, outcome in others.items():
+            outcomes[at] = asked[_key_at(digests, at)] if outcome is Verdict.NOT_KEPT else outcome
+        return answer_of([outcomes[at] for at in range(len(outcomes))])
+
+    def snapshot(self, write: Callable[[bytes], object]) -> None:
+        """Writes the table to a checkpoint."""
+        write(_SETTINGS.pack(self.lifetime, self.limit, self._old_expiry))
+        self._store.save(write)
+
+    @classmethod
+    def restored(cls, take: Callable[[int], bytes]) -> KeyTable:
+        """Reads a table. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
+        table = cls()
+        table.lifetime, table.limit, table._old_expiry = _SETTINGS.unpack(take(_SETTINGS.size))
+        table._store.load(take, len(_STATES))
+        return table

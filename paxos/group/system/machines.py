@@ -1,0 +1,229 @@
+"""Applies the values of an instance to the state machines. If a state machine fails, finds the value that caused it.
+
+Nodes and mirrors use the same code, so that both get the same state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, MutableMapping, Sequence
+
+from paxos.errors import ConfigError, StateMachineFailed
+from paxos.group.system.agreed import is_stamp
+from paxos.group.system.answers import DONE, Runs, Step
+from paxos.group.system.failed_calls import OtherOutcome, comparisons_in
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.records import CALLS, SKIPS, SYSTEM, Check, Checksums, Samples
+from paxos.group.system.results import Results
+from paxos.group.system.skip_list import SkipList, ValueId, skipped_by
+from paxos.group.system.storage import Storage
+from paxos.group.system.system_machine import SystemMachine
+from paxos.machine.statemachine import StateMachine, stores_state
+from paxos.native.engine._receiver import Batch
+from paxos.native.protocol._codec import checksum
+
+
+class Machines(Storage):
+    """All state machines of a group in a node or a mirror, including the system state machine. Applies whole instances.
+
+    ``last`` has the last instance that each state machine has applied. The state machine gets no earlier instances. Only the
+    first group has a ``table`` of groups.
+    """
+
+    def __init__(
+        self,
+        machines: Mapping[int, StateMachine],
+        last: MutableMapping[int, int],
+        skips: SkipList,
+        results: Results | None = None,
+        table: GroupTable | None = None,
+        first_epoch: int = 0,
+    ) -> None:
+        self._machines = machines
+        #: The id of the state machine, if there is only one.
+        self._only = next(iter(machines)) if len(machines) == 1 else None
+        self._last = last
+        #: Whether the group has typed commands, and each start builds its whole state from a checkpoint and the log.
+        self.typed_in_memory = any([each.commands_of for each in machines.values()]) and not any(
+            map(stores_state, machines.values())
+        )
+        self.system = SystemMachine(machines, last, table, results)
+        #: The checksums of the results and of the state.
+        self.results = self.system.results
+        self.agreed = self.system.agreed
+        #: The epoch at instance 0.
+        self.first_epoch = first_epoch
+        if first_epoch:
+            self.agreed.raise_epoch(first_epoch)
+        for id_ in self.machines:
+            last.setdefault(id_, -1)
+        #: The values to leave out (rule 33).
+        self.skips = skips
+        #: The value that a state machine could not apply. None: there is none, or it is not known.
+        self.failed: ValueId | None = None
+        self._failed_at: tuple[int, int] | None = None  # the same value as (state machine, index in its batch)
+        #: The instance that has failed, if there is a table of groups and it has all records of this instance.
+        self.table_at: int | None = None
+
+    @property
+    def last(self) -> MutableMapping[int, int]:
+        """The last instance that each state machine had at its start, or has got from a checkpoint."""
+        return self._last
+
+    @property
+    def machines(self) -> dict[int, StateMachine]:
+        """The state machines by id, including the system state machine."""
+        return {**self._machines, SYSTEM: self.system}
+
+    def stored(self) -> set[int]:
+        """Returns the ids of the state machines that keep their state on disk."""
+        return {id_ for id_, machine in self._machines.items() if stores_state(machine)}
+
+    def apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
+        """Applies all values of an instance. Returns the results for each entry of ``runs``.
+
+        Raises OtherResults if this execution differs from an earlier one.
+        """
+        for record in comparisons_in(runs):
+            try:
+                self.system.failed_calls.apply(instance, record)
+            except OtherOutcome:
+                self.complete_table(instance, runs)
+                raise
+            if isinstance(record, Check):
+                self.results.apply(instance, record, self._comparable(instance))
+        if self.skips.instances and self.skips.voids(instance):
+            self.results.void()
+        results = self._apply(instance, runs)
+        if self.agreed.typed.unchecked:
+            self.results.void()
+        if instance == self.results.tally.stop_at:
+            self.results.note(instance + 1, not runs, self._comparable(instance + 1))
+        return results
+
+    def _comparable(self, end: int) -> bool:
+        """Returns whether all correct nodes have this state after the instances below ``end``."""
+        in_force = self.agreed.typed.begun and not self.agreed.typed.waits
+        return in_force and max(self._last.values()) < end and not self.skips.contains_skipped(end)
+
+    def checksums(self, end: int, samples: Samples) -> Checksums:
+        """Returns the checksums of the open range. ``end`` is the next instance."""
+        return self.results.until(end, samples, self._comparable(end))
+
+    def own_check(self, end: int, samples: Samples) -> Check:
+        """Returns all checksums that the log does not have, for :meth:`compare` at another copy of this state."""
+        self.checksums(end, samples)
+        return Check(self.results.first, self.results.revision or 0, samples, self.results.computed())
+
+    def compare(self, end: int, check: Check) -> None:
+        """Raises OtherResults if this state has other checksums than ``own_check`` has returned for the same ``end``."""
+        self.results.compare(end, check, self._comparable(end), own=True)
+
+    def contradicts(self, tail: Checksums, samples: Samples, end: int) -> str | None:
+        """Returns the name of a checksum in the tail of another node that differs here. ``end`` is the next instance."""
+        return self.results.contradicts(tail, samples, end, self._comparable(tail.end) and self._comparable(end))
+
+    def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
+        step, agreed, total = None, self.agreed, self.results.tally.total
+        try:
+            if instance in self.skips.instances:
+                runs = self._without_skipped(instance, runs)
+            agreed.begin(instance, runs)
+            # A timestamp alone is no work for the system state machine. The fast path must give the same state as this method.
+            stamped = bool(runs) and runs[-1][0] == SYSTEM and len(runs[-1][1]) == 1 and is_stamp(runs[-1][1][0])
+            values = runs[:-1] if stamped else runs
+            for id_, _ in values:
+                if id_ in (SYSTEM, CALLS):
+                    step = self.system.unwrap(instance, runs)
+                    values = step.runs
+                    break
+            ids = [id_ for id_, _ in values]
+            agreed.check_values(ids)
+            if ids == [self._only]:  # the usual case in a node with many groups
+                results = [self._apply_one(ids[0], instance, values[0][1])]
+            else:
+                results = self._apply_runs(instance, values)
+            agreed.end()
+            if instance in (calls := self.system.failed_calls).raised:
+                calls.locate(instance, [value for _, run in runs for value in run], (step or Step.of(runs)).place)
+            if step is not None:
+                return step.wrap(results, self._machines)
+            return [*results, [DONE]] if stamped else results
+        except BaseException:
+            self.results.note_failure(instance, total)
+            if self._failed_at is not None:
+                index = (step or Step.of(runs)).place(*self._failed_at)
+                self.blame(instance, index, [value for _, values in runs for value in values][index])
+            self.complete_table(instance, runs if step is None else ())
+            raise
+
+    def complete_table(self, instance: int, runs: Runs) -> None:
+        """Call this after an instance has failed, with the ``runs`` whose records were not applied. Sets ``table_at``."""
+        if self.system.table is not None and not self.system.torn:
+            self.system.apply_cluster_records(instance, runs)
+            self.table_at = None if self.system.torn else instance
+
+    def _without_skipped(self, instance: int, runs: Runs) -> Runs:
+        if (value := self.skips.undecided(instance)) is not None:
+            self.failed = value
+            raise StateMachineFailed("this node has agreed to skip the value, but the cluster has not decided yet")
+        return self.skips.leave_out(instance, runs)
+
+    def blame(self, instance: int, index: int, value: bytes) -> None:
+        """Notes the value that a state machine could not apply."""
+        self.failed = ValueId(instance, index, f"{checksum(value):08x}")
+
+    def blame_raised(self, instance: int, applied: int) -> tuple[str, Exception]:
+        """Treats the first failed call of an instance as a value that could not be applied. Returns its text and exception."""
+        raised = self.system.failed_calls.raised[instance]
+        self.failed = raised.value
+        if self.table_at is None:
+            self.complete_table(applied, ())
+        return next(iter(raised.errors.items()))
+
+    def forget_failure(self) -> None:
+        """Call this after a checkpoint has replaced the state in which a value has failed."""
+        self.failed = self._failed_at = self.table_at = None
+
+    def _apply_runs(self, instance: int, runs: Runs) -> list[Sequence[object]]:
+        """Calls ``apply_batch`` once per state machine. Returns the results for each entry of ``runs``."""
+        values: dict[int, list[bytes]] = {id_: [] for id_ in sorted(self._machines)}  # the order of their events
+        spans = []
+        for id_, run in runs:
+            if id_ not in values and id_ != SKIPS:
+                raise ConfigError(
+                    f"instance {instance} has values for state machine {id_}, which this node does not have"
+                )
+            batch = values.setdefault(id_, [])
+            spans.append((id_, len(batch), len(run)))
+            batch += run
+        skipped = values.pop(SKIPS, [])
+        for record in skipped:
+            if (
+                record and (value := skipped_by(record)) is not None
+            ):  # an empty record stands for a value that was left out
+                self.system.skipped.setdefault(value, instance)
+        results = {id_: self._apply_one(id_, instance, batch) for id_, batch in values.items()}
+        results[SKIPS] = [None] * len(skipped)
+        return [results[id_][start : start + count] for id_, start, count in spans]
+
+    def _apply_one(self, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
+        if instance <= self._last[id_]:
+            if values:
+                self.results.void()
+            return [None] * len(values)  # this state machine has applied the instance already
+        batch = Batch(values) if len(values) != 1 else values.copy()
+        try:
+            results = self._machines[id_].apply_batch(instance, batch)
+        except BaseException:
+            if (index := batch.last_taken() if isinstance(batch, Batch) else 0) is not None:
+                self._failed_at = id_, index
+            raise
+        if len(results) != len(values):
+            name = type(self._machines[id_]).__name__
+            raise TypeError(
+                f"{name}.apply_batch returned {len(results)} results for {len(values)} values of instance {instance}"
+            )
+        # Copy other sequence types into a list here, because a type with errors could raise exceptions in later code.
+        results = results if type(results) is list else list(results)
+        self.results.tally.add(instance, id_, results, self._machines[id_].commands_of is not None)
+        return results

@@ -1,0 +1,727 @@
+"""Marks bind a state on disk to its history, and bring the system state back after a restart (rules 56, 57 and 58).
+
+A state machine with ``open_files`` stores a mark with each instance. It is not given such an instance again. But the system
+state is in memory, and has to replay the log. The mark then takes the place of the state machine: it has the results and the
+events of its instance.
+
+Now and then a mark also has the whole system state before its instance. The replay then begins there. A group with several
+state machines has no such marks, because each may have lost other instances. Its replay begins at a checkpoint.
+"""
+
+from __future__ import annotations
+
+import io
+import logging
+import operator
+import threading
+from collections import deque
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, MutableMapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+
+from paxos.alarm import Alarms
+from paxos.errors import ConfigError, DamagedState, NodeClosed, caught_damage, error_repr, error_text
+from paxos.group.system.answers import MAX_RESULT, Runs, packed
+from paxos.group.system.folders import Folders
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import SYSTEM
+from paxos.group.system.results import Results
+from paxos.group.system.shared_folders import SharedFolder
+from paxos.group.system.skip_list import SkipList
+from paxos.machine._checksums import Tally
+from paxos.machine.replicated import emit_into
+from paxos.machine.statemachine import StateMachine, has_marks, share_hook, stores_state, unwrapped
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.protocol._codec import checksum
+
+T = TypeVar("T")
+
+FORMAT: Final = 1
+#: A mark gets the system state after this many bytes of values and marks, and after twice the size of that state.
+WHOLE_AFTER = 4 << 20
+#: The replay of an instance takes about as long as that of this many bytes.
+EACH_INSTANCE: Final = 1024
+#: No mark has a larger system state, because writes wait for it. The replay then begins at a checkpoint.
+LARGEST_WHOLE = 32 << 20
+#: A group builds a damaged state again at most this often within this many ns. Then the cause is not in the files.
+REPAIRS: Final = 3
+REPAIRS_WITHIN: Final = 3600 * 10**9
+#: The node reads this many marks of a new state back. A mistake must not wait for the next start.
+READ_BACK: Final = 2
+NEVER_COMPARED: Final = "it has values that the log of this node lacks, and no other node can confirm them any more"
+
+#: A result as the system state keeps it: itself, a list with its MessagePack, or 0 if it is not kept.
+_Stored = bytes | list[bytes] | int | None
+#: The number, the topic and the value of an event.
+_Event = tuple[int, bytes, bytes]
+_NOT_KEPT: Final = object()
+
+
+class Mark(msgspec.Struct, array_like=True, omit_defaults=True):
+    """The content of a mark. Four bytes with its CRC-32C come before it."""
+
+    format: int
+    signature: bytes
+    """Empty if the engine had not reported it yet."""
+    incarnation: bytes
+    group: int
+    machine: int
+    instance: int
+    chain: int
+    """The chain checksum after the instance."""
+    results: list[_Stored] | None = None
+    """None in the mark of a restore."""
+    revision: int | None = None
+    total: int | None = None
+    """The share of the results in the checksum of rule 19, under ``revision``. None: it was not computed."""
+    events: list[_Event] = []
+    system: bytes = b""
+    """The system state before the instance, followed by the table of groups."""
+
+
+_encode: Final = msgspec.msgpack.encode
+_decode: Final = msgspec.msgpack.Decoder(Mark).decode
+
+
+class _TooLarge(Exception):
+    """The system state does not fit into a mark."""
+
+
+class _Bounded(io.BytesIO):
+    def write(self, data: bytes, /) -> int:  # type: ignore[override]
+        if self.tell() + len(data) > LARGEST_WHOLE:
+            raise _TooLarge
+        return super().write(data)
+
+
+class _Files:
+    """One state machine with marks, and its folder."""
+
+    def __init__(self, machine: StateMachine, folder: Path, shared: SharedFolder | None) -> None:
+        self.machine, self.folder, self._shared = machine, folder, shared
+        self.is_open = False
+        #: The file that shows the lease.
+        self.lease: Path | None = None
+        self.openings = 0
+        #: The marks that a new state has got. None: the state is not new, or has given enough marks back.
+        self.given: dict[int, bytes] | None = None
+        #: Those of the present instance.
+        self.events: list[_Event] = []
+        #: The newest mark that the start has found, until the log or a checkpoint has reached it.
+        self.unproven: Mark | None = None
+        #: Whether the log lacks values of that mark. Then the state may be their last copy.
+        self.ahead = False
+        #: The place of the state that the present repair has set aside, if the log had confirmed all of it.
+        self.aside: Path | None = None
+
+    def open(self) -> None:
+        self.openings += 1
+        self.given = None
+        self.is_open = True  # it may have opened a part of its files when it raises
+        self.machine.open_files(self.folder)
+        if self._shared is not None:
+            self._shared.show(self.folder, share_hook(self.machine))
+            self.link_lease()
+
+    def link_lease(self) -> None:
+        if self._shared is not None and self.lease is not None:
+            self._shared.show_lease(self.folder, self.lease)
+
+    def close(self) -> None:
+        if self.is_open:
+            self.is_open = False
+            if self._shared is not None:
+                self._shared.hide(self.folder)
+            self.machine.close_files()
+
+    def marks(self) -> dict[int, bytes]:
+        """Returns the stored marks in the order of their instances. Raises ConfigError if they are no pairs."""
+        found, marks = self.machine.marks(), {}
+        for pair in found if isinstance(found, Iterable) else [found]:
+            try:
+                instance, mark = pair
+                # A damaged database may give any type for a mark. That is then a mark with a wrong checksum.
+                marks[operator.index(instance)] = (
+                    bytes(mark) if isinstance(mark, bytes | bytearray | memoryview) else b""
+                )
+            except (TypeError, ValueError):
+                raise ConfigError(f"marks() must return pairs of an int and bytes, but gave {pair!r:.60}") from None
+        return dict(sorted(marks.items()))
+
+    def read_back(self, instance: int, mark: bytes, oldest: int) -> None:
+        """Raises ConfigError unless a new state gives its marks back, also on another thread, as after a restore."""
+        assert self.given is not None
+        self.given[instance] = mark
+        given, self.given = self.given, self.given if len(self.given) < READ_BACK else None
+        stored = self.marks()
+        if (error := _error_on_a_thread(self.marks)) is not None:
+            raise ConfigError(
+                f"marks() has raised {error_repr(error)} on another thread. The node calls a state machine from several "
+                "threads, one after the other. With sqlite3, connect with check_same_thread=False"
+            ) from error
+        if wrong := [at for at, data in given.items() if at >= oldest and stored.get(at) != data]:
+            raise ConfigError(
+                f"marks() does not return the mark that commit_instance() has got for instance {wrong[0]}. Store each mark as "
+                "it is, delete only those below `oldest`, and return all others"
+            )
+
+
+class MarkedMachines(Machines):
+    """The state machines of a group in which at least one has marks. For the first parameters, see :class:`Machines`.
+
+    Use it on one thread at a time, except where a method says otherwise.
+    """
+
+    def __init__(
+        self,
+        machines: Mapping[int, StateMachine],
+        last: MutableMapping[int, int],
+        skips: SkipList,
+        results: Results,
+        table: GroupTable | None,
+        first_epoch: int,
+        engine: GroupEngine,
+        folders: Folders,
+        alarms: Alarms,
+        whole_after: int | None = None,
+        shared: SharedFolder | None = None,
+    ) -> None:
+        super().__init__(machines, last, skips, results, table, first_epoch)
+        self._engine, self._folders, self._alarms = engine, folders, alarms
+        self._files = {
+            id_: _Files(each, folders.of(engine.id, id_), shared) for id_, each in machines.items() if has_marks(each)
+        }
+        self._signature, self._incarnation = b"", bytes.fromhex(engine.node.incarnation)
+        self._stored: dict[int, dict[int, Mark]] = {
+            id_: {} for id_ in self._files
+        }  # the marks that wait for the replay
+        self._present: dict[int, Mark] = {}  # the marks of the present instance, stored or new
+        self._due_events: deque[tuple[_Event, int]] = deque()  # those of its stored marks, with their state machines
+        self._oldest = 0  # the first instance whose mark a replay may need
+        self._until_whole = self._whole_after = whole_after or WHOLE_AFTER  # bytes
+        self._too_large = len(machines) > 1  # whether only checkpoints have the system state
+        self._table = table
+        self._new_system = self._system_state(io.BytesIO())
+        self._system_to_load = b""
+        #: The times at which the last damages were found.
+        self.repairs: tuple[int, ...] = ()
+        self._rebuilds = False  # whether the replay is building the state again
+        self._lacks_checkpoint = False  # whether the state machines in memory have yet to go back
+        self._lock = threading.Lock()  # protects the next two fields
+        self._holders = 0
+        self._closed = False
+        #: Whether the files are closed for good. May be read on any thread.
+        self.ended = False
+        for id_, machine in machines.items():
+            emit_into(unwrapped(machine), partial(self._emit, id_))
+
+    # -- the start
+
+    def open_all(self, wrong: str | None) -> None:
+        """Opens the files, and sets ``last``. Sets a state aside that does not belong here, or that is ``wrong``."""
+        log = self._engine.recovered()
+        self._signature = bytes.fromhex(log.signature) if log.formed else b""
+        for id_, files in self._files.items():
+            self._folders.prepare(files.folder)
+            if files.lease is None:  # this node may be elected again before its old lease is over
+                self._folders.revoke_lease(files.folder)
+            files.ahead |= self._folders.is_ahead(files.folder)  # a full disk may have refused the note
+            try:
+                files.open()
+                marks = self._read_marks(id_)
+                if marks and (why := wrong or self.skips.stored_in(max(marks))) is not None:
+                    raise DamagedState(why)
+            except DamagedState as error:
+                self._replace(id_, error)
+                marks = {}
+            self._stored[id_], files.given = marks, None if marks else {}
+            self._last[id_] = max(marks, default=-1)
+            files.unproven = marks.get(self._last[id_])
+            if not marks:
+                self._end_doubt(files)
+            self._oldest = max(self._oldest, min(marks, default=0))
+            self.goal = max(self.goal, self._last[id_])
+            if len(self._machines) == 1 and (whole := [mark for mark in marks.values() if mark.system]):
+                self._system_to_load, self._last[SYSTEM] = whole[-1].system, whole[-1].instance - 1
+                self._until_whole = max(self._whole_after, 2 * len(whole[-1].system))
+
+    def share_lease(self) -> None:
+        """Shows the lease beside the first folder. Another thread may apply meanwhile."""
+        files = self._files[min(self._files)]
+        try:
+            if files.lease is None:
+                files.lease = self._folders.share_lease(files.folder, self._engine.share_lease)
+                files.link_lease()
+        except OSError as error:
+            self._alarms.log(logging.WARNING, "no file can show the lease, so readers must ask for it: %s", error)
+
+    def ask_log(self, first_instance: int) -> None:
+        """Asks whether the log has the values of the stored states. ``log_has`` gets the answers before any fetch ends.
+
+        The log loses values only to a checkpoint. So for a state below ``first_instance``, an earlier start has asked.
+        """
+        for files in self._files.values():
+            if (mark := files.unproven) is not None and mark.instance >= first_instance:
+                self._engine.ask_chain(mark.instance)
+
+    def doubt(self, instances: range) -> None:
+        """Treats states at these instances as ahead of the log, because a checkpoint may replace them before it answers."""
+        for files in self._files.values():
+            if files.unproven is not None and files.unproven.instance in instances:
+                files.ahead = True
+                self._note_ahead(files)
+
+    def log_has(self, instance: int, chain: int) -> None:
+        """Takes the chain checksum of the chosen and accepted values in the log. Another thread may apply meanwhile.
+
+        Accepted values count, because after a crash the log rarely says that its last values were chosen.
+        """
+        for files in self._files.values():
+            if (mark := files.unproven) is not None and mark.instance == instance and mark.chain != chain:
+                files.ahead = True
+                self._note_ahead(files)
+
+    def _end_doubt(self, files: _Files) -> None:
+        """Call this when a state has proved to be a part of the history, or has left its folder."""
+        files.unproven = None
+        if files.ahead:
+            files.ahead = False
+            self._note_ahead(files)
+
+    def _note_ahead(self, files: _Files) -> None:
+        try:
+            self._folders.note_ahead(files.folder, files.ahead)
+        except OSError as error:  # this process still knows it
+            self._alarms.log(logging.ERROR, "cannot note whether %s is ahead of the log: %s", files.folder, error)
+
+    def reach_back(self) -> bool:
+        first = self._last[SYSTEM] + 1
+        return all([first in marks and marks[first].results is not None for marks in self._stored.values() if marks])
+
+    def _read_marks(self, id_: int) -> dict[int, Mark]:
+        marks = {}
+        for instance, data in self._files[id_].marks().items():
+            if len(data) <= 4 or checksum(data[4:]).to_bytes(4, "little") != data[:4]:
+                raise DamagedState(f"the mark of instance {instance} has a wrong checksum")
+            try:
+                mark = marks[instance] = _decode(data[4:])
+            except msgspec.DecodeError as error:
+                raise DamagedState(f"the mark of instance {instance} cannot be read: {error}") from None
+            if (why := self._misfit(mark, id_, instance)) is not None:
+                raise DamagedState(f"the mark of instance {instance} {why}")
+        return marks
+
+    def _misfit(self, mark: Mark, id_: int, instance: int) -> str | None:
+        if mark.format != FORMAT:
+            return f"has the format {mark.format}, but this release knows {FORMAT}"
+        if mark.signature and self._signature and mark.signature != self._signature:
+            return f"belongs to another cluster (signature {mark.signature.hex()})"
+        if mark.incarnation != self._incarnation:
+            # That log may have had wrong values. A mark with the system state takes effect before its chain is compared.
+            return "belongs to another log than this node has now"
+        if (mark.group, mark.machine, mark.instance) != (self._engine.id, id_, instance):
+            return (
+                f"belongs to instance {mark.instance} of state machine {mark.machine} in the group with id {mark.group}"
+            )
+        return None
+
+    def _replace(self, id_: int, error: DamagedState, *, keep: bool = True, confirmed: bool = False) -> None:
+        """Gives a state machine an empty folder."""
+        files = self._files[id_]
+        try:
+            files.close()
+        except DamagedState as again:
+            self._alarms.log(logging.WARNING, "close_files() of a damaged state has raised %r", again)
+        if keep:
+            place = self._set_aside(id_, error_text(error))
+            if confirmed:
+                files.aside = place
+                self._folders.remove_replaced(files.folder)
+        else:
+            self._folders.empty(files.folder)
+        self._end_doubt(files)
+        files.open()
+
+    def _set_aside(self, id_: int, why: str) -> Path:
+        place = self._folders.set_aside(self._files[id_].folder, why)
+        self._alarms.sound(
+            "state-set-aside",
+            "the stored state of %s cannot be used: %s. It was moved to %s. This node builds the "
+            "state again from a checkpoint and the log. Keep that folder until the group works, and has all its data",
+            self.agreed.classes[id_].__name__, why, place, path=str(place),
+        )  # fmt: skip
+        return place
+
+    def load_system(self) -> bool:
+        if not self._system_to_load:
+            return False
+        self.system.restore(reader := io.BytesIO(self._system_to_load))
+        self._system_to_load = b""
+        self.agreed.check_restored([SYSTEM])
+        if self.system.table is not None:
+            self.system.table.restore(reader)
+        return self._table is not None and self.system.table is self._table
+
+    def _system_state(self, writer: io.BytesIO) -> bytes:
+        self.system.snapshot(writer)
+        if self.system.table is not None:
+            self.system.table.snapshot(writer)
+        return writer.getvalue()
+
+    # -- an instance
+
+    def apply_marked(self, chain: int, instance: int, runs: Runs) -> list[Sequence[object]]:
+        """Is ``apply``, but also commits the instance. Raises DamagedState if a stored state does not fit the log."""
+        present, last = self._present, self._last
+        self._prepare_marks()
+        for id_, files in self._files.items():
+            files.events = []  # a failed instance may have left some
+            if instance > last[id_]:
+                present[id_] = self._new_mark(id_, instance, chain, [])
+            else:
+                present[id_] = self._stored_mark(id_, instance, chain)
+        whole = self._whole() if self._until_whole <= 0 and instance > max(last.values()) else b""
+        caught_damage()
+        results = self.apply(instance, runs)
+        try:
+            _raise_caught()
+            self._commit_all(instance, sum([sum(map(len, values)) for _, values in runs]), whole)
+        except BaseException:
+            self.complete_table(instance, ())
+            raise
+        return results
+
+    @property
+    def fast_path(self) -> bool:
+        """Whether the next instance may take the fast path. It then needs no stored mark, and its mark no system state."""
+        return self.goal < 0 and self._until_whole > 0
+
+    def commit_applied(self, instance: int, chain: int, values: list[bytes], results: list[object]) -> bool:
+        """Commits an instance that the fast path has given to the only state machine. Returns ``fast_path``."""
+        self._prepare_marks()
+        if self.agreed.has_timers:
+            watched(self.agreed.plan_wake)
+        (id_,) = self._files
+        mark = self._present[id_] = self._new_mark(id_, instance, chain, None)
+        self._keep_results(mark, results)
+        self._commit_all(instance, sum(map(len, values)), b"")
+        return self.fast_path
+
+    def note_begun(self, instance: int) -> None:
+        """Call this after an instance has failed on the fast path. A repair has not ended before it is applied."""
+        self._present.update({id_: self._new_mark(id_, instance, 0, None) for id_ in self._files})
+
+    def _prepare_marks(self) -> None:
+        if (found := self.results.take_damage()) is not None:
+            raise found
+        if self._lacks_checkpoint:
+            raise DamagedState("the checkpoint for its repair cannot be used")
+        if not self._signature and self._engine.node.formed():
+            self._signature = bytes.fromhex(self._engine.node.signature())
+
+    def _commit_all(self, instance: int, size: int, whole: bytes) -> None:
+        if whole:
+            self._oldest = instance
+        weight = EACH_INSTANCE + size
+        for id_, mark in self._present.items():
+            if instance > self._last[id_]:
+                files = self._files[id_]
+                mark.system, mark.events, files.events = whole, files.events, []
+                weight += self._commit(mark) - len(whole)
+        self._until_whole -= weight
+
+    def _comparable(self, end: int) -> bool:
+        return self.damage is None and super()._comparable(end)
+
+    def _new_mark(self, id_: int, instance: int, chain: int, results: list[_Stored] | None) -> Mark:
+        return Mark(FORMAT, self._signature, self._incarnation, self._engine.id, id_, instance, chain, results)
+
+    def _commit(self, mark: Mark) -> int:
+        data = _encode(mark)
+        data = checksum(data).to_bytes(4, "little") + data
+        files, oldest = self._files[mark.machine], min(self._oldest, mark.instance)
+        files.machine.commit_instance(mark.instance, data, oldest)
+        if files.given is not None:
+            files.read_back(mark.instance, data, oldest)
+        return len(data)
+
+    def _whole(self) -> bytes:
+        """Returns the system state for a mark, or nothing if no mark can have it."""
+        whole = b""
+        if len(self._machines) == 1:
+            with suppress(_TooLarge):
+                whole = self._system_state(_Bounded())
+        self._too_large = not whole
+        self._until_whole = max(self._whole_after, 2 * len(whole)) if whole else 8 * LARGEST_WHOLE
+        return whole
+
+    def _stored_mark(self, id_: int, instance: int, chain: int) -> Mark:
+        self.check_chain(instance, chain)
+        mark = self._stored[id_].pop(instance, None)
+        if mark is None or mark.results is None:
+            raise DamagedState(f"it lacks the mark of instance {instance}, which no checkpoint of this node replaces")
+        if mark.events:
+            self._due_events = deque(sorted([*self._due_events, *[(event, id_) for event in mark.events]]))
+        return mark
+
+    def check_chain(self, instance: int, chain: int) -> None:
+        for id_, marks in self._stored.items():
+            if (mark := marks.get(instance)) is not None and mark.chain != chain:
+                raise DamagedState(f"its values up to instance {instance} are not those in the log")
+            if mark is not None and mark is self._files[id_].unproven:
+                self._end_doubt(self._files[id_])
+
+    def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
+        results = super()._apply(instance, runs)
+        # `apply` may compare the checksum of the results next, which covers the events.
+        if self._due_events:
+            self._emit_stored()
+            if self._due_events:
+                raise DamagedState(f"the events in the mark of instance {instance} do not follow the earlier ones")
+        return results
+
+    def _apply_one(self, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
+        if (mark := self._present.get(id_)) is None:
+            return super()._apply_one(id_, instance, values)
+        if instance <= self._last[id_]:
+            if mark.results is None or len(mark.results) != len(values):
+                raise DamagedState(
+                    f"it has applied other values of instance {instance} than the cluster, which skips some"
+                )
+            if values:
+                self.results.add_total(mark.total if mark.revision == self.results.revision else None)
+            return [_result(stored) for stored in mark.results]
+        results = super()._apply_one(id_, instance, values)
+        self._keep_results(mark, results)
+        return results
+
+    def _keep_results(self, mark: Mark, results: Sequence[object]) -> None:
+        mark.results = [each if type(each) is bytes and len(each) <= MAX_RESULT else _stored(each) for each in results]
+        if self.results.revision is not None:
+            tally = Tally(True)  # that of the group also counts events, which a replay adds by themselves
+            tally.add(mark.instance, mark.machine, list(results), self._machines[mark.machine].commands_of is not None)
+            mark.revision, mark.total = self.results.revision, tally.total
+
+    def _emit(self, id_: int, topic: bytes, data: bytes) -> None:
+        if self._due_events:
+            self._emit_stored()
+        self.system.events.add(id_, topic, data)
+        if (files := self._files.get(id_)) is not None:
+            files.events.append((self.system.events.end, topic, data))
+
+    def _emit_stored(self) -> None:
+        """Adds the stored events whose turn has come. Other state machines may emit between them."""
+        due, log = self._due_events, self.system.events
+        while due and due[0][0][0] == log.end + 1:
+            (_, topic, data), id_ = due.popleft()
+            log.add(id_, topic, data)
+
+    # -- checkpoints
+
+    def freeing_steps(self) -> int:
+        return self._folders.steps
+
+    def covered(self, instance: int) -> None:
+        if self._too_large:
+            self._oldest = max(self._oldest, instance - 1)
+
+    @contextmanager
+    def restoring(self, ids: Container[int], instance: int, chain: int, signature: bytes) -> Iterator[None]:
+        replaced = {id_: files for id_, files in self._files.items() if id_ in ids}
+        with self.held():
+            for id_, files in replaced.items():
+                files.close()
+                if files.ahead and files.unproven is not None:
+                    self._set_aside(id_, f"{NEVER_COMPARED} (up to instance {files.unproven.instance})")
+                self._end_doubt(files)
+                self._stored[id_] = {}
+                self._folders.begin_restore(files.folder)
+                files.open()
+            yield
+            if SYSTEM in ids:
+                self._system_to_load, self._lacks_checkpoint = b"", False
+                self._due_events.clear()
+            if replaced:
+                self._oldest, self._until_whole = instance, 0
+            for id_, files in replaced.items():
+                self._commit(msgspec.structs.replace(self._new_mark(id_, instance, chain, None), signature=signature))
+                # A process loses its locks on a file when it closes any descriptor of it. So only closed files are synced.
+                files.close()
+                self._folders.end_restore(files.folder)
+                files.open()
+
+    # -- a damaged state
+
+    def openings(self) -> int:
+        return sum(files.openings for files in self._files.values())
+
+    @property
+    def has_memory(self) -> bool:
+        """Whether a state machine of the group has its state in memory. Only a checkpoint takes it back."""
+        return not all([stores_state(each) for each in self._machines.values()])
+
+    def note_damage(self, error: DamagedState) -> None:
+        """Sets ``damage``. A repair then calls ``empty_folders``, ``start_again`` and ``load_system``."""
+        now = self._engine.now()
+        self.repairs = (*[at for at in self.repairs if now - at < REPAIRS_WITHIN], now)
+        self.note_broken_off(error)
+
+    def note_broken_off(self, error: BaseException) -> None:
+        """Sets ``damage``, unless a repair waits already. After a full disk, a repair calls ``reopen`` and ``load_system``."""
+        self.damage = self.damage or error
+        self.system.events.withdraw_news()  # they may be of an instance that was not committed
+        self.results.void()
+
+    def empty_folders(self, error: DamagedState) -> None:
+        """Sets the folders aside. A state that is still being built from a checkpoint and the log is no last copy, and goes."""
+        for id_ in self._files:
+            self._stored[id_] = {}
+            self._replace(id_, error, keep=not self._rebuilds, confirmed=self.goal < 0)
+
+    def start_again(self, applied: int) -> None:
+        """Goes back to the time before instance 0. State machines in memory must then restore a checkpoint."""
+        # Reads have seen the instances up to `applied`. The table of groups may also have the one that has failed.
+        begun = [mark.instance for mark in self._present.values()]
+        self.goal = max(applied, *begun, self.goal if self._rebuilds else 0)
+        self.damage, self._rebuilds, self._lacks_checkpoint = None, True, self.has_memory
+        if self._table is not None:
+            self.system.use_table(GroupTable())  # the other groups go on, so their table must not go back
+        self._last.update({id_: machine.last_applied() for id_, machine in self.machines.items()})
+        self._system_to_load, self._oldest, self._until_whole = self._new_system, 0, 0
+        self._due_events.clear()
+        self.results.jump_to(0)
+        self.results.take_damage()
+        self.forget_failure()
+
+    def has_room(self) -> bool:
+        """Returns whether the disks of the folders have room. May be called on any thread."""
+        return all([self._folders.has_room(files.folder) for files in self._files.values()])
+
+    def reopen(self, applied: int) -> None:
+        """Discards the open transactions, and goes back to where the marks say, as a start does. Keeps the folders."""
+        error, rebuilds, goal = self.damage, self._rebuilds, self.goal
+        for files in self._files.values():
+            files.close()
+        self.start_again(applied)
+        self.damage, self._rebuilds, self.goal = error, rebuilds, max(goal, self.goal)
+        self.open_all(None)
+        self.damage = None
+
+    def table_reached(self, applied: int) -> int | None:
+        """Returns the last instance whose records the table of groups has. None: it cannot go on without the state."""
+        if self._table is None or self.system.table is not self._table or self.system.torn:
+            return None
+        return applied if self.table_at is None else self.table_at
+
+    def reach_goal(self) -> bool:
+        self.goal, self._rebuilds = -1, False
+        for files in self._files.values():
+            if files.aside is not None:
+                self._folders.note_replaced(files.aside)
+                files.aside = None
+        for marks in self._stored.values():
+            marks.clear()
+        if self._table is None or self.system.table is None or self.system.table is self._table:
+            return False
+        self.system.table.snapshot(copy := io.BytesIO())
+        self._table.restore(io.BytesIO(copy.getvalue()))
+        self.system.use_table(self._table)
+        return True
+
+    # -- the end; any thread
+
+    @contextmanager
+    def held(self) -> Iterator[None]:
+        with self._lock:
+            if self._closed and not self._holders:
+                raise NodeClosed("the state machines have closed their files")
+            self._holders += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._holders -= 1
+                closes = self._closed and not self._holders
+            if closes:
+                self._close_files()
+
+    def leave_open(self) -> None:
+        """Never closes the files, because a thread that was left behind may still use them."""
+        with self._lock:
+            self._holders += 1
+
+    def discard(self) -> None:
+        """Gives the folders up. The files must be closed."""
+        for files in self._files.values():
+            self._folders.discard(files.folder)
+
+    def close(self) -> None:
+        """Closes the files, as soon as nobody holds them."""
+        with self._lock:
+            closes, self._closed = not (self._closed or self._holders), True
+        if closes:
+            self._close_files()
+
+    def _close_files(self) -> None:
+        for files in self._files.values():
+            try:
+                files.close()
+            except Exception as error:  # the node must still close all else
+                self._alarms.log(logging.ERROR, "close_files() has raised %r", error)
+        self.ended = True
+
+
+def watched(method: Callable[..., T], *arguments: object) -> T:
+    """Calls a state machine. Raises a DamagedState that it has caught."""
+    caught_damage()
+    result = method(*arguments)
+    _raise_caught()
+    return result
+
+
+def apply_watched(machine: StateMachine, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+    return watched(computed, machine.apply_batch, instance, values)
+
+
+def computed(method: Callable[..., Sequence[object]], *arguments: object) -> list[object]:
+    """Returns the results of a method as a list. Another sequence, or a generator, may run code of the state machine later."""
+    results = method(*arguments)
+    return results if type(results) is list else list(results)
+
+
+def _raise_caught() -> None:
+    if (caught := caught_damage()) is not None:  # a command has made a result of it
+        raise caught
+
+
+def _error_on_a_thread(function: Callable[[], object]) -> Exception | None:
+    errors = []
+
+    def call() -> None:
+        try:
+            function()
+        except Exception as error:
+            errors.append(error)
+
+    thread = threading.Thread(target=call, name="paxos-marks", daemon=True)
+    with suppress(RuntimeError):  # the system has refused a thread. That must not stop the group
+        thread.start()
+        thread.join()
+    return errors[0] if errors else None
+
+
+def _stored(result: object) -> _Stored:
+    if result is None:
+        return None
+    return 0 if (data := packed(result)) is None else [data]
+
+
+def _result(stored: _Stored) -> object:
+    if isinstance(stored, list):
+        return msgspec.msgpack.decode(stored[0])
+    return _NOT_KEPT if isinstance(stored, int) else stored

@@ -1,0 +1,553 @@
+"""All records that the library writes into the values of a group, and the one function that decodes them.
+
+The records are values for the reserved id ``SYSTEM``; :mod:`paxos.group.system.system_machine` applies them. Only :class:`Skip`
+and :class:`Tombstone` have their own id, because a node whose state machine has failed must read them without applying anything.
+
+Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of two encodings:
+
+- A frequent record has a fixed layout of little-endian numbers. The bytes of a value follow the numbers.
+- A rare record is a JSON object. The field ``type`` names its class.
+
+A new record or a new field needs a new format of the cluster; see :mod:`paxos.native.engine.formats`.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Callable
+from typing import Annotated, Any, ClassVar, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import astuple
+
+from paxos.errors import ConfigError, UnknownVersion
+from paxos.machine.inspection import Span
+
+#: The id of the system state machine. native/protocol/_batch_timestamps.pxd repeats this number.
+SYSTEM: Final = 0xFFFF_FFFC
+#: The id for :class:`Skip` and :class:`Tombstone` records.
+SKIPS: Final = 0xFFFF_FFFE
+#: The id for a batch with several values: a :class:`Calls` or :class:`KeyedCalls` record, and then the values as they are.
+#: native/engine/_receiver.pyx repeats this number.
+CALLS: Final = 0xFFFF_FFFB
+
+#: The lowest and the highest limit for the bytes of events in a group. The lowest one has room for three of the largest events.
+#: A subscription with an old cursor searches all kept events at once, so the highest one bounds that pause.
+EVENT_LIMITS: Final = 1 << 20, 256 << 20
+
+#: The id of a member, and its incarnation as 32 hexadecimal digits.
+Incarnation = tuple[int, str]
+#: The schemas of the typed state machines of a group for one version, by their ids; see :mod:`paxos.machine.deploy.schema`.
+GroupSchema = dict[int, dict[str, str]]
+
+_Unsigned32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
+_Epoch = Annotated[int, msgspec.Meta(ge=0, lt=1 << 41)]
+
+
+#: For some state machines: the id, and the bytes that name a sample of its state; see :mod:`paxos.machine.samples`.
+Samples = list[tuple[_Unsigned32, bytes]]
+#: The names and checksums of attributes; see :mod:`paxos.group.system.deploy.initial`.
+Initial = tuple[tuple[str, _Unsigned32], ...]
+
+
+class Checksums(NamedTuple):
+    """The checksums of the instances ``first`` to ``end - 1``; see :mod:`paxos.group.system.results`. None: not known."""
+
+    first: int
+    end: int
+    sample: _Unsigned32
+    """The checksum of the ``Samples`` that were taken."""
+    results: _Unsigned32 | None
+    state: _Unsigned32 | None
+
+    @property
+    def key(self) -> tuple[int, int, int]:
+        """Only checksums with the same key can be compared."""
+        return self.first, self.end, self.sample
+
+    def unknown(self) -> Checksums:
+        """Returns the same range without checksums."""
+        return self._replace(results=None, state=None)
+
+
+class Failure(NamedTuple):
+    """The calls of one instance that have raised an undeclared exception; see :mod:`paxos.group.system.failed_calls`."""
+
+    instance: int
+    checksum: _Unsigned32
+    """Of the places of these calls, and the classes of their exceptions."""
+    what: str
+    """Names the first call and its exception, for alarms."""
+    initial: Initial = ()
+    """The attributes that the instance has taken from ``__init__``. If no call has failed, ``checksum`` is 0."""
+
+    @property
+    def key(self) -> tuple[int, int]:
+        """The instance, and a checksum of its whole outcome."""
+        return self.instance, zlib.crc32(msgspec.json.encode(self.initial), self.checksum)
+
+
+def _prefix(kind: int) -> bytes:
+    return bytes([1, kind, 0, 0])
+
+
+# -- frequent records
+
+
+class _Fixed(msgspec.Struct, gc=False):
+    """A record with a fixed layout. Its last field has all bytes after the layout."""
+
+    PREFIX: ClassVar[bytes]
+    #: The prefix, and all fields except the last one.
+    LAYOUT: ClassVar[struct.Struct]
+
+    def encode(self) -> bytes:
+        """Returns the bytes of the record."""
+        fields = astuple(self)
+        record: bytes = self.LAYOUT.pack(self.PREFIX, *fields[:-1]) + fields[-1]
+        return record
+
+
+class Stamp(_Fixed):
+    """The leader adds a timestamp to the end of a batch; see native/protocol/_batch_timestamps.pxd (rule 37)."""
+
+    PREFIX = _prefix(16)
+    LAYOUT = struct.Struct("<4sIqQqQq")
+
+    version: int = 0
+    time: int = 0
+    """The time that the wall clocks of a majority of the voters have reached, in ns since 1970."""
+    clock: int = 0
+    """Names the steady clock of the leader. 0: the timestamp has no times."""
+    reading: int = 0
+    """This clock in ns, when the leader made the batch."""
+    learned: int = 0
+    """The leader knew that all instances below this one were chosen, when its clock showed ``learned_at``."""
+    learned_at: int = 0
+    rest: bytes = b""
+    """Always empty."""
+
+
+#: A record that changes nothing. It gives the leader a batch to stamp.
+EMPTY: Final = Stamp().encode()
+
+
+class KeyedCalls(_Fixed):
+    """A batch of calls with keys; see :mod:`paxos.group.system.keys`. Times are steady times in ns.
+
+    The first three fields are those of :class:`Calls`.
+    """
+
+    PREFIX = _prefix(18)
+    LAYOUT = struct.Struct("<4sIIIIQQI")
+    #: The bytes in ``rest`` for each call.
+    EACH: ClassVar[int] = 32
+
+    skipped: int
+    machine: int
+    count: int
+    version: int
+    """The version of the rules for which the proposer has checked the commands. An empty value stands for a command that does
+    not fit. Under another version no value is applied, and no key is used up. 0: each version takes the values."""
+    lifetime_start: int
+    """The time at which the lifetime of the keys begins."""
+    expiry: int
+    """After this time the record has no effect."""
+    user: int
+    """A checksum of the user in whose share new keys count. 0: a node or an operator."""
+    rest: bytes
+    """For each call: the checksum of the key, and the fingerprint of the request. If ``count`` is 0, the value follows."""
+
+
+class Calls(_Fixed):
+    """A batch of calls without keys; see :mod:`paxos.group.system.callers`."""
+
+    PREFIX = _prefix(19)
+    LAYOUT = struct.Struct("<4sIII16sQQQ")
+
+    skipped: int
+    """1 if the cluster may have skipped values of the batch, else 0."""
+    machine: int
+    count: int
+    """The number of values that follow the record, under the id ``CALLS``. 0: the record contains the only value."""
+    caller: bytes
+    number: int
+    watermark: int
+    """The caller makes no more attempts for the batches below this number."""
+    expiry: int
+    """After this steady time in ns the record has no effect."""
+    value: bytes
+
+
+#: The records that begin a batch.
+BATCHES: Final = Calls, KeyedCalls
+
+
+class AbandonKey(_Fixed):
+    """Asks for the outcome of a key. If it has none, no value with this key is applied. See :class:`KeyedCalls`."""
+
+    PREFIX = _prefix(24)
+    LAYOUT = struct.Struct("<4sQQI16s")
+
+    lifetime_start: int
+    expiry: int
+    user: int
+    key: bytes
+    rest: bytes = b""
+    """Always empty."""
+
+
+class ValuePart(_Fixed):
+    """A part of the large value ``number`` of a node; see :mod:`paxos.group.system.parts`."""
+
+    PREFIX = _prefix(5)
+    LAYOUT = struct.Struct("<4sIQI")
+
+    node: int
+    number: int
+    index: int
+    data: bytes | memoryview
+
+
+class JoinParts(_Fixed):
+    """Joins the ``count`` parts of a large value, and gives the value to ``machine``."""
+
+    PREFIX = _prefix(6)
+    LAYOUT = struct.Struct("<4sIQII")
+
+    node: int
+    number: int
+    count: int
+    machine: int
+    beginning: bytes | memoryview
+    """The bytes of the value that come before the first part."""
+
+
+# -- rare records
+
+#: The beginning of each rare record.
+RARE: Final = _prefix(17)
+
+
+class _Tagged(msgspec.Struct, tag=True, frozen=True, forbid_unknown_fields=True):
+    """A record in JSON. The name of its class is part of the format."""
+
+    def encode(self) -> bytes:
+        """Returns the bytes of the record. Raises ConfigError if a field has a wrong type or is out of range."""
+        try:
+            text = msgspec.json.encode(self)
+            _decode_json(text)  # all nodes would stop at a chosen record that they cannot decode
+        except (TypeError, ValueError, msgspec.MsgspecError) as error:
+            raise ConfigError(f"{self!r:.200} is not valid: {error}") from error
+        return RARE + text
+
+
+class Knows(_Tagged, frozen=True):
+    """The row of a member: the versions that its code knows, by kind (rule 38)."""
+
+    node: int
+    incarnation: str
+    spans: dict[str, Span]
+    codes: dict[str, str] = {}
+    """By kind: the name of the live code. A kind that takes bytes has no entry. A kind whose factory has raised an exception has
+    an empty one."""
+    copies: list[str] = []
+    """The checksums of the frozen copies."""
+    texts: dict[str, GroupSchema] = {}
+    """The schemas of the live code, by its name."""
+
+
+class Bind(_Tagged, frozen=True):
+    """Gives the first group its first code (rule 38)."""
+
+    instance: int
+    """The record has an effect only in this instance. The proposer has seen that no earlier instance has a value."""
+    code: str
+    number: int
+    schema: GroupSchema
+
+
+class Raise(_Tagged, frozen=True):
+    """Puts in force the newest code that all ``members`` have. Raises the format of the cluster to ``format``."""
+
+    members: list[Incarnation]
+    format: int = 0
+    kind: str | None = None
+    """The only kind of groups whose version rises. None: all kinds."""
+    overrules: dict[str, int] = {}
+    """By kind: the version of a rollback that this record may undo."""
+    drop: tuple[str, ...] = ()
+    """The attributes and fields whose values the conversion leaves out."""
+
+
+class Rollback(_Tagged, frozen=True):
+    """Puts the code from before the last release in force, as a new version of each kind that the release has changed."""
+
+    versions: dict[str, int]
+    """The present versions of all typed kinds. With other ones, the record has no effect."""
+    drop: tuple[str, ...] = ()
+
+
+class Lifetime(_Tagged, frozen=True):
+    """Sets the lifetime of new keys."""
+
+    ns: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+
+
+class KeyLimit(_Tagged, frozen=True):
+    """Sets the number of keys from which on a group refuses new ones."""
+
+    keys: Annotated[int, msgspec.Meta(ge=1, le=1 << 30)]
+
+
+class EventLimit(_Tagged, frozen=True):
+    """Sets the bytes of events that a group keeps."""
+
+    size: Annotated[int, msgspec.Meta(ge=EVENT_LIMITS[0], le=EVENT_LIMITS[1])]
+
+
+class Quota(_Tagged, frozen=True):
+    """Sets ``Context.quota``."""
+
+    size: Annotated[int, msgspec.Meta(ge=0)]
+
+
+class NewEpoch(_Tagged, frozen=True, omit_defaults=True):
+    """Raises the epoch of a group that was restored or recovered, at least to this number (rule 43)."""
+
+    least: _Epoch
+    parent: Annotated[str, msgspec.Meta(max_length=32)] = ""
+    """In the first group: the signature of the old cluster (rule 47). Empty in a copy, which has no ancestors."""
+    paused: bool = False
+    """Whether the group is paused from now on. A group that is paused already stays so."""
+    cluster: Annotated[str, msgspec.Meta(max_length=32)] = ""
+    """In the first group: the signature of the new cluster."""
+
+
+class Resume(_Tagged, frozen=True):
+    """Ends the pause of a group."""
+
+
+class ResetTime(_Tagged, frozen=True):
+    """Sets the agreed time back to the wall clocks, after the instance of this record."""
+
+
+class Check(_Tagged, frozen=True):
+    """Ends a range of instances before its own instance, and has checksums on which a majority has agreed (rule 19)."""
+
+    BEGINNING: ClassVar[bytes] = RARE + b'{"type":"Check",'
+
+    first: int
+    """The first instance of the range. If the open range begins elsewhere, the record has no effect."""
+    revision: _Unsigned32
+    """The option results_revision of the nodes that have computed the checksums."""
+    samples: Samples
+    """Each copy of the state takes these samples before the instance of this record."""
+    checksums: list[Checksums]
+    """For the range before this one, for this one, or for both."""
+
+
+class CheckAgain(_Tagged, frozen=True):
+    """Makes the nodes compare their states soon, even if no value has come since the last check (rule 75)."""
+
+
+class Verdict(_Tagged, frozen=True, omit_defaults=True):
+    """Decides that below ``end``, no calls have failed but ``failures`` and those of earlier verdicts (rule 64)."""
+
+    BEGINNING: ClassVar[bytes] = RARE + b'{"type":"Verdict",'
+
+    first: int
+    """If this instance has a verdict already, the record has no effect."""
+    end: int
+    failures: list[Failure] = []
+    revision: _Unsigned32 | None = None
+    """As in :class:`Check`, like the next fields. None: the proposer compares no results."""
+    samples: Samples = []
+    checksums: Checksums | None = None
+
+
+class Skip(_Tagged, frozen=True):
+    """Decides that all nodes skip a value (rule 33). The fields are those of :class:`paxos.group.system.skip_list.ValueId`."""
+
+    instance: Annotated[int, msgspec.Meta(ge=0)]
+    index: _Unsigned32
+    checksum: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{8}\Z")]
+
+
+class Tombstone(_Tagged, frozen=True):
+    """Ends the log of a group that is being dropped (rule 41). No node applies this instance, or a later one."""
+
+    group: int
+    """The id of the group. A group that ``paxos recover`` has kept has a new id, so an old tombstone does not end its log."""
+
+
+class TableRecord(_Tagged, frozen=True):
+    """A record for the table of groups; see :mod:`paxos.group.system.group_table`. Only the first group has such records."""
+
+
+class CreateGroup(TableRecord, frozen=True):
+    """Makes a group. The fields are those of :class:`paxos.group.system.group_table.GroupRow`."""
+
+    name: str
+    kind: str
+    members: list[Incarnation]
+    everywhere: bool
+    seen: int | None = None
+    """The last instance that the caller has applied. None: the caller knows all changes of the members."""
+    wanted: _Unsigned32 = 0
+    """0: as many voters as there are ``members``."""
+    epoch: _Epoch = 0
+    """The lowest epoch that the group may get."""
+    first_epoch: _Epoch | None = None
+    """The epoch at instance 0 of a group that keeps its old log. None: the log is new."""
+    creator: int = 0
+    """The node whose schema a kind gets with its first group. 0: a tool makes the group again, and binds no schema."""
+    owner: str = ""
+
+
+class RestoreGroup(CreateGroup, frozen=True):
+    """Makes a group whose state begins with a checkpoint; see :mod:`paxos.node.cluster.restore_group`. The name must be free."""
+
+    start: Annotated[int, msgspec.Meta(ge=0, lt=1 << 60)] = 0
+    restoring: bool = True
+    """False: a tool makes such a group again, in a new cluster."""
+
+
+class EndRestore(TableRecord, frozen=True):
+    """Opens a group that is being restored, or drops it. The record has no effect on any other group."""
+
+    group: int
+    keep: bool
+
+
+class BeginDrop(TableRecord, frozen=True):
+    """Marks a group as being dropped; see :mod:`paxos.node.cluster.drops`."""
+
+    name: str
+
+
+class DropGroup(TableRecord, frozen=True):
+    """Removes a group from the table, so that its name is free."""
+
+    name: str
+    group: int = 0
+    """The id of the group. 0: any group with this name."""
+
+
+class KnownKinds(TableRecord, frozen=True):
+    """Says which kinds a node knows, in alphabetical order."""
+
+    node: int
+    kinds: tuple[str, ...]
+
+
+class NodeLeaving(TableRecord, frozen=True):
+    """Says that a node is to leave the cluster."""
+
+    node: int
+    instead: int | None
+    """The node that takes its place. 0: no node does. None: ``node`` has left, or it stays."""
+
+
+class NodeRemoved(TableRecord, frozen=True):
+    """Comes before the change that removes or replaces a node. From now on, only an operator can add this id."""
+
+    node: int
+
+
+class SetHosts(TableRecord, frozen=True):
+    """Names the nodes that hold a group from now on, in ascending order."""
+
+    group: int
+    hosts: list[int]
+    placement: int = 0
+    """The ``placement`` of the row from which the hosts were derived. If the row has another one, nothing changes."""
+
+
+class SetVoters(TableRecord, frozen=True):
+    """An operator names the voters of a group, and with them their number."""
+
+    group: int
+    voters: list[int] | None
+    """None: all voters of the cluster."""
+
+
+class NodeJoining(TableRecord, frozen=True):
+    """Allows a group to add a learner to this ``version`` of its members."""
+
+    group: int
+    version: int
+    node: int
+
+
+class ReportVoters(TableRecord, frozen=True):
+    """The leader of a group reports this ``version`` of the group's members. The lists are in ascending order."""
+
+    group: int
+    version: int
+    voters: list[int]
+    learners: list[int] = []
+
+
+# -- decoding
+
+_Rare = (
+    Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
+    | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
+    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume | CheckAgain | Rollback
+)  # fmt: skip
+Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
+
+_decode_json: Final = msgspec.json.Decoder(_Rare).decode
+#: By prefix: the class, the function that reads the fields after the prefix, and the size of the layout.
+_FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[Any, ...]], int]]] = {
+    kind.PREFIX: (kind, struct.Struct(kind.LAYOUT.format.replace("4s", "4x", 1)).unpack_from, kind.LAYOUT.size)
+    for kind in (Stamp, KeyedCalls, Calls, ValuePart, JoinParts, AbandonKey)
+}
+
+
+def decode(data: bytes) -> Record | None:
+    """Returns the record in ``data``, or None if no build writes such bytes.
+
+    Raises UnknownVersion if a newer build may have written the record. Other nodes may apply such a record, so this node
+    must not ignore it.
+    """
+    prefix = data[:4]
+    if (fixed := _FIXED.get(prefix)) is not None:
+        kind, unpack, size = fixed
+        if len(data) < size:
+            return None
+        # A part is copied only once, into the whole value.
+        rest = memoryview(data)[size:] if kind is ValuePart else data[size:]
+        return kind(*unpack(data), rest)
+    if prefix == RARE:
+        try:
+            rare: Record = _decode_json(data[4:])
+        except msgspec.ValidationError as error:
+            raise _unknown(f"{data[4:84]!r}: {error}") from error
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return None
+        return rare
+    if len(prefix) == 4 and prefix == _prefix(prefix[1]):
+        raise _unknown(f"kind {prefix[1]}")
+    return None
+
+
+def _unknown(what: str) -> UnknownVersion:
+    return UnknownVersion(
+        f"the log has a record that this release of paxos does not know ({what}). Use the release that wrote the record"
+    )
+
+
+def sized(text: bytes) -> bytes:
+    """Returns a part of a snapshot with its length before it."""
+    return struct.pack("<I", len(text)) + text
+
+
+def take_sized(take: Callable[[int], bytes], limit: int, what: str) -> bytes:
+    """Reads what :func:`sized` has made. Raises ValueError if it has more than ``limit`` bytes."""
+    (size,) = struct.unpack("<I", take(4))
+    if size > limit:
+        raise ValueError(f"the {what} in the checkpoint have {size} bytes; the limit is {limit}")
+    return take(size)

@@ -1,0 +1,358 @@
+"""Checks each repeated execution of the log against the checksums that the log records (rule 19).
+
+The chain checksum finds values that differ. This check finds the same values with another effect: a state machine that is not
+deterministic, changed code, or another setting of the process.
+
+:class:`paxos.group.system.records.Check` records divide the log into ranges. Each range has two checksums: one of all its results,
+and one of a sample of the state at its end. A record carries the checksums on which a majority of the voters has agreed, for
+the range that it ends or for the one before. :mod:`paxos.group.checks.checksum_vote` writes the records. This module applies them, in a node,
+a mirror and a replay alike.
+
+A checksum is None if this copy of the state cannot know it. Such a checksum is never compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
+
+import msgspec
+
+from paxos.errors import DamagedState, Diverged
+from paxos.group.system.records import Check, Checksums, Samples, sized, take_sized
+from paxos.logger import logger
+from paxos.machine import samples
+from paxos.machine._checksums import Tally, checksum_of
+from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
+
+#: The field ``sample`` of the checksums of a range whose state is not compared.
+NO_SAMPLE: Final = checksum_of([])
+_LONGEST: Final = 1024  # bytes of the JSON text in a snapshot
+#: A replay keeps its checksum after each of this many instances before and after the end of its log; see ``Results.marks``.
+MARKED: Final = 64
+
+
+class OtherResults(Diverged):
+    """This execution has other checksums than an earlier one. ``what`` comes from :func:`describe`."""
+
+    def __init__(self, what: str, instance: int, *, own: bool = False) -> None:
+        super().__init__(what)
+        self.what = what
+        #: The first instance of the range.
+        self.instance = instance
+        #: Whether the other checksums are those of this node before its restart, and not those of a majority.
+        self.own = own
+
+
+class _Saved(msgspec.Struct, array_like=True):
+    revision: int
+    first: int
+    used: bool
+    total: int | None
+    closed: Checksums | None
+
+
+def describe(checksums: Checksums, field: str) -> str:
+    """Names one of the two checksums of a range. ``field`` is ``results`` or ``state``."""
+    instances = f"instances {checksums.first} to {checksums.end - 1}"
+    return f"the results of {instances}" if field == "results" else f"the contents of the state after {instances}"
+
+
+def difference(own: Iterable[Checksums], others: Iterable[Checksums]) -> tuple[str, int] | None:
+    """Returns the first checksum that both sides know and that differs: its name, and the first instance of its range."""
+    by_key = {each.key: each for each in others}
+    for mine in own:
+        for field in ("results", "state") if mine.key in by_key else ():
+            pair = getattr(mine, field), getattr(by_key[mine.key], field)
+            if None not in pair and pair[0] != pair[1]:
+                return describe(mine, field), mine.first
+    return None
+
+
+def ways_on(revision: int) -> str:
+    """Returns what an operator can do after the code has changed."""
+    return (
+        "If the code or its settings have changed, start the node with the old ones, and make the change as a new "
+        f"version. If you know that the change is harmless, give each node results_revision={revision + 1} together "
+        "with the new code, and keep this option. See docs/how-to/repair.md"
+    )
+
+
+class Results:
+    """The checksums of one copy of the state of a group. It is a part of the system state machine.
+
+    ``revision`` is the option results_revision. None: nothing is computed or compared. ``now()`` reads a clock in ns.
+    Use this object only while no other thread uses the state machines.
+    """
+
+    __slots__ = (
+        "_changed", "_damage", "_failed", "_machines", "_marked", "_newest", "_now", "_sampled", "_unsampled", "_warned",
+        "before_failure", "closed", "cost", "first", "marks", "objects", "revision", "sample_wanted", "tail", "tally",
+    )  # fmt: skip
+
+    def __init__(
+        self, machines: Mapping[int, StateMachine], revision: int | None = 0, now: Callable[[], int] = int
+    ) -> None:
+        self._machines = machines
+        self.revision = revision
+        self._now = now
+        #: The open range begins with this instance, which has the last record.
+        self.first = 0
+        #: The results of the open range.
+        self.tally = Tally(revision is not None)
+        #: The range before the open one, if the log does not have its checksums yet.
+        self.closed: Checksums | None = None
+        #: The checksums that this node has computed before its restart, for instances that no record covered.
+        self.tail: Check | None = None
+        #: The checksums up to the last instance that has failed.
+        self.before_failure: Check | None = None
+        #: Whether the replay has computed other checksums than ``tail`` has.
+        self.objects = False
+        #: The results of the open range around the restart, by ``first`` and ``end``.
+        #: The shutdown checksums of other nodes may end there.
+        self.marks: dict[tuple[int, int], int] = {}
+        self._marked = range(0)  # the instances that get a mark
+        self._changed = 0  # of these, no instance from this one on has changed the state
+        #: The ns that the last samples took.
+        self.cost = 0
+        #: Whether a checkpoint waits for the next sample.
+        self.sample_wanted = False
+        self._newest: Checksums | None = None  # saves a second sample of the same state
+        self._sampled = 0  # the end of the last range whose sample a record has confirmed
+        self._unsampled = False  # whether the last range with values has ended without a sample
+        self._failed = False  # whether no majority could take the last sample
+        self._warned = False
+        self._damage: DamagedState | None = None
+
+    @property
+    def unrecorded(self) -> bool:
+        """Whether there are values whose checksums the log does not have."""
+        return self.tally.used or self.closed is not None
+
+    def confirms(self, end: int, room: int) -> bool:
+        """Returns whether the records have confirmed all applied instances below ``end`` (rule 75).
+
+        They must also have confirmed a sample of the state after these instances, if a sample fits into ``room`` bytes.
+        """
+        if not self.unrecorded:
+            return not (self._unsampled and self.choose(end, room))
+        recorded = self.first if self.closed is None else self.closed.first
+        return end <= recorded and (end <= self._sampled or not self.choose(end, room))
+
+    def has_compared(self, end: int) -> bool:
+        """Whether a record has the state after ``end`` instances or a later one, or will never have it."""
+        if end <= self._sampled or not self.unrecorded:
+            return True
+        return end <= self.first and not any([samples.has_samples(unwrapped(each)) for each in self._machines.values()])
+
+    def totals(self, end: int) -> tuple[int | None, int | None, int | None]:
+        """Returns the checksums that no record has: of the closed range and its sample, and of the open range up to ``end``."""
+        closed, total = self.closed, self.tally.total_before(end)  # another thread may apply meanwhile
+        return (None, None, total) if closed is None else (closed.results, closed.state, total)
+
+    def want_sample(self) -> None:
+        """Makes a check with a sample due, even if no value has come since the last check."""
+        self.sample_wanted = True
+        self.add_total(0)
+
+    def void(self) -> None:
+        """Notes that some results of the open range are not known, or may differ for a good reason."""
+        self.tally.known, self.tally.used = False, True
+
+    def add_total(self, total: int | None) -> None:
+        """Adds the checksum of some results that an earlier process has computed. None: it is not known."""
+        if total is None:
+            self.void()
+            return
+        self.tally.used = True
+        if self.tally.known and total:
+            self.tally.forget_totals()
+            self.tally.total = (self.tally.total + total) & 0xFFFF_FFFF
+
+    # -- samples
+
+    def choose(self, seed: int, room: int = samples.LARGEST) -> Samples:
+        """Chooses a sample for each state machine that has one, as far as they fit into ``room`` bytes."""
+        chosen: Samples = []
+        ids = sorted(self._machines)
+        for turn in range(len(ids)):
+            id_ = ids[(seed + turn) % len(ids)]  # if there is too little room, the state machines take turns
+            try:
+                sample = samples.choose(unwrapped(self._machines[id_]), seed)
+            except Exception as error:
+                self._warn(id_, error)
+                continue
+            if sample is not None and len(sample) <= room:
+                chosen.append((id_, sample))
+                room -= len(sample) + 16
+        return chosen
+
+    def _take(self, chosen: Samples) -> int | None:
+        if not chosen or self.revision is None or any([id_ not in self._machines for id_, _ in chosen]):
+            return None
+        begun, taken = self._now(), []
+        for id_, sample in chosen:
+            try:
+                taken.append(samples.take(unwrapped(self._machines[id_]), sample))
+            except Exception as error:  # a check must not stop a node whose state may be right
+                self._warn(id_, error)
+                return None
+        self.cost = self._now() - begun
+        return None if None in taken else checksum_of(taken)
+
+    def take_damage(self) -> DamagedState | None:
+        """Returns the damage that a sample of a stored state has found since the last call, or None."""
+        damage, self._damage = self._damage, None
+        return damage
+
+    def _warn(self, id_: int, error: Exception) -> None:
+        if isinstance(error, DamagedState) and has_marks(self._machines[id_]):
+            self._damage = error
+        elif not self._warned:
+            self._warned = True
+            logger.warning(
+                "the state of %s is not compared, because a sample of it has raised %r",
+                type(unwrapped(self._machines[id_])).__name__, error,
+            )  # fmt: skip
+
+    # -- checksums
+
+    def until(self, end: int, chosen: Samples, comparable: bool) -> Checksums:
+        """Returns the checksums of the open range. The state machines must have applied exactly the instances below ``end``.
+
+        Unless the state is ``comparable``, takes no sample.
+        """
+        key = self.first, end, checksum_of(chosen)
+        if self._newest is None or self._newest.key != key:
+            total = self.tally.total if self.tally.known else None
+            self._newest = Checksums(*key, total, self._take(chosen) if comparable else None)
+        return self._newest
+
+    def so_far(self, end: int) -> Check | None:
+        """Returns the checksums that the log lacks, without a new sample, or None. ``end`` is the next instance."""
+        if not self.unrecorded or self.revision is None:
+            return None
+        last = Checksums(self.first, end, NO_SAMPLE, self.tally.total if self.tally.known else None, None)
+        return Check(self.first, self.revision, [], [each for each in (self.closed, last) if each and each.first < end])
+
+    def note_failure(self, instance: int, total: int) -> None:
+        """Call this if an instance has failed. ``total`` is that of the tally without the results of this instance."""
+        self.tally.total = total
+        check = self.so_far(instance)
+        self.before_failure = check if check is not None and check.checksums else None
+
+    def computed(self) -> list[Checksums]:
+        """Returns the checksums that were computed since the last record."""
+        return [each for each in (self.closed, self._newest) if each is not None]
+
+    def compare(self, end: int, check: Check, comparable: bool, *, own: bool = False) -> None:
+        """Raises OtherResults if ``check`` has other checksums. For ``end`` and ``comparable``, see :meth:`until`."""
+        self.until(end, check.samples, comparable)
+        if check.revision == self.revision and (found := difference(self.computed(), check.checksums)) is not None:
+            raise OtherResults(*found, own=own)
+
+    def apply(self, instance: int, record: Check, comparable: bool) -> None:
+        """Applies a record, before everything else in its instance. Raises OtherResults."""
+        if record.first != self.first or instance == self.first:
+            return  # its leader did not know the last record, so the checksums of that range would never be recorded
+        self.compare(instance, record, comparable)
+        self._compare_tail()  # now, or a leader could hear a checksum that this node finds wrong a moment later
+        if any([each.end == instance and each.results is not None for each in record.checksums]):
+            self.marks.clear()  # the record covers these instances
+        if self.tally.used:
+            self._unsampled = not record.samples
+            self.sample_wanted &= self._unsampled
+        for each in [each for each in record.checksums if each.sample != NO_SAMPLE]:
+            self._note_sample(each, instance)
+        recorded = any([each.end == instance for each in record.checksums])
+        self.closed = self._newest if self.tally.used and not recorded else None
+        self._begin(instance, False, 0)
+
+    def _note_sample(self, agreed: Checksums, instance: int) -> None:
+        """A failed sample confirms nothing. But if the majority fails twice in a row, the state counts as one without samples."""
+        taken = any([own.key == agreed.key and own.state is not None for own in self.computed()])
+        if self._failed if agreed.state is None else taken:
+            self._sampled = max(self._sampled, agreed.end)
+        elif agreed.end == instance or not self.tally.used:
+            self._unsampled = True
+        self._failed = agreed.state is None
+
+    def begin_at(self, first: int) -> None:
+        """For a seed: forgets the ranges of the old log."""
+        self.closed = None
+        self._begin(first, False, 0)
+
+    def _begin(self, first: int, used: bool, total: int | None) -> None:
+        self.first, self._newest = first, None
+        self.tally.forget_totals()
+        self.tally.used, self.tally.total = used, total or 0
+        self.tally.known = self.tally.enabled and total is not None
+
+    # -- the instances around a restart
+
+    def expect(self, tail: Check | None, chosen: int) -> None:
+        """Sets ``tail``. The log has ``chosen`` instances at the start."""
+        self.tail = tail
+        if chosen and self.revision is not None:
+            self._marked = range(max(chosen - MARKED, 0), chosen + MARKED)
+        self.jump_to(0)
+
+    @property
+    def tail_end(self) -> int:
+        """The number of instances that the earlier process had applied. 0: there is no tail."""
+        return 0 if self.tail is None else self.tail.checksums[-1].end
+
+    def jump_to(self, end: int) -> None:
+        """Call this if the next instance is ``end``, because the state machines have the earlier ones."""
+        self._changed = max(end, self._marked.start)
+        self._plan(end)
+
+    def _plan(self, end: int) -> None:
+        """Keeps the next instance that needs :meth:`note` from the fast path. ``end`` is the next instance."""
+        due = [self.tail_end - 1, max(end, self._marked.start) if end < self._marked.stop else -1]
+        self.tally.stop_at = min([each for each in due if each >= end], default=-1)
+
+    def note(self, end: int, empty: bool, comparable: bool) -> None:
+        """Call this after the instance ``tally.stop_at``. Raises OtherResults."""
+        if end - 1 in self._marked:
+            if not empty:
+                self._changed = end
+            if self.tally.used and self.tally.known:
+                self.marks[self.first, end] = self.tally.total
+        self._plan(end)
+        if self.tail is not None and end == self.tail_end:
+            self.until(end, self.tail.samples, comparable)
+            self._compare_tail()
+
+    def _compare_tail(self) -> None:
+        if self.tail is None or self.tail.revision != self.revision:
+            return
+        if (found := difference(self.computed(), self.tail.checksums)) is not None:
+            self.objects = True
+            self.closed = self._newest = None  # they must not become the checksums of a majority
+            raise OtherResults(*found, own=True)
+
+    def contradicts(self, tail: Checksums, chosen: Samples, end: int, comparable: bool) -> str | None:
+        """Returns the name of a checksum in the tail of another node that differs here. ``end`` is the next instance."""
+        if tail.results is not None and self.marks.get((tail.first, tail.end), tail.results) != tail.results:
+            return describe(tail, "results")
+        unchanged = end - 1 in self._marked and self._changed <= tail.end <= end
+        if tail.state is not None and unchanged and comparable and self._take(chosen) not in (None, tail.state):
+            return describe(tail, "state")
+        return None
+
+    # -- checkpoints
+
+    def snapshot(self, write: Callable[[bytes], object]) -> None:
+        """Writes the state to a checkpoint."""
+        total = self.tally.total if self.tally.known else None
+        text = msgspec.json.encode(_Saved(self.revision or 0, self.first, self.tally.used, total, self.closed))
+        write(sized(text))
+
+    def restore(self, take: Callable[[int], bytes]) -> None:
+        """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
+        saved = msgspec.json.decode(take_sized(take, _LONGEST, "checksums"), type=_Saved)
+        same = saved.revision == self.revision
+        self.closed = saved.closed if same or saved.closed is None else saved.closed.unknown()
+        self._unsampled = self.closed is not None and self.closed.sample == NO_SAMPLE
+        self._begin(saved.first, saved.used, (saved.total if same else None) if saved.used else 0)

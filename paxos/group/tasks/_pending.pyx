@@ -1,0 +1,142 @@
+# cython: language_level=3, auto_pickle=False
+"""What a call returns that begins at once: a future that ``asyncio.create_task`` takes, too.
+
+``create_task`` refuses a plain future with TypeError, but by then the value is proposed. A subclass of ``asyncio.Future``
+would slow down every ``await``, because tasks have a fast path for the exact class. So a small proxy stands in front of
+a plain future. ``await`` goes straight to that future, and the rest of the library never sees the proxy.
+"""
+cimport cython
+from cpython.object cimport PyObject, PyObject_Call, PyTypeObject
+
+import asyncio
+import os
+from types import GenericAlias
+
+from paxos.group.tasks.completion import nanoseconds
+
+cdef extern from "Python.h":
+    void Py_SET_TYPE(PyObject *, PyTypeObject *)
+    unsigned long PyThread_get_thread_ident()
+
+cdef object Future = asyncio.Future
+
+
+@cython.freelist(8)
+cdef class _Proxy:
+    """Behaves like its future, and is equal to it. Callbacks get the future itself."""
+
+    cdef object future
+    cdef object __weakref__
+
+    def __await__(self):
+        return iter(self.future)
+
+    def __iter__(self):
+        return iter(self.future)
+
+    def __hash__(self):
+        # asyncio.wait refuses whatever create_task takes, and both decide by the class. But wait puts its arguments into a
+        # set first. So a call in a set stops being a coroutine. Both classes are static, and have the same fields.
+        Py_SET_TYPE(<PyObject *>self, <PyTypeObject *>_Proxy)
+        return hash(self.future)
+
+    def __eq__(self, other):
+        return self.future is ((<_Proxy>other).future if isinstance(other, _Proxy) else other)
+
+    def __repr__(self):
+        return repr(self.future)
+
+    def __getattr__(self, name):
+        if name in ("send", "throw", "close"):      # for a task that was made before the call came into a set
+            return getattr(pending(self.future), name)
+        return getattr(self.future, name)
+
+    def __setattr__(self, name, value):
+        setattr(self.future, name, value)
+
+    @property
+    def __class__(self):
+        return asyncio.Future
+
+    # __getattr__ would find the following, too, but only after an AttributeError, which is slow.
+
+    @property
+    def _asyncio_future_blocking(self):
+        return self.future._asyncio_future_blocking
+
+    @property
+    def add_done_callback(self):
+        return self.future.add_done_callback
+
+    def get_loop(self):
+        return self.future.get_loop()
+
+    def done(self):
+        return self.future.done()
+
+    def cancelled(self):
+        return self.future.cancelled()
+
+    def exception(self):
+        return self.future.exception()
+
+    def result(self):
+        return self.future.result()
+
+
+@cython.final
+cdef class Pending(_Proxy):
+    """See the stub _pending.pyi."""
+
+    @classmethod
+    def __class_getitem__(cls, item, /):
+        return GenericAlias(cls, item)
+
+    def send(self, value, /):
+        return next(iter(self.future))
+
+    def throw(self, *error):
+        self.future.cancel()        # a task that is cancelled before its first step has not done this
+        return iter(self.future).throw(*error)
+
+    def close(self):
+        self.future.cancel()
+
+
+cpdef Pending pending(future):
+    cdef Pending made = Pending.__new__(Pending)
+    made.future = future
+    return made
+
+
+@cython.final
+cdef class FutureMaker:
+    """See the stub _pending.pyi."""
+
+    cdef object loop, process
+    cdef dict keywords          # None: the loop makes its futures itself
+    cdef bint names_thread
+
+    def __init__(self, loop):
+        self.loop, self.process = loop, os.getpid()
+        self.names_thread = hasattr(loop, "_thread_id")
+        if type(loop).create_future is asyncio.BaseEventLoop.create_future:
+            self.keywords = {"loop": loop}
+
+    def __call__(self, timeout, late=None, /):
+        if type(timeout) is not float:
+            nanoseconds(timeout)    # a wrong timeout must fail before the call begins
+        # To ask for the running loop costs a system call in Python 3.11. The loops of asyncio note the thread that runs them.
+        thread = self.loop._thread_id if self.names_thread else None
+        if thread is None or <unsigned long>thread != PyThread_get_thread_ident():
+            if is_foreign(self.loop) and os.getpid() == self.process:       # in a forked child, the call has a better error
+                raise RuntimeError(
+                    "this node or client belongs to another event loop, so the call has done nothing. Await it in an `async def` "
+                    "function, and give that to asyncio.run_coroutine_threadsafe(). Or use a SyncNode or a SyncClient"
+                )
+        return self.loop.create_future() if self.keywords is None else PyObject_Call(Future, (), self.keywords)
+
+
+cpdef bint is_foreign(loop) except -1:
+    running = asyncio._get_running_loop()
+    return running is not loop and (running is not None or loop.is_running() or loop.is_closed())

@@ -1,0 +1,314 @@
+"""Completions: the futures that callers wait for."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import threading
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import InvalidStateError
+from dataclasses import dataclass
+from typing import Any, Final, Protocol, TypeVar
+
+from paxos.alarm import ends_process
+from paxos.errors import (
+    ConfigError,
+    NotAvailable,
+    PartialOutcome,
+    PaxosError,
+    Refused,
+    error_repr,
+)
+
+T = TypeVar("T")
+
+#: asyncio takes these exceptions for the end of a coroutine. A caller would wait for ever, get None, or seem cancelled.
+_SIGNALS: Final = StopIteration, GeneratorExit, asyncio.CancelledError
+FOREVER = 10**17  # a time in ns that is longer than any time limit, but easily fits into 64 bits
+
+
+def nanoseconds(timeout: float) -> int:
+    """A time limit in s, which may be infinite, as the ns that the engine takes."""
+    try:
+        return int(max(min(timeout * 1e9, FOREVER), -FOREVER))
+    except TypeError:
+        raise TypeError(f"timeout={timeout!r} must be a number of seconds") from None
+    except (ValueError, OverflowError):
+        raise ConfigError(f"timeout={timeout!r} must be a number of seconds") from None
+
+
+class Completion(Protocol):
+    """An ``asyncio.Future`` or a ``concurrent.futures.Future``. For the optional ``set_raised``, see :func:`complete_raised`."""
+
+    def done(self) -> bool: ...
+    def set_result(self, result: Any, /) -> None: ...
+    def set_exception(self, exception: BaseException, /) -> None: ...
+
+
+class _Nobody:
+    """Stands for a caller that does not wait for the outcome."""
+
+    def done(self) -> bool:
+        return False
+
+    def set_result(self, result: object, /) -> None:
+        """Does nothing."""
+
+    def set_exception(self, error: BaseException, /) -> None:
+        """Does nothing."""
+
+
+NOBODY: Final = _Nobody()
+
+
+class UserError(Exception):
+    """Carries the exception of :func:`complete_raised` through coroutines, so that none takes it for an error of the call."""
+
+
+def complete(completion: Completion, result: object) -> None:
+    """Gives a completion its result, unless its owner has cancelled it."""
+    if not completion.done():
+        try:  # `contextlib.suppress` takes longer than the rest of this function
+            completion.set_result(result)
+        except InvalidStateError:
+            return  # another thread has just cancelled the completion, so no caller needs the result
+
+
+def complete_with(completion: Completion, error: BaseException) -> None:
+    """Gives a completion an error, unless its owner has cancelled it."""
+    if type(error) is UserError:
+        complete_raised(completion, error.args[0])
+        return
+    if isinstance(error, _SIGNALS):
+        text = f"the state machine raised {error_repr(error)}, which asyncio cannot pass to a caller"
+        cause, error = error, RuntimeError(text)
+        error.__cause__ = cause
+    if not completion.done():
+        with contextlib.suppress(InvalidStateError):
+            completion.set_exception(error)
+
+
+def complete_raised(completion: Completion, error: BaseException) -> None:
+    """Gives a completion an exception that the user's code has raised for the caller.
+
+    Such an exception may have any class, even one of this library. It says nothing about the call, and must cause no retry. So
+    a completion that looks at errors has the method ``set_raised``. So has one for threads, which can take every exception.
+    """
+    set_raised = getattr(completion, "set_raised", None)
+    if set_raised is None:
+        complete_with(completion, error)
+    elif not completion.done():
+        with contextlib.suppress(InvalidStateError):
+            set_raised(error)
+
+
+class ThreadFuture(concurrent.futures.Future[T]):
+    """A future for threads that raises every exception. Its base class returns None instead of one that is false."""
+
+    def set_raised(self, error: BaseException, /) -> None:
+        self.set_exception(error)
+
+    def result(self, timeout: float | None = None) -> T:
+        error = self.exception(timeout)
+        if error is None:
+            return super().result()
+        try:
+            raise error
+        finally:
+            del error, self  # otherwise the error and this frame would keep each other alive
+
+
+class Then:
+    """A completion that passes ``form(result)`` to another one. ``form`` may raise the exception of a command."""
+
+    __slots__ = ("_form", "passes_to")
+
+    def __init__(self, completion: Completion, form: Callable[[Any], object]) -> None:
+        self.passes_to = completion  # native/engine/_wakeups.pyx reads this
+        self._form = form
+
+    def done(self) -> bool:
+        return self.passes_to.done()
+
+    def set_result(self, result: Any, /) -> None:
+        try:
+            formed = self._form(result)
+        except BaseException as error:
+            if ends_process(error):
+                raise
+            complete_raised(self.passes_to, error)
+        else:
+            self.passes_to.set_result(formed)
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self.passes_to.set_exception(error)
+
+    def set_raised(self, error: BaseException, /) -> None:
+        complete_raised(self.passes_to, error)
+
+
+class ThenEach:
+    """Like :class:`Then`, for ``propose_many``. ``forms`` has an item for each value. None keeps its result as it is."""
+
+    __slots__ = ("_completion", "_forms")
+
+    def __init__(self, completion: Completion, forms: Sequence[Callable[[Any], object] | None]) -> None:
+        self._completion = completion
+        self._forms = forms
+
+    def done(self) -> bool:
+        return self._completion.done()
+
+    def set_result(self, results: Sequence[object], /) -> None:
+        outcomes, errors = self._formed(results)
+        if errors:
+            text = f"{errors} of {len(outcomes)} commands have raised an error; .outcomes has each result"
+            self._completion.set_exception(PartialOutcome(text, outcomes))
+        else:
+            self._completion.set_result(outcomes)
+
+    def set_exception(self, error: BaseException, /) -> None:
+        if isinstance(error, PartialOutcome):
+            error = PartialOutcome(str(error), self._formed(error.outcomes)[0])
+        self._completion.set_exception(error)
+
+    def _formed(self, results: Sequence[object]) -> tuple[list[object], int]:
+        """Returns the outcomes, and how many of them are exceptions of commands."""
+        outcomes: list[object] = []
+        errors = 0
+        for form, result in zip(self._forms, results, strict=True):
+            if form is not None and not isinstance(result, BaseException):
+                try:
+                    result = form(result)
+                except BaseException as error:
+                    if ends_process(error):
+                        raise
+                    result = error
+                    errors += 1
+            outcomes.append(result)
+        return outcomes, errors
+
+
+@dataclass(slots=True)
+class Part:
+    """Stands for one chunk of a ``propose_many`` call: ``count`` values from index ``start`` on."""
+
+    many: Many
+    start: int
+    count: int
+
+    def done(self) -> bool:
+        return False
+
+    def set_result(self, result: object) -> None:
+        self.many.put(self.start, (result,))
+
+    def set_results(self, results: Sequence[object]) -> None:
+        self.many.put(self.start, results)
+
+
+class Many:
+    """Collects the results of all chunks of a ``propose_many`` call, and then completes the caller's future."""
+
+    __slots__ = ("completion", "failed", "left", "lock", "outcomes")
+
+    def __init__(self, completion: Completion, count: int) -> None:
+        self.completion = completion
+        # Two threads write to `outcomes`: the proposing thread stores refusals, and the applying thread everything
+        # else.
+        self.lock = threading.Lock()
+        self.outcomes: list[object] = [None] * count
+        self.left = count
+        self.failed = 0
+
+    def put(self, start: int, results: Sequence[object]) -> None:
+        self._note(start, results, 0)
+
+    def fail(self, start: int, count: int, error: PaxosError) -> None:
+        self._note(start, [error] * count, count)
+
+    def _note(self, start: int, outcomes: Sequence[object], failed: int) -> None:
+        with self.lock:
+            self.outcomes[start : start + len(outcomes)] = outcomes
+            self.failed += failed
+            self.left -= len(outcomes)
+            if self.left:
+                return
+        if self.failed:
+            message = (
+                f"{self.failed} of {len(self.outcomes)} values are not known to be applied; .outcomes has each result"
+            )
+            complete_with(self.completion, PartialOutcome(message, self.outcomes))
+        else:
+            complete(self.completion, self.outcomes)
+
+
+class BatchRefused(Exception):
+    """No value of a batch was proposed. ``args`` has the error of each bad value, and None for each other one."""
+
+
+async def in_batches(
+    values: list[bytes], ends: list[int], send: Callable[[list[bytes]], Awaitable[Sequence[object]]]
+) -> list[object]:
+    """Sends the batches of an ``execute_many`` call, each after the outcome of the one before. Returns all results.
+
+    ``ends`` divides the values; see :func:`cuts`. ``send`` raises PartialOutcome if an applied batch lacks some results.
+    """
+    outcomes: list[object] = []
+    partial = False
+    for end in ends:
+        if len(outcomes) == len(values):
+            break
+        try:
+            outcomes += await send(values[len(outcomes) : end])
+            continue
+        except PartialOutcome as error:
+            outcomes += error.outcomes
+        except BatchRefused as refusal:
+            if not outcomes:
+                raise next(filter(None, refusal.args)) from None
+            unsent = NotAvailable("another value of the call was refused, so this value was not executed")
+            outcomes += [error or unsent for error in refusal.args] + [unsent] * (len(values) - end)
+        except Exception as error:
+            if not outcomes and (len(ends) == 1 or isinstance(error, Refused | ConfigError | TypeError)):
+                raise  # it is the outcome of all values
+            unsent = NotAvailable("an earlier value of the call has no outcome, so this value was not executed")
+            outcomes += [error] * (end - len(outcomes)) + [unsent] * (len(values) - end)
+        partial = True
+    if partial:
+        raise PartialOutcome(
+            f"some of {len(values)} values have no result; .outcomes has each result or error", outcomes
+        )
+    return outcomes
+
+
+def copied(error: BaseException) -> BaseException:
+    """Each caller gets its own exception, because raising it changes its traceback."""
+    copy = type(error).__new__(type(error), *error.args)
+    vars(copy).update(vars(error))
+    copy.__cause__ = error.__cause__
+    return copy
+
+
+def fail(entry: Completion | Part | None, error: PaxosError) -> None:
+    """Ends a proposal with an error. None: no caller waits for it."""
+    if isinstance(entry, Part):
+        entry.many.fail(entry.start, entry.count, error)
+    elif entry is not None:
+        complete_with(entry, error)
+
+
+def cuts(values: Sequence[bytes], most_bytes: int, most_values: int, large: int) -> list[int]:
+    """Divides the values of a ``propose_many`` call into chunks that fit into an instance. Returns the end index of each
+    chunk. A value of more than ``large`` bytes gets a chunk of its own."""
+    found, size, count = [], 0, 0
+    most_bytes = min(most_bytes, large + 4)
+    for i, value in enumerate(values):
+        if count and (size + len(value) + 4 > most_bytes or count == most_values):
+            found.append(i)
+            size = count = 0
+        size += len(value) + 4
+        count += 1
+    found.append(len(values))
+    return found

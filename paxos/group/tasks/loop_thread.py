@@ -1,0 +1,45 @@
+"""An event loop on a thread of its own, for programs that use threads."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import threading
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+from paxos.group.tasks.greenlets import greenlet_loop
+from paxos.kernel import has_greenlets
+
+T = TypeVar("T")
+
+
+class LoopThread:
+    """Runs ``loop`` until ``close`` is called. The thread does not keep the process alive. Under gevent it is a greenlet."""
+
+    def __init__(self, name: str) -> None:
+        self.loop = greenlet_loop() if has_greenlets() else asyncio.new_event_loop()
+        self._running: set[concurrent.futures.Future[Any]] = set()
+        self.thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self.thread.start()
+
+    def _run(self) -> None:
+        try:
+            self.loop.run_forever()
+        finally:
+            self.loop.close()
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Runs a coroutine in the loop, and returns its result. Call this on another thread."""
+        future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+        self._running.add(future)
+        try:
+            return future.result()
+        finally:
+            self._running.discard(future)
+
+    def close(self) -> None:
+        """Ends the thread. First waits for the coroutines of ``run``, because their callers would wait for ever."""
+        concurrent.futures.wait(self._running.copy())
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        self.thread.join()

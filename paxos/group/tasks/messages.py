@@ -1,0 +1,407 @@
+"""All messages between the Python sides of nodes. docs/internals/wire-format.md describes them.
+
+A message is a MessagePack array: the name of its class, and then its fields. So the name of a class and the order of its
+fields belong to the wire format. A later release may append fields that have a default; this release ignores them.
+
+Every number and every length has a bound here. The decoder checks a length before it takes memory.
+"""
+
+from __future__ import annotations
+
+import functools
+import operator
+from typing import Annotated, Final, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from paxos.alarm import Limit
+
+U32 = Annotated[int, Meta(ge=0, le=0xFFFF_FFFF)]
+U64 = Annotated[int, Meta(ge=0)]  # MessagePack has no larger numbers
+#: A time in ns.
+Time = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
+Seconds = Annotated[float, Meta(ge=0, le=1e12)]
+Text = Annotated[str, Meta(max_length=1 << 16)]
+#: Raw bytes. The engine limits the size of the whole message to a little more than 1 MiB.
+Data = Annotated[bytes, Meta(max_length=1 << 21)]
+
+
+class Message(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """A message may be lost, and may arrive twice or late."""
+
+
+class Answer(Message, frozen=True):
+    """An answer for which ``Peers.ask`` waits. Its first field repeats the question."""
+
+    question: Message
+
+
+# -- checkpoints: group/checkpoints/transfer.py
+
+
+class AskOffer(Message, frozen=True):
+    """Asks for the newest checkpoint of a node."""
+
+    number: U32  # how often the sender has asked in a row, from 1 on; 0: the receiver shall not make a checkpoint
+    needed: U64  # the lowest instance of a checkpoint that the sender can use
+
+
+class Offer(Answer, frozen=True):
+    question: AskOffer
+    leader: bool  # whether the sender is the leader
+    instance: U64  # 0: the sender has no checkpoint
+    copied: U64 = 0  # the sender has files with the values from `instance` up to this instance; 0: it has none
+    table: Data = b""  # with `copied`: the members, encoded as in the log
+
+
+class AskManifestPart(Message, frozen=True):
+    instance: U64
+    part: U32
+
+
+class ManifestPart(Answer, frozen=True):
+    question: AskManifestPart
+    total: U32  # the length of the whole manifest; 0: the sender no longer has the checkpoint
+    crc: U32
+    data: Data
+
+
+class AskPiece(Message, frozen=True):
+    instance: U64
+    entry: U32
+    piece: U32
+
+
+class Piece(Answer, frozen=True):
+    question: AskPiece
+    data: Data  # empty: the sender no longer has the checkpoint
+
+
+class AskCopy(Message, frozen=True):
+    """Asks for a part of the file with copied values that has this instance; see group/checkpoints/unapplied_transfer.py."""
+
+    instance: U64
+    part: U32
+
+
+class CopyPart(Answer, frozen=True):
+    question: AskCopy
+    first: U64  # the first instance of the file
+    end: U64  # the instance after its last one; 0: the sender has no such file
+    size: U64  # the bytes of the file without its first block
+    data: Data
+
+
+# -- the comparison of nodes: group/checks/divergence.py
+
+
+class AskChain(Message, frozen=True):
+    """Asks for the chain checksum after an instance."""
+
+    number: U32  # the number of the comparison
+    instance: U64
+
+
+class Chain(Message, frozen=True):
+    number: U32
+    instance: U64
+    chain: U32  # 0: the sender does not know the checksum
+    chosen: U64  # the chosen watermark of the sender
+
+
+# -- the comparison of results and states: group/checks/checksum_vote.py
+
+_Checksums = tuple[U64, U64, U32, U32 | None, U32 | None]
+_Samples = Annotated[list[tuple[U32, Annotated[bytes, Meta(max_length=1 << 16)]]], Meta(max_length=1 << 13)]
+
+
+class ResultChecksums(Message, frozen=True):
+    """The checksums of the sender for some ranges. The fields of each entry are those of ``records.Checksums``."""
+
+    revision: U32  # the option results_revision of the leader
+    checksums: Annotated[list[_Checksums], Meta(max_length=2)]
+
+
+class AskResults(ResultChecksums, frozen=True):
+    """Has the checksums of the leader, and asks each member to send its own to all members."""
+
+    end: U64  # not 0: the group is idle, and a node that has applied exactly the instances below this one takes the samples
+    samples: _Samples
+
+
+class Objection(AskResults, frozen=True):
+    """The replay of the sender has not computed the checksums that the sender had before its restart. These are the old ones."""
+
+
+#: The largest number of groups in each field of a message with the latest checksums.
+MOST_CHECKSUMS: Final = 2048
+#: The id, the next instance, the chain checksum, the beginning of the open range, and ``Results.totals``.
+GroupChecksums: TypeAlias = tuple[U32, U64, U32 | None, U64, U32 | None, U32 | None, U32 | None]
+
+
+class LatestChecksums(Message, frozen=True):
+    """A node sends this once in a second for its changed named groups; see node/checks/comparisons.py."""
+
+    revision: U32
+    groups: Annotated[list[GroupChecksums], Meta(max_length=MOST_CHECKSUMS)]
+    #: The groups in which the sender has heard other checksums than its own.
+    differing: Annotated[list[U32], Meta(max_length=MOST_CHECKSUMS)]
+
+
+# -- the verdict on failed calls: group/checks/failed_call_vote.py
+
+#: The largest number of instances with failed calls in an answer.
+MOST_FAILURES: Final = 1024
+
+
+class AskFailures(Message, frozen=True):
+    """A call of the instance ``first`` has failed at the sender. It has applied the instances below ``end``."""
+
+    first: U64
+    end: U64
+    samples: _Samples
+
+
+class Failures(Message, frozen=True):
+    first: U64  # as in the question
+    sure: U64  # the sender may have acknowledged the instances below this one
+    end: U64  # it has applied the instances below this one
+    failures: Annotated[list[tuple[U64, U32]], Meta(max_length=MOST_FAILURES)]  # from `first` on; see `records.Failure`
+    stopped: bool  # whether it applies no more values
+    revision: U32 | None  # its option results_revision
+    checksums: _Checksums | None  # for the end and the samples of the question
+    initial: Annotated[tuple[tuple[Text, U32], ...], Meta(max_length=1 << 16)] = ()  # of the instance `first`
+
+
+# -- skipping a value: group/checks/skip_vote.py
+
+
+class AskSkip(Message, frozen=True):
+    """Asks whether a node has failed at a value. With ``agree``, also asks the node never to apply the value."""
+
+    agree: bool
+    instance: U64
+    index: U32
+    checksum: U32
+
+
+class SkipReply(Answer, frozen=True):
+    question: AskSkip
+    reply: U32  # a ``skip_vote.Reply``
+    decided: U64 = 0  # the instance of the record that has decided to skip the value; 0: the sender knows none
+
+
+# -- members: members/
+
+
+class RequestChange(Message, frozen=True):
+    """Asks the leader to change the members."""
+
+    number: U64
+    left: U32  # milliseconds until the sender stops waiting
+    kind: U32  # a ``ChangeKind``
+    seen: bool  # whether the sender knows that the node to be removed was a member
+    node: U32
+    other: U32  # the node to replace, or 0
+    address: Text
+    given_up: Annotated[list[Text], Meta(max_length=1 << 12)] = []  # the groups for which a removal does not wait
+
+
+class ChangeDone(Message, frozen=True):
+    number: U64
+    chosen: U64  # the chosen watermark of the leader
+    table: Data  # the members, encoded as in the log
+
+
+class ChangeDenied(Message, frozen=True):
+    number: U64
+    reason: Data  # UTF-8; show it only through ``text_of_peer``
+
+
+class AskToJoin(Message, frozen=True):
+    """The engine makes this message from the HELLO of a node with the option ``join``."""
+
+    address: Text
+
+
+class JoinAnswer(Message, frozen=True):
+    node: U32
+    address: Text
+    reason: Data  # why the node has no place; empty: it has one. UTF-8; show it only through ``text_of_peer``
+    final: bool  # whether the same question would get the same answer
+    signature: Annotated[str, Meta(pattern=r"\A([0-9a-f]{32})?\Z")] = ""
+    version: U32 = 0  # of the members
+    addresses: Annotated[dict[U32, Text], Meta(max_length=31)] = {}
+
+
+class AskMembers(Message, frozen=True):
+    """Asks for the members of a group."""
+
+
+class MemberTable(Message, frozen=True):
+    table: Data  # encoded as in the log
+
+
+# -- versions and leaderships: node/
+
+
+class Report(Message, frozen=True):
+    """Describes the code of the sender."""
+
+    asked: Time  # the time of the question, by the clock of the node that has asked
+    format: U32  # the newest format that the sender knows
+    applied: Annotated[int, Meta(ge=-1)]  # the last applied instance of the first group
+    #: By kind: the lowest and the highest known version.
+    spans: Annotated[dict[Text, tuple[U64, U64]], Meta(max_length=1 << 16)]
+    #: By typed kind: the name of the live code, as in the row of the sender.
+    codes: Annotated[dict[Text, Text], Meta(max_length=1 << 16)]
+    #: By typed kind with groups: the version whose code the sender runs.
+    serves: Annotated[dict[Text, U32], Meta(max_length=1 << 16)]
+    #: The kinds whose code in force the sender lacks, and for which its groups are not ready for an upgrade.
+    unready: Annotated[list[Text], Meta(max_length=1 << 16)]
+    #: By kind that was rolled back: names the groups that have no checkpoint since then.
+    unsaved: Annotated[dict[Text, Text], Meta(max_length=1 << 16)]
+
+
+class AskReport(Report, frozen=True):
+    """Asks for a report, and contains that of the sender."""
+
+
+class Closes(Message, frozen=True):
+    """The sender has begun to close, so its votes may end at any moment."""
+
+
+class SpareMe(Message, frozen=True):
+    """The sender has handed over all its groups, and wants no leaderships for a while."""
+
+
+class Appointed(Message, frozen=True):
+    """An operator hands a leadership over to the receiver."""
+
+    group: U64
+    version: U64  # of the new leadership
+
+
+class Delays(Message, frozen=True):
+    """Tells how well the sender is placed for a leader."""
+
+    priority: U32
+    round_trips: Annotated[dict[U32, Seconds], Meta(max_length=1 << 8)]  # by connected node
+    log_write: Seconds | None  # None: it has not written in the last seconds
+    #: The sets of voters whose groups it does not want to lead.
+    declines: Annotated[list[Annotated[tuple[U32, ...], Meta(max_length=32)]], Meta(max_length=1 << 16)]
+
+
+class AskDelays(Delays, frozen=True):
+    """Asks for the delays of the receiver, and contains those of the sender."""
+
+
+# -- the overview of the cluster: node/status/survey.py
+
+#: The largest number of alarms, and of groups, in the facts of one node.
+MOST_FACTS: Final = 100
+
+
+class AlarmFact(msgspec.Struct, frozen=True, array_like=True):
+    cause: Text
+    group: Text | None
+    text: Text
+    age: Seconds
+    active: bool
+
+
+class LinkFact(msgspec.Struct, frozen=True):
+    to: U32
+    round_trip: Seconds | None  # without queues; None: not measured yet
+    queued: U64  # bytes that wait, or are in flight
+
+
+class AskFacts(Message, frozen=True):
+    asked: Time  # by the clock of the sender
+
+
+class Facts(Message, frozen=True):
+    """The facts that only the sender knows about itself."""
+
+    asked: Time  # as in the question
+    wall: Time  # the wall clock of the sender
+    release: Text
+    lag: U64  # the most chosen instances that one of its groups has not applied
+    leads: U32  # the number of named groups that it leads
+    disk_free: U64  # bytes
+    disk_full: bool  # whether its log has no room for another segment
+    log_write: Seconds | None  # the mean time of its last log writes; None: it has not written for a minute
+    certificate_expires: U64  # seconds since the epoch; 0: it has no certificate
+    unreached: Annotated[list[U32], Meta(max_length=1 << 8)]  # the members to which it has no connection
+    alarms: Annotated[list[AlarmFact], Meta(max_length=MOST_FACTS)]
+    #: By the id of a group: what is wrong with it on the sender. The worst groups come first.
+    troubles: Annotated[dict[U64, Text], Meta(max_length=MOST_FACTS)]
+    troubled: U32  # the number of such groups, also of those that `troubles` has no room for
+    #: Its slowest commands and newest slow calls: the longest part of the time, or "" if it is unknown, and a sentence.
+    slow: Annotated[list[tuple[Text, Text]], Meta(max_length=MOST_FACTS)]
+    #: The checksums of the user's code that its next start may need. None: it cannot tell.
+    code: Annotated[list[Text], Meta(max_length=MOST_FACTS)] | None
+    links: Annotated[list[LinkFact], Meta(max_length=1 << 8)]  # to the connected members
+    obstacles: Annotated[dict[U32, U32], Meta(max_length=1 << 8)]  # by node; see paxos.native.network.obstacles
+    paused: Annotated[list[U64], Meta(max_length=MOST_FACTS)] = []  # the ids of its first paused groups
+    archive_lag: Seconds | None = None  # see `NodeStatus.archive_lag`
+    archive_id: U64 | None = None  # see `Uploaders.archive`
+    comparison_lag: Seconds = 0  # see `NodeStatus.comparison_lag`
+    limits: Annotated[list[Limit], Meta(max_length=MOST_FACTS)] = []  # each for its fullest group
+
+
+class RoomLeft(Message, frozen=True):
+    """The bytes that the states on the disk of the sender can add, and change at once; see node/status/room_to_grow.py."""
+
+    grow: U64
+    change: U64
+
+
+# -- the archive: node/archive/uploaders.py
+
+#: The largest number of groups in each field of the news.
+MOST_ARCHIVED: Final = 8192
+_Groups = Annotated[frozenset[U32], Meta(max_length=MOST_ARCHIVED)]
+
+
+class ArchiveNews(Message, frozen=True):
+    """Each node with an archive sends this once in a second."""
+
+    archive: U64  # names its archive. 0: it has not reached it yet
+    rank: U32  # its place in the queue of the uploaders
+    steady: Annotated[int, Meta(ge=0, lt=1 << 48)]  # the steady time of the archive, in ms
+    #: By group: what the archive has. The fields are those of ``backlog.Coverage``.
+    coverage: Annotated[dict[U32, tuple[U64, U64, U32, U64, U64, U64, U64, U64]], Meta(max_length=MOST_ARCHIVED)]
+    #: By group: a chosen watermark that has waited for long.
+    overdue: Annotated[dict[U32, U64], Meta(max_length=MOST_ARCHIVED)]
+    declined: _Groups  # it uploads these only if no other node can
+    unable: _Groups  # it differs in these groups, or lacks their values
+    window: Annotated[float, Meta(ge=0)]  # the seconds that it wants the archive to keep
+
+
+ALL: Final = (
+    AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
+    RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
+    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
+    RoomLeft, ArchiveNews, LatestChecksums,
+)  # fmt: skip
+#: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
+WITHOUT_STATE: Final = (
+    AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
+    ArchiveNews, LatestChecksums,
+)  # fmt: skip
+_DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
+
+
+def encode(message: Message) -> bytes:
+    return msgspec.msgpack.encode(message)
+
+
+def decode(data: bytes) -> Message:
+    """Raises ValueError if the message is malformed, or of an unknown type."""
+    try:
+        message: Message = _DECODER.decode(data)
+    except (msgspec.DecodeError, RecursionError) as error:  # an ignored field may be nested to any depth
+        raise ValueError(str(error)) from None
+    return message

@@ -1,0 +1,176 @@
+"""Sends and receives the messages of :mod:`paxos.group.tasks.messages`, and repeats questions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, Final, Protocol, TypeVar
+
+from paxos.group.tasks.completion import nanoseconds
+from paxos.group.tasks.messages import Answer, Message, decode, encode
+from paxos.group.tasks.runner import Signal
+from paxos.logger import logger
+from paxos.native.engine.engine_status import EngineLink
+
+M = TypeVar("M", bound=Message)
+A = TypeVar("A", bound=Answer)
+
+#: A message and its answer may take so many round trips of an idle link, because they wait behind the bytes in flight.
+TRIPS: Final = 3
+#: Seconds without progress after the first and after the second request for a large answer.
+PAUSES: Final = 2.0, 4.0
+#: ns between two looks at the progress. Without a queue at the sender, fewer bytes than TRICKLE are other messages.
+LOOK: Final = 500_000_000
+TRICKLE: Final = 32 << 10
+#: A sender drops a large message if over 4 MiB wait. So an answer is lost if this many bytes have arrived without it.
+PASSED: Final = 8 << 20
+#: A message of up to SMALL bytes passes the queue of a link. A larger one joins a queue only with one of SELDOM repeats.
+SMALL: Final = 4 << 10
+SELDOM: Final = 16
+
+
+class _Node(Protocol):
+    def links(self) -> Mapping[int, EngineLink]: ...
+
+
+class Carrier(Protocol):
+    """The part of an engine that carries bytes to the Python side of the same group at another node."""
+
+    @property
+    def node(self) -> _Node: ...
+    def send(self, node: int, data: bytes) -> object: ...
+    def now(self) -> int: ...
+
+
+@dataclass(slots=True, eq=False)
+class _Inquiry:
+    """A question that waits for answers."""
+
+    question: Message
+    nodes: Collection[int]
+    answers: dict[int, Any]
+    answered: Signal
+
+
+class Peers:
+    """The messages of one group at one node. Use it on the applying thread, unless a method says otherwise."""
+
+    __slots__ = ("_engine", "_handlers", "_inquiries", "_repeats", "_told", "_warned")
+
+    def __init__(self, engine: Carrier) -> None:
+        self._engine = engine
+        self._handlers: dict[type[Message], Callable[[int, Any], object]] = {}
+        self._inquiries: tuple[
+            _Inquiry, ...
+        ] = ()  # an empty tuple takes no memory, and a node may have many idle groups
+        self._told = self._repeats = 0  # the hash of the last large message of `tell`, and the calls with it
+        self._warned = False
+
+    def on(self, kind: type[M], handler: Callable[[int, M], object]) -> None:
+        """Makes ``receive`` call ``handler(node, message)`` for each message of this type."""
+        assert kind not in self._handlers, f"{kind.__name__} has a handler already"
+        self._handlers[kind] = handler
+
+    def send(self, node: int, message: Message) -> None:
+        """Sends a message, which may be lost. May be called on any thread."""
+        self._engine.send(node, encode(message))
+
+    def tell(self, nodes: Collection[int], message: Message) -> None:
+        """Sends a message that a timer repeats. A large one is seldom sent again while it may wait for its link."""
+        data, due = encode(message), True
+        if len(data) > SMALL:
+            self._told, self._repeats = hash(data), self._repeats + 1 if hash(data) == self._told else 0
+            due = self._repeats % SELDOM == 0
+        for node in nodes:
+            if due or (link := self.link(node)) is None or link.queued <= SMALL:
+                self._engine.send(node, data)
+
+    def link(self, node: int) -> EngineLink | None:
+        """Returns the state of the link to a node, or None if there is no connection."""
+        link = self._engine.node.links().get(node)
+        return link if link is not None and link.connected else None
+
+    def stretch(self, seconds: float, exchanges: float = 1) -> float:
+        """Adds the time for ``exchanges`` with the farthest node to a time that fits a LAN. May be called on any thread.
+
+        A question is one exchange. A proposal is two, because it goes through the leader.
+        """
+        farthest = max([link.round_trip for link in self._engine.node.links().values() if link.connected], default=0)
+        return seconds + exchanges * TRIPS * farthest / 1e9
+
+    def deadline(self, seconds: float, exchanges: float = 1) -> int:
+        """Like :meth:`stretch`, but returns the end of that time, in ns on the clock of the node."""
+        return self._engine.now() + nanoseconds(self.stretch(seconds, exchanges))
+
+    async def ask(self, nodes: Collection[int], question: Message, answer: type[A], deadline: int) -> dict[int, A]:
+        """Sends a question to ``nodes``. Returns their answers by node, after all have answered or at ``deadline`` (ns).
+
+        A late answer to an equal question counts, too.
+        """
+        with self._inquiry(nodes, question) as inquiry:
+            await inquiry.answered.until(lambda: len(inquiry.answers) == len(nodes), deadline)
+            return inquiry.answers
+
+    async def fetch(self, node: int, question: Message, answer: type[A]) -> A | None:
+        """Asks for a large answer, and waits while it may be on its way. Returns None if two attempts have failed."""
+        with self._inquiry([node], question) as inquiry:
+            if await self._seems_lost(inquiry, node, PAUSES[0]):
+                self.send(node, question)
+            await self._seems_lost(inquiry, node, PAUSES[1])
+            return inquiry.answers.get(node)
+
+    async def _seems_lost(self, inquiry: _Inquiry, node: int, pause: float) -> bool:
+        """Waits for the answer, or for ``pause`` seconds without progress. Returns whether another request may help."""
+        link, passed, until = self.link(node), 0, self.deadline(pause)
+        while not await inquiry.answered.until(lambda: inquiry.answers, min(until, self._engine.now() + LOOK)):
+            before, link = link, self.link(node)
+            arrived = max(link.bulk_received - before.bulk_received, 0) if link and before else 0
+            passed += arrived
+            queued = link is not None and link.bulk_arriving
+            if arrived > (0 if queued else TRICKLE) and passed < PASSED:
+                until = self.deadline(pause)
+            elif self._engine.now() >= until:
+                return passed >= PASSED or not queued  # a connection that stalls has lost nothing
+        return False
+
+    @contextmanager
+    def _inquiry(self, nodes: Collection[int], question: Message) -> Iterator[_Inquiry]:
+        """Sends a question, and collects the answers while the block runs."""
+        inquiry = _Inquiry(question, nodes, {}, Signal())
+        self._inquiries += (inquiry,)
+        try:
+            for node in nodes:
+                self.send(node, question)
+            yield inquiry
+        finally:
+            self._inquiries = tuple([other for other in self._inquiries if other is not inquiry])
+
+    def receive(self, node: int, data: bytes, only: tuple[type[Message], ...] = (Message,)) -> None:
+        """Handles bytes from another node.
+
+        Drops a malformed message, a message for which nobody waits, and a message of another type than ``only``.
+        """
+        try:
+            message = decode(data)
+        except ValueError as error:
+            if not self._warned:
+                self._warned = True
+                logger.warning(
+                    "node %d has sent a message that this node cannot read, perhaps because it runs a newer release. Such "
+                    "messages are ignored: %.200r", node, error,
+                )  # fmt: skip
+            return
+        if not isinstance(message, only):
+            return
+        if isinstance(message, Answer):
+            for inquiry in self._inquiries:
+                if inquiry.question == message.question and node in inquiry.nodes:
+                    inquiry.answers.setdefault(node, message)
+                    inquiry.answered.notify()
+        if (handler := self._handlers.get(type(message))) is not None:
+            handler(node, message)
+
+    def close(self) -> None:
+        """Drops all handlers. So later messages have no effect, and this object keeps no part of its group alive."""
+        self._handlers.clear()

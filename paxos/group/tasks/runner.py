@@ -1,0 +1,483 @@
+"""Runs the coroutines of a node or of a group. Work with several steps is written as such a coroutine.
+
+These are not the tasks of asyncio, for three reasons. A ``SyncNode`` has no event loop. The steps of a group must wait while
+its ``apply`` runs on another thread. And a simulated node must stop between two steps when it is paused or killed.
+
+Every step is a callback of a :class:`~paxos.group.tasks.background.Background`. So it runs on the applying thread, between two
+instances. A task can await only the things of this module.
+
+The call of a user must not wait for such steps, and a client has no background. So :func:`run_call` runs those coroutines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Sequence
+from functools import partial
+from typing import Any, Final, Generic, Self, TypeVar
+
+from paxos.alarm import ends_process
+from paxos.errors import PaxosError
+from paxos.group.tasks.background import Background
+from paxos.group.tasks.completion import FOREVER, NOBODY, Completion, UserError, complete, complete_with
+from paxos.group.tasks.retry import FIRST_PAUSE, LONGEST_PAUSE
+from paxos.logger import logger
+
+T = TypeVar("T")
+
+#: A task that catches the error of ``Tasks.close`` may await this many more times. Then it is ended by force.
+MOST_AWAITS_AFTER_CLOSE: Final = 100
+#: The shortest time (s) of a timer that is set again, because it has ended before the deadline on the node's clock.
+SHORTEST_TIMER: Final = 0.001
+
+
+class _Wait:
+    """The event that a task awaits: a wake-up by whoever has ``waiters``, or a deadline, or a number of seconds."""
+
+    __slots__ = ("deadline", "future", "seconds", "task", "waiters")
+
+    def __init__(
+        self,
+        waiters: list[_Wait] | None = None,
+        deadline: int | None = None,
+        *,
+        seconds: float | None = None,
+        future: Future[Any] | None = None,
+    ) -> None:
+        self.waiters = waiters
+        self.deadline = deadline
+        self.seconds = seconds
+        self.future = future
+        self.task: Task | None = None  # None after the wait has ended, so that a timer keeps nothing alive
+
+    def __await__(self) -> Generator[_Wait, bool, bool]:
+        """Returns False if the time has ended the wait."""
+        return (yield self)
+
+    def end(self) -> None:
+        if self.waiters is not None and self in self.waiters:
+            self.waiters.remove(self)
+        self.task = self.waiters = self.future = None
+
+
+def _wake(waiters: list[_Wait]) -> None:
+    for wait in tuple(waiters):
+        if (task := wait.task) is not None:
+            task.wake(wait)
+
+
+class Future(Generic[T]):
+    """An outcome that tasks, or one call, can await. It is a ``Completion``, and may be completed on any thread.
+
+    A waiting task continues in a later step, never inside ``set_result``. Only the first outcome counts.
+    """
+
+    __slots__ = ("_call", "_outcomes", "_waiters", "caller")
+
+    def __init__(self) -> None:
+        # A list, because `append` is atomic: if two threads complete the future, the first outcome stays the first.
+        self._outcomes: list[tuple[Any, BaseException | None]] = []
+        self._waiters: list[_Wait] = []
+        # The coroutine of `run_call` that waits. A dict, because `pop` is atomic: only one thread continues it.
+        self._call: dict[None, Coroutine[Any, Any, object]] = {}
+        #: The completion of the call that has awaited this future, or None.
+        self.caller: Completion | None = None
+
+    def done(self) -> bool:
+        """Returns whether the future needs no outcome: it has one, or the call that awaits it was cancelled."""
+        if self._outcomes or self.caller is None or not self.caller.done():
+            return bool(self._outcomes)
+        if (call := self._call.pop(None, None)) is not None:
+            call.close()  # whoever has asked will send no outcome
+        return True
+
+    def set_result(self, result: T, /) -> None:
+        self.settle(result, None)
+
+    def set_results(self, answers: Sequence[T], /) -> None:
+        """Takes the answers to a record and to the values of its batch. The first one has all results."""
+        complete(self, answers[0])
+
+    def set_raised(self, error: BaseException, /) -> None:
+        self.settle(None, UserError(error))
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self.settle(None, error)
+
+    def settle(self, result: T | None, error: BaseException | None) -> None:
+        """Takes the outcome in the form in which a ``Background`` gives it."""
+        self._outcomes.append((result, error))
+        if self._waiters:
+            _wake(self._waiters)
+        if self.caller is not None and (call := self._call.pop(None, None)) is not None:
+            run_call(call, self.caller)
+
+    def result(self) -> T:
+        """Returns the result, or raises the error. The future must be done."""
+        result: T
+        result, error = self._outcomes[0]
+        if error is not None:
+            raise error
+        return result
+
+    async def wait(self, deadline: int | None = None) -> bool:
+        """Waits until the future is done, or until ``deadline`` (ns on the node's clock). Returns whether it is done."""
+        if not self._outcomes:
+            await _Wait(self._waiters, deadline, future=self)
+        return self.done()
+
+    async def error(self) -> BaseException | None:
+        """Waits until the future is done. Returns its error, or None. Only the error of ``Tasks.close`` is raised."""
+        await self.wait()
+        return self._outcomes[0][1]
+
+    def __await__(self) -> Generator[Any, Any, T]:
+        if not self._outcomes:
+            yield self
+        return self.result()
+
+
+def run_call(call: Coroutine[Any, Any, object], completion: Completion) -> None:
+    """Runs the coroutine of a call, at a node or at a client. ``completion`` gets its result or its error.
+
+    The first step runs now, on this thread. The coroutine can use only ``await future``, and continues at once on the thread
+    that completes the future. For a pause or for work on the applying thread, give the future to ``Tasks.start``.
+
+    Nothing else ends the call, so each future must get an outcome when its node or client closes. If ``completion`` is
+    cancelled, the awaited future is ``done``, and the coroutine is closed as soon as somebody asks that.
+    """
+    try:
+        while True:
+            future = call.send(None)
+            if type(future) is not Future:
+                raise TypeError(f"a call has awaited {future!r}, but it can await only a Future of paxos.group.tasks")
+            future.caller, future._call[None] = completion, call
+            # Another thread may have completed the future just before that, and found no call.
+            if not future._outcomes or future._call.pop(None, None) is None:
+                return
+    except StopIteration as stop:
+        result = stop.value
+    except Exception as error:
+        if completion is NOBODY and not isinstance(error, PaxosError):
+            raise  # a bug, which no caller would report
+        # The frames and their futures would keep an expected error, and with it the node, alive in a cycle.
+        complete_with(completion, error.with_traceback(None) if isinstance(error, PaxosError | UserError) else error)
+        return
+    complete(completion, result)
+
+
+class Signal:
+    """Wakes the tasks that wait for a change, so that they need not poll. Use it on the applying thread only."""
+
+    __slots__ = ("_waiters",)
+
+    def __init__(self) -> None:
+        self._waiters: list[_Wait] = []
+
+    def notify(self) -> None:
+        """Wakes the tasks that wait now. They continue in later steps."""
+        if self._waiters:
+            _wake(self._waiters)
+
+    async def wait(self, deadline: int | None = None) -> bool:
+        """Waits for the next ``notify``. Returns False if ``deadline`` (ns on the node's clock) has come first."""
+        return await _Wait(self._waiters, deadline)
+
+    async def until(self, condition: Callable[[], object], deadline: int | None = None) -> bool:
+        """Waits until ``condition`` holds, and tests it after each ``notify``. Returns False if it does not hold at
+        ``deadline``."""
+        while not condition():
+            if not await self.wait(deadline):
+                return bool(condition())
+        return True
+
+
+class _All:
+    """The completion that all coroutines of ``Tasks.gather`` share."""
+
+    def __init__(self) -> None:
+        self.changed = Signal()
+        self.ended = 0
+        self.error: BaseException | None = None
+
+    def done(self) -> bool:
+        return self.error is not None
+
+    def set_result(self, result: object, /) -> None:
+        self.ended += 1
+        self.changed.notify()
+
+    def set_exception(self, error: BaseException, /) -> None:
+        self.error = error
+        self.changed.notify()
+
+
+class Task:
+    """A coroutine that ``Tasks.start`` has started. Its owner uses only ``done`` and ``cancel``."""
+
+    __slots__ = ("_cancelled", "_completion", "_coroutine", "_running", "_tasks", "_wait")
+
+    def __init__(self, tasks: Tasks, coroutine: Coroutine[Any, Any, object], completion: Completion | None) -> None:
+        self._tasks = tasks
+        self._coroutine: Coroutine[Any, Any, object] | None = coroutine
+        self._completion = completion
+        self._wait: _Wait | None = None  # None before the first step, and during a step
+        self._running = False
+        self._cancelled = False
+
+    def done(self) -> bool:
+        """Returns whether the task has ended, or was cancelled."""
+        return self._coroutine is None or self._cancelled
+
+    def awaited(self) -> bool:
+        """Returns whether a caller waits for the outcome."""
+        return self._completion is not None and not self.done()
+
+    def cancel(self) -> None:
+        """Ends the task at its present ``await``. Its ``finally`` blocks run in a later step. Its completion gets no
+        outcome. May be called on any thread."""
+        if not self.done():
+            self._cancelled = True
+            self._tasks.background.soon(self.step)
+
+    def wake(self, wait: _Wait) -> None:
+        """Schedules the step that follows ``wait``."""
+        self._tasks.background.soon(partial(_resume, wait, True))
+
+    def step(self, value: bool | None = None) -> None:
+        """Runs the coroutine up to its next ``await``. After ``Tasks.close``, runs it to its end."""
+        coroutine, tasks = self._coroutine, self._tasks
+        if coroutine is None or self._running:
+            return
+        self._end_wait()
+        self._running = True
+        try:
+            if not (tasks.closed or self._is_unwanted()):
+                wait = coroutine.send(value)
+                if not (tasks.closed or self._cancelled):  # the step itself may have changed these
+                    self._begin_wait(wait)
+                    return
+            if tasks.closed and not self._is_unwanted():
+                for _ in range(MOST_AWAITS_AFTER_CLOSE):
+                    coroutine.throw(tasks.closing_error())
+                self._finish(None, tasks.closing_error())
+            self._finish(None, None, silently=True)
+        except StopIteration as stop:
+            self._finish(stop.value, None)
+        except BaseException as error:
+            self._finish(None, error)
+            if ends_process(error):
+                raise
+        finally:
+            self._running = False
+
+    def _is_unwanted(self) -> bool:
+        return self._cancelled or self._tasks.abandoned or (self._completion is not None and self._completion.done())
+
+    def _begin_wait(self, wait: object) -> None:
+        if isinstance(wait, Future):
+            wait = _Wait(wait._waiters, future=wait)
+        if not isinstance(wait, _Wait):
+            raise TypeError(
+                f"a task of a node has awaited {wait!r}, but it can await only what paxos.group.tasks offers"
+            )
+        wait.task, self._wait = self, wait
+        if wait.waiters is not None:
+            wait.waiters.append(wait)
+        if wait.future is not None and wait.future.done():  # another thread has just completed it
+            self.wake(wait)
+        elif wait.seconds is not None:
+            self._tasks.background.later(wait.seconds, partial(_resume, wait, False))
+        elif wait.deadline is not None:
+            self.set_timer(wait, 0.0)
+
+    def set_timer(self, wait: _Wait, shortest: float) -> None:
+        """Sets a timer for the deadline of ``wait``."""
+        assert wait.deadline is not None
+        left = wait.deadline - self._tasks.now()
+        if left <= 0:
+            self._tasks.background.soon(partial(_resume, wait, False))
+        elif left < FOREVER // 2:  # a timer cannot be removed, so one without an end would stay for ever
+            self._tasks.background.later(max(left / 1e9, shortest), partial(_check_deadline, wait))
+
+    def _end_wait(self) -> None:
+        if self._wait is not None:
+            self._wait.end()
+            self._wait = None
+
+    def _finish(self, result: object, error: BaseException | None, *, silently: bool = False) -> None:
+        tasks, coroutine, completion = self._tasks, self._coroutine, self._completion
+        self._coroutine = self._completion = None
+        tasks.forget(self)
+        if coroutine is not None:
+            coroutine.close()
+        if silently or tasks.abandoned:
+            return
+        if error is None:
+            if completion is not None:
+                complete(completion, result)
+        elif completion is not None and not completion.done():
+            complete_with(completion, error)
+        elif not ends_process(error) and not (tasks.closed and isinstance(error, PaxosError)):
+            tasks.report(error)
+
+
+def _resume(wait: _Wait, woken: bool) -> None:
+    if wait.task is not None:
+        wait.task.step(woken)
+
+
+def _check_deadline(wait: _Wait) -> None:
+    """Timers do not use the node's clock, so a timer may end a little before the deadline."""
+    if wait.task is not None:
+        wait.task.set_timer(wait, SHORTEST_TIMER)
+
+
+def _log(error: BaseException) -> None:
+    """Replaces ``report`` after the end. Otherwise the tasks and their owner would keep each other alive."""
+    logger.error("a bug, please report it: a task raised %r after its end", error, exc_info=error)
+
+
+class Tasks:
+    """The tasks of one owner: a node or a group. An idle object has no timer.
+
+    ``now`` returns the node's clock in ns. ``report`` gets the exceptions of tasks for which no caller waits. ``start`` may
+    be called on any thread. Call ``close`` and ``abandon`` on the applying thread, or after that thread has ended.
+    """
+
+    __slots__ = ("_make_error", "_tasks", "abandoned", "background", "now", "report")
+
+    def __init__(
+        self, background: Background, now: Callable[[], int], report: Callable[[BaseException], object]
+    ) -> None:
+        self.background = background
+        self.now = now
+        self.report = report
+        self.abandoned = False
+        self._make_error: Callable[[], BaseException] | None = None
+        self._tasks: dict[Task, None] = {}  # an ordered set, so that `close` is deterministic
+
+    def __len__(self) -> int:
+        """The number of tasks that have not ended."""
+        return len(self._tasks)
+
+    @property
+    def closed(self) -> bool:
+        """Whether ``close`` or ``abandon`` was called."""
+        return self._make_error is not None or self.abandoned
+
+    def awaited(self) -> bool:
+        """Returns whether a caller waits for one of the tasks. May be called on any thread."""
+        return any(task.awaited() for task in self._tasks.copy())
+
+    def start(self, coroutine: Coroutine[Any, Any, object], completion: Completion | None = None) -> Task:
+        """Runs ``coroutine``, beginning in a later step. ``completion`` gets its result or its error.
+
+        If the owner of ``completion`` cancels it, the task ends in place of its next step.
+        """
+        task = Task(self, coroutine, completion)
+        self._tasks[task] = None
+        if not self.closed:
+            self.background.soon(task.step)
+        elif self._tasks.pop(task, False) is None:  # otherwise `close` has just taken the task, on another thread
+            task.step()
+        return task
+
+    def future(self) -> Future[Any]:
+        """Returns a new future."""
+        return Future()
+
+    async def sleep(self, seconds: float) -> None:
+        """Waits for at least ``seconds``."""
+        await _Wait(seconds=seconds)
+
+    async def run(self, work: Callable[[], T]) -> T:
+        """Calls ``work``, which may block, on a background thread. Returns its result, or raises its error.
+
+        If the task ends meanwhile, ``work`` still runs to its end.
+        """
+        return await self.submit(work)
+
+    def submit(self, work: Callable[[], T]) -> Future[T]:
+        """Like ``run``, but begins ``work`` now, and needs no task. After ``close``, ``work`` does not run."""
+        future: Future[T] = Future()
+        if not self.closed:
+            self.background.run(work, future.settle)
+        return future
+
+    async def gather(self, coroutines: Iterable[Coroutine[Any, Any, object]]) -> None:
+        """Runs coroutines side by side, until all have ended. The first error cancels the others, and is raised."""
+        all_ = _All()
+        children = [self.start(coroutine, all_) for coroutine in coroutines]
+        try:
+            await all_.changed.until(lambda: all_.error is not None or all_.ended == len(children))
+        finally:
+            for child in children:
+                child.cancel()
+        if all_.error is not None:
+            raise all_.error
+
+    def attempts(self, deadline: int, first: float = FIRST_PAUSE, most: float = LONGEST_PAUSE) -> AsyncIterator[None]:
+        """Polls with ``async for``: at once, and for the last time at ``deadline`` (ns). The pauses double from ``first`` to
+        ``most`` seconds. To repeat a write, use :class:`paxos.group.tasks.retry.Retry`."""
+        return _Polling(self, deadline, first, most)
+
+    def close(self, make_error: Callable[[], BaseException]) -> None:
+        """Ends all tasks now: each gets ``make_error()`` at its present ``await``, and again at each later one.
+
+        Later calls of ``start`` fail at once with this error.
+        """
+        if not self.closed:
+            self._make_error = make_error
+            self._end_all()
+            self.report = _log
+
+    def abandon(self) -> None:
+        """Ends all tasks of a simulated node that was killed. No completion gets an outcome, and nothing is reported.
+
+        Python cannot free a coroutine without running its ``finally`` blocks. They run now, and not at a moment that the
+        garbage collector chooses. They can start no work and no task, and the killed engine ignores them.
+        """
+        if self.closed:
+            return  # later calls must still get the error of `close`
+        self.abandoned = True
+        self._end_all()
+        self.report = _log
+
+    def _end_all(self) -> None:
+        for task in list(self._tasks):
+            if self._tasks.pop(task, False) is None:
+                task.step()
+
+    def closing_error(self) -> BaseException:
+        """Returns a new error of the kind that ``close`` was given."""
+        assert self._make_error is not None
+        return self._make_error()
+
+    def forget(self, task: Task) -> None:
+        """A task calls this when it ends."""
+        self._tasks.pop(task, None)
+
+
+class _Polling:
+    """The iterator of ``Tasks.attempts``. It is no generator, because asyncio would finalize that one in its own loop."""
+
+    __slots__ = ("_begun", "_deadline", "_most", "_pause", "_tasks")
+
+    def __init__(self, tasks: Tasks, deadline: int, first: float, most: float) -> None:
+        self._tasks = tasks
+        self._deadline = deadline
+        self._pause = first
+        self._most = most
+        self._begun = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> None:
+        if self._begun:
+            now = self._tasks.now()
+            if now >= self._deadline:
+                raise StopAsyncIteration
+            await _Wait(deadline=min(now + int(self._pause * 1e9), self._deadline))
+            self._pause = min(2 * self._pause, self._most)
+        self._begun = True

@@ -1,0 +1,168 @@
+# cython: language_level=3
+"""Gives equal calls equal bytes. See the stub _canonical.pyi, and "Fingerprints" in docs/internals/value-format.md."""
+cimport cython
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from libc.stdint cimport uint8_t, uint64_t
+
+from hashlib import sha256
+
+from paxos.machine.codec.errors import Malformed
+
+cdef enum:
+    # The same bytes as in _values.pyx
+    NONE = 0x80
+    FALSE, TRUE, INT, BIG_INT, FLOAT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, MEMBER, CLASS, SHARED, AGAIN, DEFAULT
+
+cdef enum:
+    DEEPEST = 400       # more than any valid call has
+    LONGEST = 64        # bytes of a container that stands for itself. So references cannot make the form much longer
+
+
+def canonical(bytes call not None, Py_ssize_t start, bytes name not None, tuple labels not None, layout_of):
+    cdef Walk walk = Walk.__new__(Walk)
+    if not 0 <= start <= len(call):
+        raise Malformed("the bytes end early")
+    walk.at = <const uint8_t *><const char *>call + start
+    walk.end = <const uint8_t *><const char *>call + len(call)
+    walk.layout_of = layout_of
+    cdef list parts = walk.named(labels, 0)
+    if walk.at != walk.end:
+        raise Malformed("more bytes follow the value")
+    parts.insert(0, name)
+    return b"".join(parts)
+
+
+@cython.final
+@cython.internal
+cdef class Walk:
+    """Reads the values of one call, and makes no object of them. Each form that it returns shows where it ends."""
+
+    cdef const uint8_t *at
+    cdef const uint8_t *end
+    cdef object layout_of
+    cdef list shared, layouts
+
+    cdef inline int skip(self, uint64_t size) except -1:
+        if size > <uint64_t>(self.end - self.at):
+            raise Malformed("the bytes end early")
+        self.at += size
+        return 0
+
+    cdef inline int byte(self) except -1:
+        self.skip(1)
+        return (self.at - 1)[0]
+
+    @cython.overflowcheck(False)
+    cdef uint64_t number(self) except? 0xFFFFFFFFFFFFFFFFULL:
+        cdef uint64_t number = 0
+        cdef int shift, byte
+        for shift in range(0, 64, 7):
+            byte = self.byte()
+            number |= <uint64_t>(byte & 0x7F) << shift
+            if byte < 0x80:
+                return number
+        raise Malformed("a number is too long")
+
+    cdef inline bytes since(self, const uint8_t *start):
+        return PyBytes_FromStringAndSize(<const char *>start, self.at - start)
+
+    cdef list named(self, tuple labels, int depth):
+        """Reads arguments or attributes. Leaves out those at their default, and those whose label is None."""
+        cdef list parts = []
+        for label in labels:
+            if self.at != self.end and self.at[0] == DEFAULT:
+                self.at += 1
+                self.skip(self.number())
+                continue
+            form = self.value(depth)
+            if label is not None:
+                parts.append(<bytes?>label + form)
+        parts.sort()
+        return parts
+
+    cdef list items(self, uint64_t count, int together, int depth):
+        """Reads `count` items. Unless `together` is 0, the order of the groups of so many items does not count."""
+        cdef list parts = []
+        while count:                # each value takes a byte, so a wrong count ends with the bytes
+            parts.append(self.value(depth))
+            count -= 1
+        if together == 2:
+            parts = [key + item for key, item in zip(parts[::2], parts[1::2])]
+        if together:
+            parts.sort()
+        return parts
+
+    cdef bytes value(self, int depth):
+        cdef const uint8_t *start = self.at
+        cdef int tag = self.byte()
+        cdef uint64_t number
+        if tag == STR or tag == BYTES or tag == BIG_INT or tag == CLASS:
+            self.skip(self.number())
+        elif tag == INT:
+            self.number()
+        elif tag == FLOAT:
+            self.skip(8)
+        elif tag == LEAF:
+            self.byte()
+            self.skip(self.number())
+        elif tag == MEMBER:
+            self.skip(self.number())
+            self.skip(self.number())
+        elif tag == AGAIN:
+            number = self.number()
+            if self.shared is None or number >= <uint64_t>len(self.shared) or self.shared[number] is None:
+                raise Malformed("a reference names no value")
+            return self.shared[number]
+        elif tag > TRUE:
+            if depth > DEEPEST:
+                raise Malformed("a value is nested too deeply")
+            return self.numbered(depth + 1) if tag == SHARED else _short(self.container(tag, depth + 1))
+        return self.since(start)
+
+    cdef bytes numbered(self, int depth):
+        if self.shared is None:
+            self.shared = []
+        cdef Py_ssize_t index = len(self.shared)
+        self.shared.append(None)
+        cdef bytes form = self.value(depth)
+        self.shared[index] = form = _short(form)
+        return form
+
+    cdef bytes container(self, int tag, int depth):
+        cdef const uint8_t *start = self.at - 1
+        cdef uint64_t number = self.number()
+        if tag == OBJECT:
+            return self.instance(number, depth)
+        if (tag != TUPLE and tag != LIST and tag != DICT) or number > <uint64_t>(self.end - self.at):
+            raise Malformed("a value is not valid")
+        head = self.since(start)
+        return head + b"".join(self.items(2 * number, 2, depth) if tag == DICT else self.items(number, 0, depth))
+
+    cdef bytes instance(self, uint64_t number, int depth):
+        cdef const uint8_t *start
+        cdef uint64_t size
+        if self.layouts is None:
+            self.layouts = []
+        if number == <uint64_t>len(self.layouts):
+            size = self.number()
+            start = self.at
+            self.skip(size)
+            self.layouts.append(self.layout_of(self.since(start)))
+        elif number > <uint64_t>len(self.layouts):
+            raise Malformed("an object names no layout")
+        name, together, labels = self.layouts[number]
+        cdef list parts = [b"\x8b", name]
+        if together is not None:
+            start = self.at
+            size = self.number()
+            if together == 2 and size % 2:
+                raise Malformed("a key has no value")
+            parts.append(self.since(start))
+            parts += self.items(size, together, depth)
+        parts += self.named(<tuple?>labels, depth)
+        parts.append(b"\xfe")       # no label begins with this byte
+        return b"".join(parts)
+
+
+cdef bytes _short(bytes form):
+    return form if len(form) <= LONGEST else b"\xff" + sha256(form).digest()

@@ -1,0 +1,174 @@
+# cython: language_level=3
+"""Checks values against annotations. See the stub _shapes.pyi."""
+cimport cython
+from paxos.machine.codec._objects cimport access_of
+
+cdef enum Sort:
+    ANY, INSTANCE, UNION, LITERAL, ITEMS, POSITIONS, MAPPING, KEYS, LIMITED
+
+#: Unions of recursive types try alternatives on each level, so a wrong value could take for ever.
+cdef Py_ssize_t STEPS = 1 << 27
+#: A few bytes hold a range of any length.
+cdef Py_ssize_t LONGEST_RANGE = 1 << 22
+
+
+@cython.final
+cdef class Misfit:
+    """See the stub _shapes.pyi."""
+
+    cdef readonly object value, expected
+    cdef readonly list path
+
+    def __init__(self, value, expected):
+        self.value, self.expected, self.path = value, expected, []
+
+    cdef Misfit within(self, object step):
+        self.path.insert(0, step)
+        return self
+
+
+@cython.final
+cdef class Shape:
+    """See the stub _shapes.pyi."""
+
+    cdef Sort sort
+    cdef readonly str text
+    cdef object classes, parts, more, first_class
+
+    def __init__(self, str text not None):
+        self.text = text
+
+    cdef Shape become(self, Sort sort, classes, parts, more):
+        self.sort, self.classes, self.parts, self.more = sort, classes, parts, more
+        self.first_class = classes[0] if sort == INSTANCE and classes else None
+        return self
+
+    def instance(self, tuple classes not None, dict fields not None):
+        return self.become(INSTANCE, classes, None, fields)
+
+    def union(self, tuple choices not None):
+        return self.become(UNION, None, choices, None)
+
+    def literal(self, tuple values not None):
+        return self.become(LITERAL, None, values, None)
+
+    def items(self, tuple classes not None, Shape item not None):
+        return self.become(ITEMS, classes, item, None)
+
+    def positions(self, tuple classes not None, tuple items not None):
+        return self.become(POSITIONS, classes, items, None)
+
+    def mapping(self, tuple classes not None, Shape key not None, Shape item not None):
+        return self.become(MAPPING, classes, key, item)
+
+    def keys(self, dict items not None, tuple required not None):
+        return self.become(KEYS, (dict,), items, required)
+
+    def limited(self, Shape inner not None, allows):
+        return self.become(LIMITED, None, inner, allows)
+
+    def misfit(self, value):
+        cdef Py_ssize_t left = STEPS
+        return self.check(value, &left)
+
+    cdef Misfit check(self, object value, Py_ssize_t *left):
+        cdef Misfit found
+        left[0] -= 1
+        if left[0] < 0:
+            return Misfit(value, "a value that takes less time to check")
+        if self.sort == ANY:
+            return None
+        if self.sort == UNION:
+            return self.check_choices(value, left)
+        if self.sort == LITERAL:
+            for each in <tuple>self.parts:
+                if type(each) is type(value) and each == value:
+                    return None
+            return Misfit(value, self.text)
+        if self.sort == LIMITED:
+            found = (<Shape>self.parts).check(value, left)
+            return found if found is not None or self.more(value) else Misfit(value, self.text)
+        if not isinstance(value, self.classes):
+            return Misfit(value, self.text)
+        if self.sort == INSTANCE:
+            fields = (<dict>self.more).get(type(value))
+            return None if fields is None else _check_fields(<dict?>fields, value, left)
+        if self.sort == ITEMS or self.sort == POSITIONS:
+            return self.check_items(value, left)
+        return self.check_entries(value, left)
+
+    cdef Misfit check_choices(self, object value, Py_ssize_t *left):
+        cdef Misfit found, deepest = None
+        for choice in <tuple>self.parts:
+            found = (<Shape?>choice).check(value, left)
+            if found is None:
+                return None
+            if found.path and (deepest is None or len(found.path) > len(deepest.path)):
+                deepest = found
+        return deepest if deepest is not None else Misfit(value, self.text)
+
+    cdef Misfit check_items(self, object value, Py_ssize_t *left):
+        cdef Misfit found
+        cdef Py_ssize_t index = 0
+        if self.sort == POSITIONS and tuple.__len__(value) != len(<tuple>self.parts):
+            return Misfit(value, self.text)
+        if type(value) is range and value[LONGEST_RANGE:]:
+            return Misfit(value, f"{self.text} with at most {LONGEST_RANGE} items")
+        for item in tuple.__iter__(value) if self.sort == POSITIONS else value:
+            found = (<Shape?>(self.parts if self.sort == ITEMS else (<tuple>self.parts)[index])).check(item, left)
+            if found is not None:
+                return found.within([index])
+            index += 1
+        return None
+
+    cdef Misfit check_entries(self, object value, Py_ssize_t *left):
+        cdef Misfit found
+        for key, item in type(value).items(value):      # the object may have an attribute `items`
+            if self.sort == MAPPING:
+                if (<Shape>self.parts).check(key, left) is not None:
+                    return Misfit(key, (<Shape>self.parts).text).within("keys()")
+                found = (<Shape>self.more).check(item, left)
+            elif key in <dict>self.parts:
+                found = (<Shape?>(<dict>self.parts)[key]).check(item, left)
+            else:
+                return Misfit(key, f"one of the keys of {self.text}").within("keys()")
+            if found is not None:
+                return found.within([key])
+        if self.sort == KEYS:
+            for key in <tuple>self.more:
+                if key not in value:
+                    return Misfit(value, f"{self.text} with the key {key!r}")
+        return None
+
+
+cdef Misfit _check_fields(dict fields, object value, Py_ssize_t *left):
+    cdef Misfit found
+    cdef list values = []
+    for name, each in zip(access_of(value).gather(value, values), values):
+        shape = fields.get(name)
+        if shape is not None:
+            found = (<Shape?>shape).check(each, left)
+            if found is not None:
+                return found.within(name)
+    return None
+
+
+@cython.boundscheck(True)
+cpdef first_misfit(tuple shapes, values):
+    cdef Py_ssize_t index = 0, left = STEPS
+    cdef Misfit found
+    cdef Shape shape
+    for value in values:
+        shape = <Shape?>shapes[index]
+        index += 1
+        if type(value) is shape.first_class and not <dict>shape.more:       # the usual case: a class without fields
+            continue
+        try:
+            found = shape.check(value, &left)
+        except (MemoryError, RecursionError):
+            raise                       # other nodes may have other limits
+        except Exception as error:      # a check runs methods such as __iter__, and the object may lack what they need
+            found = Misfit(value, f"{shape.text} whose check raises no {type(error).__name__}")
+        if found is not None:
+            return found.within(index - 1)
+    return None

@@ -1,0 +1,81 @@
+from collections.abc import Callable
+from typing import Any, Final, final
+
+from typing_extensions import disjoint_base
+
+from paxos.machine.codec.containers import Container
+
+SUMMED: Final[bytes]
+"""The first byte of a result of which only the first five bytes are compared between nodes. No value begins with it."""
+
+FIELD_TAG: Final[bytes]
+"""In a row, the first byte of the tag of a field."""
+
+@final
+class Layout:
+    """A class, and the names of the attributes that one of its objects has. ``text`` names both in the bytes.
+
+    - ``setters`` has an entry for each name: the descriptor of a slot, None for an ordinary attribute, or True for an entry of
+      ``__dict__`` that a descriptor hides. A text describes a field that the class lacks, and needs ``adapt``.
+    - ``defaults`` has the encoded default for each name, or None.
+    - ``resets`` names the attributes that a new object gets as None.
+    - ``rebuilds`` says whether ``after_restore`` of a new object is called.
+    - ``adapt(target, values)`` sets the attributes, if the writer had other fields than this class.
+    - ``places`` has the new index of each item, if the writer had other fields in a named tuple. ``blank(mark)`` returns the
+      items of a new tuple then, with the mark at these places. An item with the index -1 is left out.
+    """
+
+    def __init__(
+        self,
+        kind: type,
+        container: Container | None,
+        text: bytes,
+        names: tuple[str, ...],
+        setters: tuple[object, ...],
+        defaults: tuple[bytes | None, ...] | None,
+        resets: tuple[str, ...],
+        rebuilds: bool,
+        adapt: Callable[[Any, dict[str, Any]], None] | None = None,
+        places: tuple[int, ...] | None = None,
+        blank: Callable[[object], list[object]] | None = None,
+    ) -> None: ...
+    def for_row(self, defaults: tuple[bytes | None, ...], tags: tuple[bytes, ...]) -> Layout:
+        """Makes this a layout for rows. A field with a default is left out, or follows its tag of three bytes.
+
+        For a writer, ``places`` then has the index of each name among the attributes of the object.
+        """
+
+def set_attribute(target: object, name: str, setter: object, value: object) -> None:
+    """Sets an attribute without calling code of the class. For ``setter``, see :class:`Layout`."""
+
+@disjoint_base
+class Codec:
+    """Writes and reads values. Any thread may use it. Writing raises Unstorable, and reading raises Malformed or Unavailable.
+
+    A subclass says which classes exist: see :class:`paxos.machine.codec.class_codec.ClassCodec`.
+    """
+
+    def encode_arguments(
+        self, head: bytes, values: tuple[object, ...], defaults: tuple[bytes | None, ...] | None
+    ) -> bytes:
+        """Returns ``head`` and the values. Built-in sets become ordered sets. ``defaults`` are those of the parameters."""
+
+    def decode_arguments(self, data: bytes, start: int, wanted: tuple[str | None, ...]) -> list[Any]:
+        """Returns a value for each None in ``wanted``. A text describes an unknown parameter, which must have its default."""
+
+    def encode_result(self, value: object, compared: bool) -> bytes:
+        """``compared``: nodes compare this result. It may then begin with :data:`SUMMED`, a checksum, and ``v``."""
+
+    def decode_result(self, data: bytes, start: int = 0) -> Any: ...
+    def encode_row(self, row: object) -> bytes: ...
+    def decode_row(self, data: bytes) -> Any: ...
+    def write_state(
+        self, root: object, write: Callable[[bytes], object], replace: Callable[[Any], object] | None = None
+    ) -> None:
+        """Writes an object in pieces of 1 to 3 MiB. The last piece may be shorter.
+
+        ``replace`` returns the object to write for each value that is no scalar, tuple, list, dict or class.
+        """
+
+    def read_state(self, root: object, more: Callable[[], bytes]) -> None:
+        """Sets the attributes of ``root``. ``more`` returns the next piece, or no bytes after the last one."""

@@ -1,0 +1,1178 @@
+# cython: language_level=3
+"""Writes values as bytes, and reads them. docs/internals/value-format.md describes the bytes; see also _values.pyi.
+
+Neither direction recurses more than DEEPEST levels. The content of a deeper container waits in a queue, and follows after the
+value. So the reader makes each container first, and fills it later. That also closes cycles.
+"""
+cimport cython
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.dict cimport PyDict_GetItem, PyDict_Next
+from cpython.list cimport PyList_GET_ITEM, PyList_SetItem
+from cpython.long cimport PyLong_AsLongLongAndOverflow
+from cpython.mem cimport PyMem_Free, PyMem_Realloc
+from cpython.object cimport PyObject, PyObject_GenericGetAttr, PyObject_GenericSetAttr, PyTypeObject
+from cpython.ref cimport Py_INCREF, Py_XDECREF
+from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_New, PyTuple_SET_ITEM
+from cpython.unicode cimport PyUnicode_DATA, PyUnicode_DecodeUTF8
+from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.string cimport memcmp, memcpy, memmove
+from paxos.machine.codec._objects cimport Access, access_of, int_bytes
+
+import json
+from collections import deque
+
+import msgspec
+
+from paxos.machine.codec import classes, containers, leaves
+from paxos.machine.codec._checksum import Checksum
+from paxos.machine.codec.errors import Malformed, Unavailable, Unknown, Unstorable
+from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet, in_order
+
+cdef extern from "Python.h":
+    object PyType_GenericAlloc(PyTypeObject *kind, Py_ssize_t items)
+    bint PyUnicode_IS_ASCII(object text)
+    Py_ssize_t references "Py_REFCNT"(PyObject *value)
+    object PyObject_GenericGetDict(object value, void *context)
+    int PyObject_GenericSetDict(object target, object value, void *context) except -1
+
+cdef enum:
+    # The bytes below NONE are the numbers from 0 to 127.
+    NONE = 0x80
+    FALSE, TRUE, INT, BIG_INT, FLOAT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, MEMBER, CLASS, SHARED, AGAIN, DEFAULT
+    FIELD, END      # only in rows
+
+# With checks of overflow, Cython cannot translate an operator in an enum.
+cdef enum:
+    DEEPEST = 100
+    TAG = 3                     # bytes before a field of a row that has another value than its default
+    MOST_REPEATED = 0x40000     # values that shared parts may add to a call, if each part counts at each of its places
+    LARGEST_KEY = 0x400000      # values
+    PIECE = 0x100000            # bytes of a state that are written at once
+    CACHED = 1024               # layouts in a codec
+    LONGEST_CACHED = 0x4000     # bytes of a layout
+    KEY_LEVELS = 1000           # of tuples in a key
+    OBJECT_LEVELS = 5           # an object in a key counts as so many, because its hash needs frames of Python
+    RESULT_STEPS = 0x4000       # for the checksum of a result
+    LARGEST = 0x40000000        # bytes of arguments or of a result
+
+cdef enum Mode:
+    ARGUMENTS, RESULT, STATE, ROW
+
+SUMMED = b"\xc1"
+FIELD_TAG = bytes([FIELD])
+
+#: Stands in a container until the item is read. The garbage collector stops tracking a tuple that holds only None.
+cdef list UNREAD = []
+#: Many commands return None, a bool or a small number. Such a result needs no Writer and no Reader.
+cdef tuple OF_ONE_BYTE = (*range(<int>NONE), None, False, True)
+cdef tuple ONE_BYTE = tuple([bytes([byte]) for byte in range(len(OF_ONE_BYTE))])
+#: The bits of a computed NaN depend on the processor.
+cdef bytes ONE_NAN = bytes.fromhex("000000000000f87f")
+cdef object BY_ADDRESS = object.__hash__
+cdef object DICTS = containers.CONTAINERS[dict]
+cdef tuple LEAVES = leaves.LEAVES
+cdef str FIELDS_SET = classes.FIELDS_SET
+cdef object TOO_DEEP = f"is nested more than {DEEPEST} levels deep, or contains itself"
+
+
+@cython.final
+cdef class Layout:
+    """See the stub _values.pyi."""
+
+    def __init__(self, kind, container, bytes text not None, tuple names not None, tuple setters not None, tuple defaults,
+                 tuple resets not None, bint rebuilds, adapt=None, tuple places=None, blank=None):
+        if len(setters) != len(names) or (defaults is not None and len(defaults) != len(names)):
+            raise ValueError("a layout needs an entry for each name")
+        self.kind, self.container, self.text, self.names, self.setters = kind, container, text, names, setters
+        self.defaults, self.resets, self.rebuilds, self.adapt = defaults, resets, rebuilds, adapt
+        self.places, self.blank = places, blank
+        self.fields_set = names.index(FIELDS_SET) if FIELDS_SET in names else -1
+        self.is_struct = issubclass(kind, msgspec.Struct)
+
+    def for_row(self, tuple defaults not None, tuple tags not None):
+        if not len(defaults) == len(tags) == len(self.names):
+            raise ValueError("a layout needs an entry for each name")
+        self.defaults, self.tags = defaults, tags
+        self.is_value = classes.is_value(self.kind)
+        return self
+
+
+def set_attribute(target, name, setter, value):
+    _set(target, name, setter, value)
+
+
+cdef inline int _set(object target, object name, object setter, object value) except -1:
+    if setter is None:
+        PyObject_GenericSetAttr(target, name, value)        # makes no dict, so the object stays small
+    elif setter is True:
+        PyObject_GenericGetDict(target, NULL)[name] = value
+    else:
+        setter.__set__(target, value)
+    return 0
+
+
+cdef inline int _only_byte(object value) except -2:
+    """Returns the encoding of a value if it is a single byte, and otherwise -1."""
+    cdef int overflow
+    if type(value) is not int:
+        return NONE if value is None else TRUE if value is True else FALSE if value is False else -1
+    cdef int64_t number = PyLong_AsLongLongAndOverflow(value, &overflow)        # -1 after an overflow
+    return <int>number if 0 <= number < NONE else -1
+
+
+cdef class Codec:
+    """See the stub _values.pyi."""
+
+    def __cinit__(self):
+        self._written, self._read = {}, {}
+
+    cdef Layout written(self, object value, tuple names):
+        key = type(value), names
+        layout = self._written.get(key)
+        if layout is None:
+            if len(self._written) >= CACHED:
+                self._written.clear()
+            layout = self._written[key] = <Layout?>self.layout_to_write(value, names)
+        return <Layout>layout
+
+    cdef Layout read(self, bytes text):
+        layout = self._read.get(text)
+        if layout is None:
+            if len(self._read) >= CACHED:
+                self._read.clear()
+            layout = <Layout?>self.layout_to_read(text)
+            if len(text) <= LONGEST_CACHED:
+                self._read[text] = layout
+        return <Layout>layout
+
+    def encode_arguments(self, bytes head not None, tuple values not None, tuple defaults):
+        cdef Writer writer = new_writer(self, ARGUMENTS)
+        if defaults is not None and len(defaults) != len(values):
+            raise ValueError("each value needs an entry in `defaults`")
+        writer.arguments(head, values, defaults)
+        if writer.repeated is not None:
+            writer.again()
+            writer.arguments(head, values, defaults)
+            if not _are_small(values, writer.size):
+                raise Unstorable(None, f"{TOO_DEEP}, or repeats its parts too often")
+        return writer.taken()
+
+    def decode_arguments(self, bytes data not None, Py_ssize_t start, tuple wanted not None):
+        cdef Reader reader = new_reader(self, ARGUMENTS, data, start)
+        cdef list values = []
+        try:
+            for each in wanted:
+                if each is None:
+                    values.append(reader.value(0))
+                else:
+                    reader.skip_default(each)
+            reader.finish()
+            if reader.shared is not None and not _are_small(values, len(data)):
+                raise Malformed("an argument repeats its parts too often")
+        except Exception as error:
+            _raise_malformed(error, ARGUMENTS)
+        reader.complete()
+        return values
+
+    def encode_result(self, value, bint compared):
+        cdef int byte = _only_byte(value)
+        if byte >= 0:
+            return ONE_BYTE[byte]
+        cdef Writer writer = new_writer(self, RESULT)
+        writer.whole(value)
+        if writer.repeated is not None:
+            writer.again()
+            writer.whole(value)
+        if not compared or (writer.mutables < 2 and not writer.has_nan):
+            return writer.taken()
+        # Correct nodes may write other bytes. For example, a constant of the module is no longer shared after a restore.
+        checksum = Checksum(RESULT_STEPS)
+        checksum.add(value)
+        return b"".join((SUMMED, (checksum.value & 0xFFFFFFFF).to_bytes(4, "little"), b"v", writer.taken()))
+
+    def decode_result(self, bytes data not None, Py_ssize_t start=0):
+        if start == 0 and len(data) == 1 and <uint8_t>data[0] <= TRUE:
+            return OF_ONE_BYTE[<uint8_t>data[0]]
+        cdef Reader reader = new_reader(self, RESULT, data, start)
+        return reader.whole()
+
+    cdef bytes write_row(self, PyObject *row, list shared):
+        """Adds the mutable parts to `shared` that another object may refer to. The caller has one reference to the row."""
+        cdef Writer writer = new_writer(self, ROW)
+        writer.value(row, 1, 0)
+        writer.finish()
+        if writer.kept is not None and shared is not None:
+            shared.extend(writer.kept)
+        if writer.repeated is not None:
+            writer.again()
+            writer.whole(<object>row)
+        return writer.taken()
+
+    cdef object read_row(self, bytes data):
+        if len(data) == 1 and <uint8_t>data[0] <= TRUE:     # such as most defaults of fields
+            return OF_ONE_BYTE[<uint8_t>data[0]]
+        return new_reader(self, ROW, data, 0).whole()
+
+    cdef list mutable_parts(self, object value):
+        """Returns at least the outermost parts of a value that can change."""
+        cdef Writer writer = new_writer(self, ROW)
+        writer.whole(value)
+        return writer.kept or []
+
+    def encode_row(self, row):
+        return self.write_row(<PyObject *>row, None)
+
+    def decode_row(self, bytes data not None):
+        return self.read_row(data)
+
+    def write_state(self, root, write, replace=None):
+        cdef Writer writer = new_writer(self, STATE)
+        writer.sink, writer.replace = write, replace
+        writer.whole(root)
+        writer.flush()
+
+    def read_state(self, root, more):
+        cdef Reader reader = new_reader(self, STATE, b"", 0)
+        reader.source, reader.root = more, root
+        if reader.whole() is not root:
+            raise Malformed("the bytes are no state")
+
+
+# -- limits of arguments
+
+
+cdef bint _are_small(object values, Py_ssize_t size) except -1:
+    """Whether the values in a call of `size` bytes keep the limits, if each shared part counts at each of its places.
+
+    Comparing or printing a larger value could exceed the recursion limit on some nodes, or take for ever.
+    """
+    cdef Py_ssize_t left = MOST_REPEATED + size
+    for value in values:
+        if not _fits(value, 0, &left):
+            return False
+    return True
+
+
+cdef bint _fits(object value, int depth, Py_ssize_t *left) except -1:
+    cdef Access access
+    cdef list parts = []
+    left[0] -= 1
+    if left[0] < 0:
+        return False
+    if is_scalar(value) or isinstance(value, type):
+        return True
+    access = access_of(value)
+    if access.leaf >= 0 or access.is_enum:
+        return True
+    if depth >= DEEPEST:
+        return False
+    if access.container is not None:
+        parts.extend(access.container.items(value))
+    access.gather(value, parts)
+    for part in parts:
+        if not _fits(part, depth + 1, left):
+            return False
+    return True
+
+
+# -- writing
+
+
+@cython.final
+@cython.internal
+@cython.no_gc
+@cython.freelist(4)
+cdef class Writer:
+    """Writes one state, one row, one result, or the arguments of one call.
+
+    In a state, each object that has several references is numbered, so that a restored state is no larger than the original.
+    All other values must have the same bytes wherever they are made. So there, a first pass finds the mutable objects
+    that are repeated, and only a second pass numbers them.
+    """
+
+    cdef Codec codec
+    cdef Mode mode
+    cdef uint8_t *data
+    cdef Py_ssize_t size, room
+    cdef uint8_t first[256]
+    cdef object sink, replace
+    cdef dict numbers           # by address
+    cdef list kept              # the objects in `numbers`, so that no other object gets their address
+    cdef set repeated           # addresses
+    cdef bint second_pass, has_nan
+    cdef bint at_once           # whether it writes the items of an immutable container
+    cdef Py_ssize_t mutables    # how often a value was visited that could be repeated
+    cdef tuple around           # in a row: the frozen objects around the present value, as a chain of pairs
+    cdef dict layouts
+    cdef object waiting
+
+    def __dealloc__(self):
+        if self.data != self.first:
+            PyMem_Free(self.data)
+
+    cdef int again(self) except -1:
+        self.size, self.second_pass = 0, True
+        self.numbers = self.layouts = self.around = None
+        return 0
+
+    cdef bytes taken(self):
+        return PyBytes_FromStringAndSize(<char *>self.data, self.size)
+
+    cdef int flush(self) except -1:
+        if self.size:
+            self.sink(self.taken())
+            self.size = 0
+        return 0
+
+    cdef int grow(self, Py_ssize_t more) except -1:
+        cdef Py_ssize_t room = max(self.size + more, 2 * self.room)
+        cdef bint moves = self.data == self.first
+        if self.size + more > LARGEST:
+            raise Unstorable(None, f"has more than {LARGEST} bytes")
+        cdef uint8_t *data = <uint8_t *>PyMem_Realloc(NULL if moves else self.data, <size_t>room)
+        if data == NULL:
+            raise MemoryError()
+        if moves:
+            memcpy(data, self.first, <size_t>self.size)
+        self.data, self.room = data, room
+        return 0
+
+    cdef inline int put_byte(self, int byte) except -1:
+        if self.size == self.room:
+            self.grow(1)
+        self.data[self.size] = <uint8_t>byte
+        self.size += 1
+        return 0
+
+    cdef int put_number(self, uint64_t number) except -1:
+        while number >= 0x80:
+            self.put_byte(<int>(number & 0x7F) | 0x80)
+            number >>= 7
+        return self.put_byte(<int>number)
+
+    cdef int put(self, const void *data, Py_ssize_t size) except -1:
+        cdef Py_ssize_t part
+        while size:
+            part = size if self.sink is None else min(size, <Py_ssize_t>PIECE)
+            if self.room - self.size < part:
+                self.grow(part)
+            memcpy(self.data + self.size, data, <size_t>part)
+            self.size += part
+            data, size = <const uint8_t *>data + part, size - part
+            if size:
+                self.flush()
+        return 0
+
+    cdef inline int put_all(self, bytes data) except -1:
+        return self.put(<const char *>data, len(data))
+
+    cdef inline int put_sized(self, bytes data) except -1:
+        self.put_number(<uint64_t>len(data))
+        return self.put_all(data)
+
+    cdef int arguments(self, bytes head, tuple values, tuple defaults) except -1:
+        cdef Py_ssize_t index, start
+        self.put_all(head)
+        for index in range(len(values)):
+            start = self.size
+            self.value(PyTuple_GET_ITEM(values, index), 0, 0)
+            if defaults is not None:
+                self.mark_default(start, defaults[index])
+        return 0
+
+    cdef int mark_default(self, Py_ssize_t start, bytes default) except -1:
+        """Marks the value from `start` on if it is the default. Code that does not know its name may then leave it out."""
+        cdef Py_ssize_t size = self.size - start
+        if default is not None and size == len(default) < 0x80 and memcmp(self.data + start, <char *>default, size) == 0:
+            self.put_byte(0)
+            self.put_byte(0)
+            memmove(self.data + start + 2, self.data + start, <size_t>size)
+            self.data[start], self.data[start + 1] = DEFAULT, <uint8_t>size
+        return 0
+
+    cdef int whole(self, object value) except -1:
+        self.value(<PyObject *>value, 0, 0)
+        return self.finish()
+
+    cdef int finish(self) except -1:
+        while self.waiting:
+            content, count, layout, self.around = self.waiting.popleft()
+            self.content(content, count, layout, 0)
+        return 0
+
+    cdef bint refers(self, object value) except -1:
+        """Writes a reference if the value was written before, and returns True. Otherwise it may number the value."""
+        address = <size_t><PyObject *>value
+        if self.numbers is None:
+            self.numbers = {}
+        if self.kept is None:
+            self.kept = []
+        number = self.numbers.get(address)
+        if number is not None:
+            if self.mode != STATE and not self.second_pass:
+                if self.repeated is None:
+                    self.repeated = set()
+                self.repeated.add(address)
+            self.put_byte(AGAIN)
+            self.put_number(number)
+            return True
+        if self.second_pass and (self.repeated is None or address not in self.repeated):
+            return False
+        self.numbers[address] = len(self.numbers)
+        self.kept.append(value)
+        if self.mode == STATE or self.second_pass:
+            self.put_byte(SHARED)
+        return False
+
+    cdef int value(self, PyObject *pointer, Py_ssize_t owners, int depth) except -1:
+        """`owners` is the number of references that the caller knows. A value without other references is in one place."""
+        cdef bint shared = references(pointer) > owners
+        cdef bint numbered = shared and self.mode == STATE
+        cdef int overflow = 0
+        cdef int64_t number
+        cdef double real
+        value = <object>pointer
+        kind = type(value)
+        if self.size >= PIECE and self.sink is not None:
+            self.flush()
+        if kind is int:
+            number = PyLong_AsLongLongAndOverflow(value, &overflow)
+            if not overflow and 0 <= number < NONE:
+                return self.put_byte(<int>number)
+            if numbered and self.refers(value):
+                return 0
+            if overflow:
+                self.put_byte(BIG_INT)
+                return self.put_sized(int_bytes(value))
+            self.put_byte(INT)
+            return self.put_number(_zigzag(number))
+        if value is None or kind is bool:
+            return self.put_byte(NONE if value is None else TRUE if value is True else FALSE)
+        if numbered and self.refers(value):
+            return 0
+        if kind is str:
+            self.put_byte(STR)
+            if not PyUnicode_IS_ASCII(value):
+                return self.put_sized((<str>value).encode("utf-8", "surrogatepass"))
+            self.put_number(<uint64_t>len(<str>value))
+            return self.put(PyUnicode_DATA(value), len(<str>value))
+        if kind is bytes:
+            self.put_byte(BYTES)
+            return self.put_sized(<bytes>value)
+        if kind is float:
+            real = value
+            self.has_nan |= real != real
+            self.put_byte(FLOAT)
+            return self.put_all(ONE_NAN) if real != real and self.mode == ROW else self.put(&real, 8)
+        if kind is tuple or kind is list or kind is dict:
+            self.mutables += kind is not tuple
+            if shared and not numbered and kind is not tuple and self.refers(value):
+                return 0
+            self.put_byte(TUPLE if kind is tuple else LIST if kind is list else DICT)
+            self.put_number(<uint64_t>len(value))
+            return self.content(value, len(value), None, depth)
+        if isinstance(value, type):
+            self.put_byte(CLASS)
+            return self.put_sized(self.codec.name_of(value, value))
+        if self.replace is not None:
+            value = self.replace(value)
+        return self.other(value, shared and not numbered, depth)
+
+    cdef int other(self, object value, bint may_repeat, int depth) except -1:
+        cdef Access access = access_of(value)
+        if access.leaf >= 0:
+            self.has_nan |= type(value) is complex and value != value
+            self.put_byte(LEAF)
+            self.put_byte(access.leaf)
+            return self.put_sized(LEAVES[access.leaf].encode(value))
+        if access.is_enum:
+            self.put_byte(MEMBER)
+            self.put_sized(self.codec.name_of(type(value), value))
+            return self.put_sized(self.codec.member_name(value))
+        self.mutables += 1
+        if may_repeat and access.is_value and self.mode == ROW:
+            return self.repeated_value(value, access, depth)
+        if may_repeat and self.refers(value):
+            return 0
+        if access.is_set and (self.mode == STATE or self.mode == ROW):
+            raise Unstorable(value, "is a built-in set, whose order differs between the nodes. Use paxos.OrderedSet, or "
+                                    "paxos.FrozenOrderedSet")
+        if self.mode == ARGUMENTS and (type(value) is set or type(value) is frozenset):
+            value = OrderedSet(value) if type(value) is set else FrozenOrderedSet(value)
+            access = access_of(value)
+        return self.instance(value, access, depth)
+
+    cdef int repeated_value(self, object value, Access access, int depth) except -1:
+        """A row has a frozen object at each of its places. Two equal constants may be one object only until a restart."""
+        cdef tuple outer = self.around, link = outer
+        while link is not None:
+            each, link = link
+            if each is value:
+                raise Unstorable(value, "is frozen and contains itself. Store a key instead, or use a class that is not frozen")
+        self.around = value, outer
+        self.instance(value, access, depth)
+        self.around = outer
+        return 0
+
+    cdef int instance(self, object value, Access access, int depth) except -1:
+        cdef list parts = []
+        cdef Py_ssize_t count, index
+        container = access.container
+        if container is not None:
+            parts.extend(in_order(value) if access.is_set else container.items(value))
+            if container.keys == 2:
+                for index in range(0, len(parts), 2):
+                    _check_key(value, parts[index])
+            elif container.keys == 1:
+                for part in parts:
+                    _check_depth(value, part)
+        count = len(parts)
+        cdef Layout layout = self.codec.written(value, access.gather(value, parts))
+        self.put_byte(OBJECT)
+        self.put_layout(layout)
+        if layout.places is not None:
+            parts[count:] = [parts[count + index] for index in layout.places]
+        if container is not None:
+            self.put_number(<uint64_t>count)
+            if container.fill is None and container.make is not None:       # the reader needs these items at once
+                if depth > 2 * DEEPEST:
+                    raise Unstorable(value, TOO_DEEP)
+                was, self.at_once = self.at_once, True
+                for index in range(count):
+                    self.value(PyList_GET_ITEM(parts, index), 2, depth + 1 if was else 0)
+                self.at_once = was
+                del parts[:count]
+        return self.content(parts, len(parts), layout, depth)
+
+    cdef int put_layout(self, Layout layout) except -1:
+        if self.mode == ROW:
+            return self.put_sized(layout.text)
+        if self.layouts is None:
+            self.layouts = {}
+        number = self.layouts.get(layout.text)
+        if number is not None:
+            return self.put_number(number)
+        self.put_number(<uint64_t>len(self.layouts))
+        self.layouts[layout.text] = len(self.layouts)
+        return self.put_sized(layout.text)
+
+    cdef int parts_in_row(self, list parts, Layout layout, int depth) except -1:
+        """Of pydantic's set of fields, it writes only how it differs from the fields that it has written."""
+        cdef Py_ssize_t first = len(parts) - len(layout.names), index, start
+        cdef Py_ssize_t owners = 0 if layout.is_value else 2    # a repeated value repeats parts that have no other reference
+        cdef set written = set() if layout.fields_set >= 0 else None
+        cdef bytes default
+        for index in range(first):
+            self.value(PyList_GET_ITEM(parts, index), owners, depth)
+        for index in range(len(layout.names)):
+            start, default = self.size, layout.defaults[index]
+            if default is not None:
+                self.put_all(layout.tags[index])
+            if index == layout.fields_set:
+                self.put_sized(_names_text(written ^ parts[first + index]))
+            elif layout.kind is FrozenOrderedSet:
+                self.frozen_items(parts[first + index], depth)
+            else:
+                self.value(PyList_GET_ITEM(parts, first + index), owners, depth)
+            if (default is not None and self.size - start - TAG == len(default)
+                    and memcmp(self.data + start + TAG, <char *>default, len(default)) == 0):
+                self.size = start
+            elif written is not None:
+                _note_field(written, layout.names[index])
+        return self.put_byte(END)
+
+    cdef int frozen_items(self, dict items, int depth) except -1:
+        """Writes the dict within a frozen set, which is no mutable part. The copy makes each of its keys count as shared."""
+        self.put_byte(DICT)
+        self.put_number(<uint64_t>len(items))
+        return self.content(items.copy(), len(items), None, depth)
+
+    cdef int content(self, object content, Py_ssize_t count, Layout layout, int depth) except -1:
+        """Writes the items of a built-in container, or the parts of an object with a layout. `count` was written before."""
+        cdef Py_ssize_t index, at = 0, start, first
+        cdef PyObject *key
+        cdef PyObject *item
+        if depth >= DEEPEST:
+            if self.mode == ARGUMENTS:
+                raise Unstorable(None, TOO_DEEP)
+            if self.waiting is None:
+                self.waiting = deque()
+            self.waiting.append((content, count, layout, self.around))
+        elif layout is not None and self.mode == ROW:
+            self.parts_in_row(content, layout, depth + 1)
+        elif layout is not None:
+            first = count - len(layout.names)       # the items of a container come before the attributes
+            for index in range(count):
+                start = self.size
+                item = PyList_GET_ITEM(content, index)
+                if index >= first and index - first == layout.fields_set and type(<object>item) is set:
+                    self.instance(<object>item, access_of(<object>item), depth + 1)
+                    continue
+                self.value(item, 2, depth + 1)
+                if self.mode != STATE and layout.defaults is not None and index >= first:
+                    self.mark_default(start, layout.defaults[index - first])
+        elif type(content) is tuple:
+            # Only a state numbers its tuples. Elsewhere, a repeated tuple repeats items that have no other reference.
+            for index in range(count):
+                self.value(PyTuple_GET_ITEM(content, index), self.mode == STATE, depth + 1)
+        else:
+            for index in range(count):
+                if len(content) != count or (type(content) is dict and not PyDict_Next(content, &at, &key, &item)):
+                    raise Unstorable(content, "was changed by another thread while it was written")
+                if type(content) is list:
+                    self.value(PyList_GET_ITEM(content, index), 1, depth + 1)
+                    continue
+                held = <object>item
+                self.value(key, 1, depth + 1)
+                self.value(<PyObject *>held, 2, depth + 1)
+            if type(content) is dict:
+                for each in <dict>content:
+                    _check_key(content, each)
+        return 0
+
+
+cdef inline int _note_field(set fields, str name) except -1:
+    if not name.startswith("__pydantic_"):
+        fields.add(name)
+    return 0
+
+
+cdef bytes _names_text(set names):
+    if not names:
+        return b""
+    try:
+        return json.dumps(sorted(names)).encode()
+    except TypeError:
+        raise Unstorable(None, "has a pydantic model with a field whose name is no text") from None
+
+
+cdef Writer new_writer(Codec codec, Mode mode):
+    cdef Writer writer = Writer.__new__(Writer)
+    writer.codec, writer.mode = codec, mode
+    writer.data, writer.room = writer.first, sizeof(writer.first)
+    return writer
+
+
+@cython.overflowcheck(False)
+cdef inline uint64_t _zigzag(int64_t number) noexcept:
+    return (<uint64_t>number << 1) ^ <uint64_t>(number >> 63)
+
+
+cdef inline int _check_key(object mapping, object key) except -1:
+    if is_scalar(key):
+        return 0
+    _check_depth(mapping, key)
+    if not dict.__contains__(mapping, key):
+        raise Unstorable(mapping, f"has a key of the class {type(key).__name__} that was changed after it was added. "
+                                  "Use keys that cannot change")
+    return 0
+
+
+cdef int _check_depth(object container, object key) except -1:
+    if not _can_be_hashed(key):
+        raise Unstorable(container, "has a key that is nested too deeply, or contains itself. Use a simpler key, such as an id")
+    return 0
+
+
+# -- reading
+
+
+cdef int _raise_malformed(object error, Mode mode) except -1:
+    """Bytes that are not valid may make any call fail. But all nodes must refuse the same arguments, whatever their limits."""
+    if isinstance(error, (Malformed, Unavailable, MemoryError)) or (mode == ARGUMENTS and isinstance(error, RecursionError)):
+        raise error
+    raise Malformed(f"{type(error).__name__}: {error}") from error
+
+
+@cython.final
+@cython.internal
+@cython.no_gc
+@cython.freelist(4)
+cdef class Reader:
+    """Reads one state, one row, one result, or the arguments of one call. The bytes may come from an enemy."""
+
+    cdef Codec codec
+    cdef Mode mode
+    cdef bytes buffer
+    cdef const uint8_t *at
+    cdef const uint8_t *end
+    cdef object source, root
+    cdef bint in_source         # whether an exception comes from `source`
+    cdef Py_ssize_t promised    # the values that have a place in memory, but were not read yet
+    cdef Py_ssize_t copyable    # the bytes that have come, less those that objects have copied
+    cdef list shared, layouts
+    cdef dict heights           # the levels of each numbered part of arguments, once it is complete
+    cdef int deepest            # the deepest level that was reached in the present numbered part
+    cdef bint at_once           # whether it reads the items of an immutable container
+    cdef object waiting
+    cdef list hashed            # containers whose keys must be complete before they are hashed, with their items
+    cdef list rebuilt
+    cdef bint in_fields_set     # whether the next value is pydantic's set of fields
+
+    cdef int need(self, uint64_t size) except -1:
+        """Makes sure that so many bytes follow. It takes memory only for bytes that exist."""
+        cdef uint64_t there = <uint64_t>(self.end - self.at)
+        if there >= size:
+            return 0
+        if self.source is None:
+            raise Malformed("the bytes end early")
+        pieces = [PyBytes_FromStringAndSize(<const char *>self.at, self.end - self.at)]
+        cdef uint64_t copied = there
+        while there < size or there < 2 * copied:       # the second test limits how often a byte is copied
+            piece = self.next_piece()
+            if not piece:
+                self.source = None
+                break
+            pieces.append(piece)
+            there += <uint64_t>len(piece)
+        self.buffer = b"".join(pieces)
+        self.at = <const uint8_t *><const char *>self.buffer
+        self.end = self.at + len(self.buffer)
+        return self.need(size)
+
+    cdef bytes next_piece(self):
+        self.in_source = True
+        piece = self.source()
+        self.in_source = False
+        self.copyable += len(piece)
+        return piece
+
+    cdef inline int byte(self) except -1:
+        if self.at == self.end:
+            self.need(1)
+        self.at += 1
+        return (self.at - 1)[0]
+
+    cdef uint64_t number(self) except? 0xFFFFFFFFFFFFFFFFULL:
+        cdef uint64_t number = 0
+        cdef int shift, byte
+        for shift in range(0, 64, 7):
+            byte = self.byte()
+            number |= _shifted(byte & 0x7F, shift)
+            if byte < 0x80:
+                return number
+        raise Malformed("a number is too long")
+
+    cdef inline Py_ssize_t length(self) except -1:
+        cdef uint64_t size = self.number()
+        self.need(size)
+        return <Py_ssize_t>size
+
+    cdef bytes sized(self):
+        cdef Py_ssize_t size = self.length()
+        self.at += size
+        return PyBytes_FromStringAndSize(<const char *>self.at - size, size)
+
+    cdef Py_ssize_t count(self) except -1:
+        """Reads the length of a container. Each value needs a byte, so nested containers cannot claim the same bytes."""
+        cdef Py_ssize_t count = self.length()
+        self.promised += count
+        self.need(<uint64_t>self.promised)
+        return count
+
+    cdef int skip_default(self, object what) except -1:
+        if self.byte() != DEFAULT:
+            raise Unknown(f"there is no {what}")
+        cdef Py_ssize_t size = self.length()
+        self.at += size
+        return 0
+
+    cdef object whole(self):
+        try:
+            value = self.value(0)
+            self.finish()
+        except Exception as error:
+            if self.in_source:
+                raise
+            _raise_malformed(error, self.mode)
+        self.complete()
+        return value
+
+    cdef int finish(self) except -1:
+        while self.waiting:
+            target, count, layout = self.waiting.popleft()
+            self.content(target, count, layout, 0)
+        if self.at != self.end or (self.source is not None and self.next_piece()):
+            raise Malformed("more bytes follow the value")
+        return 0
+
+    cdef int complete(self) except -1:
+        """Does the work that runs code of the declared classes: it hashes keys, and calls `after_restore`."""
+        if self.hashed is None and self.rebuilt is None:
+            return 0
+        try:
+            if self.hashed is not None:
+                self.hash_keys()
+            if self.rebuilt is not None:
+                for each in self.rebuilt:
+                    type(each).after_restore(each)      # the bytes may give the object an attribute with this name
+        except Exception as error:
+            _raise_malformed(error, self.mode)
+        return 0
+
+    cdef int hash_keys(self) except -1:
+        """The hash of a key may depend on another of these containers. So it repeats until all keys are found."""
+        wrong = self.hashed
+        for _ in range(DEEPEST):
+            _fill_all(wrong)
+            before, wrong = wrong, [entry for entry in self.hashed if not _finds_keys(entry[0], entry[1], entry[2])]
+            if not wrong:
+                return 0
+            if [*map(id, wrong)] == [*map(id, before)]:
+                break
+        raise Malformed("a mapping or a set has two equal keys, or keys whose hash changes")
+
+    cdef int fill_or_wait(self, object target, object container, list items) except -1:
+        cdef Py_ssize_t index, step = container.keys
+        if step:
+            for index in range(0, len(items), step):
+                if not is_scalar(items[index]):
+                    if self.hashed is None:
+                        self.hashed = []
+                    self.hashed.append((target, container, items))
+                    return 0
+        container.fill(target, items)
+        return 0
+
+    cdef inline object made(self, Py_ssize_t index, object value):
+        if index >= 0:
+            self.shared[index] = value
+        return value
+
+    cdef object value(self, int depth):
+        cdef int tag = self.byte()
+        cdef Py_ssize_t index
+        cdef int outer
+        if tag == DEFAULT and self.mode != STATE:
+            self.byte()
+            tag = self.byte()
+        if tag < NONE:
+            return tag
+        if tag != SHARED:
+            return self.tagged(tag, -1, depth)
+        if self.shared is None:
+            self.shared, self.heights = [], {}
+        index = len(self.shared)
+        self.shared.append(UNREAD)
+        if self.mode != ARGUMENTS:
+            return self.tagged(self.byte(), index, depth)
+        outer, self.deepest = self.deepest, depth
+        value = self.tagged(self.byte(), index, depth)
+        self.heights[index] = self.deepest - depth
+        self.deepest = max(outer, self.deepest)
+        return value
+
+    cdef object again(self, int depth):
+        cdef uint64_t number = self.number()
+        if self.shared is None or number >= <uint64_t>len(self.shared) or self.shared[number] is UNREAD:
+            raise Malformed("a reference names no value")
+        if self.mode == ARGUMENTS:
+            # A later check is too late: Python frees a chain of deques without a limit of recursion.
+            self.deepest = max(self.deepest, depth + <int>self.heights.get(number, DEEPEST + 1))
+            if self.deepest > DEEPEST:
+                raise Malformed(f"an argument {TOO_DEEP}")
+        return self.shared[number]
+
+    cdef object tagged(self, int tag, Py_ssize_t index, int depth):
+        cdef Py_ssize_t size
+        cdef uint64_t number
+        cdef double real
+        if tag == STR:
+            size = self.length()
+            self.at += size
+            return self.made(index, PyUnicode_DecodeUTF8(<const char *>self.at - size, size, "surrogatepass"))
+        if tag == BYTES:
+            return self.made(index, self.sized())
+        if tag == INT:
+            number = self.number()
+            return self.made(index, ~<int64_t>(number >> 1) if number & 1 else <int64_t>(number >> 1))
+        if tag == NONE or tag == TRUE or tag == FALSE:
+            return None if tag == NONE else tag == TRUE
+        if tag == FLOAT:
+            self.need(8)
+            memcpy(&real, self.at, 8)
+            self.at += 8
+            return self.made(index, real)
+        if tag == AGAIN:
+            return self.again(depth)
+        if tag == TUPLE or tag == LIST or tag == DICT:
+            self.in_fields_set = False
+            size = self.count()
+            target = self.made(index, {} if tag == DICT else [UNREAD] * size if tag == LIST else _unread_tuple(size))
+            self.content(target, size, None, depth)
+            return target
+        if tag == OBJECT:
+            return self.instance(index, depth)
+        if tag == LEAF:
+            tag = self.byte()
+            if tag >= len(LEAVES):
+                raise Malformed(f"there is no leaf {tag}")
+            return self.made(index, LEAVES[tag].decode(self.sized()))
+        if tag == MEMBER:
+            name = self.sized()
+            return self.made(index, self.codec.member_named(name, self.sized()))
+        if tag == BIG_INT:
+            return self.made(index, int.from_bytes(self.sized(), "little", signed=True))
+        if tag == CLASS:
+            return self.made(index, self.codec.class_named(self.sized()))
+        raise Malformed(f"no value begins with the byte {tag:#x}")
+
+    cdef Layout layout(self):
+        if self.mode == ROW:
+            return self.codec.read(self.sized())
+        cdef uint64_t number = self.number()
+        if self.layouts is None:
+            self.layouts = []
+        if number == <uint64_t>len(self.layouts):
+            self.layouts.append(self.codec.read(self.sized()))
+        elif number > <uint64_t>len(self.layouts):
+            raise Malformed("an object names no layout")
+        return <Layout>self.layouts[number]
+
+    cdef object instance(self, Py_ssize_t index, int depth):
+        cdef Layout layout = self.layout()
+        cdef Py_ssize_t count = 0, first = 0 if self.hashed is None else len(self.hashed)
+        container = layout.container
+        if container is not None and container.keys == 1 and self.mode != RESULT:
+            if not self.in_fields_set or layout.kind is not set:
+                raise Malformed("a built-in set is in a state or an argument")
+        self.in_fields_set = False
+        if self.root is not None and isinstance(self.root, layout.kind) and len(self.layouts) == 1 and index == 0:
+            target = self.root
+        elif layout.is_struct:              # it has no __new__ that leaves out its defaults and its __post_init__
+            target = PyType_GenericAlloc(<PyTypeObject *>layout.kind, 0)
+        elif container is None:
+            target = object.__new__(layout.kind)
+        else:
+            count = self.count()
+            if layout.places is not None:
+                target = tuple.__new__(layout.kind, layout.blank(UNREAD))
+                if count != len(layout.places) or max(layout.places, default=-1) >= tuple.__len__(target):
+                    raise Malformed("an old named tuple has a wrong length")
+            elif container.kind is tuple:
+                target = tuple.__new__(layout.kind, _unread_tuple(count))
+                if len(getattr(layout.kind, "_fields", target)) != count:
+                    raise Malformed("a named tuple has a wrong length")
+            elif container.fill is not None:
+                target = container.make(layout.kind, []) if container.make else container.kind.__new__(layout.kind)
+            else:
+                if depth > 2 * DEEPEST:
+                    raise Malformed(f"a value {TOO_DEEP}")
+                was, self.at_once = self.at_once, True
+                # The levels begin anew, so that no item waits in the queue. Only sets in results may have deep items.
+                items = self.items(container, count, depth if was else -1)
+                self.at_once = was
+                if container.keys:
+                    _fill_all((self.hashed or [])[first:])
+                    _check_keys(items, 1)
+                target, count = container.make(layout.kind, items), 0
+        self.made(index, target)
+        self.content(target, count, layout, depth)
+        return target
+
+    cdef list items(self, object container, Py_ssize_t count, int depth):
+        cdef list items = []
+        cdef bint copies = container.copies
+        for _ in range(count):
+            self.promised -= 1
+            items.append(self.copied() if copies else self.value(depth + 1))
+        return items
+
+    cdef object copied(self):
+        """Reads an item that its container copies. References must not let a few bytes take much memory."""
+        self.need(1)
+        if self.at[0] == SHARED:
+            self.need(2)
+        cdef int tag = self.at[1] if self.at[0] == SHARED else self.at[0]
+        item = self.value(0) if tag < TUPLE or tag == AGAIN else UNREAD
+        if not is_scalar(item):
+            raise Malformed("a text, a number or a buffer has other content")
+        self.copyable -= item.bit_length() // 8 if type(item) is int else len(item) if type(item) in (str, bytes) else 0
+        if self.copyable < 0:
+            raise Malformed("a text, a number or a buffer repeats its content")
+        return item
+
+    cdef int content(self, object target, Py_ssize_t count, Layout layout, int depth) except -1:
+        cdef Py_ssize_t index, place
+        cdef PyObject *old
+        if depth >= DEEPEST:
+            if self.mode == ARGUMENTS:
+                raise Malformed(f"an argument {TOO_DEEP}")
+            if self.waiting is None:
+                self.waiting = deque()
+            self.waiting.append((target, count, layout))
+            return 0
+        self.deepest = max(self.deepest, depth + 1)
+        if type(target) is dict:
+            self.dict_items(<dict>target, count, depth)
+        elif type(target) is list:
+            for index in range(count):
+                self.promised -= 1
+                item = self.value(depth + 1)
+                Py_INCREF(item)
+                PyList_SetItem(target, index, item)
+        elif isinstance(target, tuple):
+            for index in range(count):
+                self.promised -= 1
+                item = self.value(depth + 1)
+                place = index
+                if layout is not None and layout.places is not None:
+                    place = layout.places[index]
+                    if place < 0:
+                        continue
+                old = PyTuple_GET_ITEM(target, place)
+                Py_INCREF(item)
+                PyTuple_SET_ITEM(target, place, item)
+                Py_XDECREF(old)
+        elif layout.container is not None and layout.container.fill is not None:
+            self.fill_or_wait(target, layout.container, self.items(layout.container, count, depth))
+        if layout is not None:
+            self.attributes(target, layout, depth)
+        return 0
+
+    cdef int dict_items(self, dict target, Py_ssize_t count, int depth) except -1:
+        cdef list items = None
+        for _ in range(count):
+            self.promised -= 1
+            key = self.value(depth + 1)
+            item = self.value(depth + 1)
+            if items is None and is_scalar(key):
+                target[key] = item
+                continue
+            if items is None:
+                items = list(DICTS.items(target))
+            items.append(key)
+            items.append(item)
+        return 0 if items is None else self.fill_or_wait(target, DICTS, items)
+
+    cdef inline object attribute(self, Layout layout, Py_ssize_t index, int depth, set written):
+        if self.mode == ROW:
+            return self.attribute_in_row(layout, index, depth, written)
+        self.in_fields_set = index == layout.fields_set
+        value = self.value(depth + 1)
+        self.in_fields_set = False
+        return value
+
+    cdef object attribute_in_row(self, Layout layout, Py_ssize_t index, int depth, set written):
+        cdef bytes default = layout.defaults[index]
+        if default is not None:
+            if self.end - self.at < TAG or memcmp(self.at, <char *>layout.tags[index], TAG) != 0:
+                return self.codec.read_row(default)
+            self.at += TAG
+        if index == layout.fields_set:
+            text = self.sized()
+            return written.symmetric_difference(json.loads(text) if text else ())
+        if written is not None:
+            _note_field(written, layout.names[index])
+        return self.value(depth + 1)
+
+    cdef int attributes(self, object target, Layout layout, int depth) except -1:
+        cdef Py_ssize_t index
+        cdef dict values
+        cdef set written = set() if self.mode == ROW and layout.fields_set >= 0 else None
+        if layout.fields_set >= 0 and layout.kind.__dictoffset__:
+            # pydantic gives each model a plain dict. The one that Python 3.13 would make has room for 30 attributes.
+            PyObject_GenericSetDict(target, dict(PyObject_GenericGetDict(target, NULL).items()), NULL)
+        if layout.adapt is None:
+            for index in range(len(layout.names)):
+                _set(target, layout.names[index], layout.setters[index], self.attribute(layout, index, depth, written))
+        else:
+            values = {}
+            for index in range(len(layout.names)):
+                if type(layout.setters[index]) is str:
+                    self.skip_default(layout.setters[index])
+                else:
+                    values[layout.names[index]] = self.attribute(layout, index, depth, written)
+            layout.adapt(target, values)
+        if self.mode == ROW and self.byte() != END:
+            raise Malformed("an object has more fields than its class")
+        for name in layout.resets:
+            PyObject_GenericSetAttr(target, name, None)
+        if layout.rebuilds:
+            if self.rebuilt is None:
+                self.rebuilt = []
+            self.rebuilt.append(target)
+        return 0
+
+
+cdef Reader new_reader(Codec codec, Mode mode, bytes data, Py_ssize_t start):
+    cdef Reader reader = Reader.__new__(Reader)
+    if not 0 <= start <= len(data):
+        raise Malformed("the bytes end early")
+    reader.codec, reader.mode, reader.buffer, reader.copyable = codec, mode, data, len(data)
+    reader.at = <const uint8_t *><const char *>data + start
+    reader.end = <const uint8_t *><const char *>data + len(data)
+    return reader
+
+
+@cython.overflowcheck(False)
+cdef inline uint64_t _shifted(int bits, int shift) noexcept:
+    return <uint64_t>bits << shift
+
+
+cdef tuple _unread_tuple(Py_ssize_t size):
+    cdef tuple made = PyTuple_New(size)
+    cdef Py_ssize_t index
+    for index in range(size):
+        Py_INCREF(UNREAD)
+        PyTuple_SET_ITEM(made, index, UNREAD)
+    return made
+
+
+cdef int _fill_all(list entries) except -1:
+    for target, container, items in entries:
+        _check_keys(items, container.keys)
+        container.fill(target, items)
+    return 0
+
+
+cdef int _check_keys(list items, Py_ssize_t step) except -1:
+    cdef Py_ssize_t index
+    for index in range(0, len(items), step):
+        if not _can_be_hashed(items[index]):
+            raise Malformed("a key is nested too deeply")
+    return 0
+
+
+cdef bint _can_be_hashed(object key) except -1:
+    """Python hashes tuples and structs without a limit of recursion. So one that contains itself would end the process."""
+    cdef Py_ssize_t left = LARGEST_KEY
+    return _hash_ends(key, 0, False, &left)
+
+
+cdef bint _hash_ends(object key, int depth, bint in_mutable, Py_ssize_t *left) except -1:
+    """Mutable objects may form any graph, and then have a hash of their own. So it enters only the first one on a path."""
+    cdef Access access
+    left[0] -= 1
+    if is_scalar(key):
+        return True
+    if depth >= KEY_LEVELS or left[0] < 0:
+        return False
+    if isinstance(key, tuple):
+        for part in tuple.__iter__(key):
+            if not _hash_ends(part, depth + 1, in_mutable, left):
+                return False
+        return True
+    hashing = type(key).__hash__
+    if hashing is None or hashing is BY_ADDRESS or isinstance(key, type):
+        return True
+    access = access_of(key)
+    if access.leaf >= 0 or access.is_enum:
+        return True
+    description = classes.describe(type(key))
+    if in_mutable and not description.frozen:
+        return True
+    for name in description.fields:
+        try:
+            part = PyObject_GenericGetAttr(key, name)       # makes no dict, so the object stays small
+        except AttributeError:
+            continue                                        # the field has no value
+        if not _hash_ends(part, depth + OBJECT_LEVELS, in_mutable or not description.frozen, left):
+            return False
+    return True
+
+
+cdef bint _finds_keys(object target, object container, list items) except -1:
+    keys = items[::container.keys]
+    kind = container.kind
+    return kind.__len__(target) == len(keys) and all([kind.__contains__(target, key) for key in keys])

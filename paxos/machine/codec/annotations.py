@@ -1,0 +1,317 @@
+"""Reads annotations: which classes they declare, which values they allow, and how a schema writes them."""
+
+from __future__ import annotations
+
+import collections
+import collections.abc as abc
+import datetime
+import enum
+import inspect
+import operator
+import re
+import types
+import typing
+from collections.abc import Callable, Iterable, Iterator
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
+
+import typing_extensions
+
+from paxos.machine.codec._shapes import Shape
+from paxos.machine.codec.classes import MISPLACED_TABLE, Description, describe, is_foreign, is_table, type_name
+from paxos.machine.codec.errors import OR_TRANSIENT, Unstorable
+from paxos.machine.codec.hints import alias_value, annotations_of, bounds_of, is_alias, is_unpacked
+from paxos.machine.codec.leaves import leaf_of
+from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.machine.codec.texts import exact
+
+_SETS: Final = (set, frozenset, OrderedSet, FrozenOrderedSet)
+#: Classes whose objects the codec writes without a layout.
+_PLAIN: Final = (type(None), bool, int, float, str, bytes, list, tuple, dict)
+#: Annotations that allow more classes than their own.
+_ALLOWED: Final[dict[type, tuple[type, ...]]] = {
+    float: (float, int), complex: (complex, float, int), set: _SETS, frozenset: _SETS, OrderedSet: _SETS,
+    FrozenOrderedSet: _SETS,
+}  # fmt: skip
+#: Annotations of pydantic that are classes, although their values have another class.
+_STANDS_FOR: Final = {
+    "pydantic.EmailStr": str, "pydantic.PastDate": datetime.date, "pydantic.FutureDate": datetime.date,
+    **dict.fromkeys([f"pydantic.{each}Datetime" for each in ("Aware", "Naive", "Past", "Future")], datetime.datetime),
+}  # fmt: skip
+#: Libraries derive all models from these classes. Each process has other subclasses.
+MODEL_BASES: Final = ("pydantic.BaseModel", "pydantic.RootModel", "msgspec.Struct")
+#: Without brackets, these annotations allow objects of any class.
+_OPEN: Final = re.compile(r"Any|list|tuple|dict|(frozen)?set|collections\.\w+|paxos\.\w+Set|types\.SimpleNamespace")
+_WRAPPERS: Final = (Final, typing.Required, typing.NotRequired, getattr(typing_extensions, "ReadOnly", Final))
+#: The limits in ``Annotated``, by the attribute that msgspec, pydantic and annotated-types use for them.
+_LIMITS: Final[dict[str, Callable[[Any, Any], object]]] = {
+    "gt": operator.gt,
+    "ge": operator.ge,
+    "lt": operator.lt,
+    "le": operator.le,
+    "multiple_of": lambda value, factor: value % factor == 0,
+    "min_length": lambda value, least: len(value) >= least,
+    "max_length": lambda value, most: len(value) <= most,
+    "pattern": lambda value, pattern: re.search(pattern, value),
+    "tz": lambda value, aware: (value.tzinfo is not None) == aware,
+}
+
+
+class Place(NamedTuple):
+    """Where an annotation stands."""
+
+    text: str
+    """Such as ``Bank.accounts``."""
+    in_state: bool
+    fields: tuple[str, ...] = ()
+    """The fields that lead from there to the annotation."""
+    in_command: bool = False
+    """Whether it is a parameter of a command."""
+
+    def __str__(self) -> str:
+        return f"{self.fields[-1]} (in {self.text})" if self.fields else self.text
+
+    @property
+    def use(self) -> tuple[bool, bool]:
+        """The use of an annotation, which decides its rules. An annotation is read once for each use."""
+        return self.in_state, self.in_command
+
+    def within(self, field: str) -> Place:
+        return self._replace(fields=(*self.fields, field))
+
+
+def _limits(marks: tuple[Any, ...]) -> Iterator[tuple[str, Any]]:
+    for mark in marks:
+        if type(mark).__module__.partition(".")[0] in ("msgspec", "annotated_types", "pydantic"):
+            yield from _limits(tuple(getattr(mark, "metadata", ())))
+            yield from ((name, limit) for name in _LIMITS if (limit := getattr(mark, name, None)) is not None)
+
+
+def _allows(limits: list[tuple[str, Any]]) -> Callable[[Any], bool]:
+    def allows(value: object) -> bool:
+        try:
+            return value is None or all([_LIMITS[name](value, limit) for name, limit in limits])
+        except (TypeError, AttributeError, ArithmeticError):
+            return False
+
+    return allows
+
+
+class Annotations:
+    """The annotations of a state machine, and all that they lead to. The methods raise TypeError for a mistake."""
+
+    def __init__(self) -> None:
+        #: The classes of the objects and of the enums, in the order in which they were found.
+        self.classes: dict[type, None] = {}
+        #: The classes that the state may contain.
+        self.in_state: dict[type, Place] = {}
+        #: The shapes of the fields of each class, and of the keys of each TypedDict.
+        self.fields: dict[type, dict[str, Shape]] = {}
+        #: The type behind each alias from a ``type`` statement, by the name of the alias.
+        self.aliases: dict[str, str] = {}
+        #: The user's protocols and abstract classes, and the bases of all models, with their places. Values have other classes.
+        self.abstract: list[tuple[type, Place]] = []
+        #: The classes that the arguments of commands may contain, each with the first such place.
+        self.in_commands: dict[type, Place] = {}
+        self._checked: dict[type, dict[str, Shape]] = {}  # the fields that are checked in arguments
+        self._named: dict[tuple[object, bool, bool], Shape] = {}  # an annotation with a name may contain itself
+
+    def copy(self) -> Annotations:
+        """Returns an object that has these annotations, and can get more of them."""
+        other = Annotations()
+        vars(other).update({name: found.copy() for name, found in vars(self).items()})
+        return other
+
+    def classes_in(self, shapes: Iterable[Shape]) -> set[type]:
+        """Returns the classes with fields whose objects may be anywhere in values of these shapes."""
+        # Only the text of a shape has all its classes. The shape of Page[Line] checks nothing about Line.
+        texts, others, aliases = [each.text for each in shapes], dict(self.fields), dict(self.aliases)
+        protocols = {type_name(kind) for kind, _ in self.abstract if getattr(kind, "_is_protocol", False)}
+        for word in (word for text in texts for word in re.findall(r"[\w.]+\[?", text)):  # the list grows meanwhile
+            if (name := word.removesuffix("[")) in protocols or _OPEN.fullmatch(word):
+                return {*self.fields}
+            texts.append(aliases.pop(name, ""))
+            for kind in [each for each in others if name in map(type_name, each.__mro__)]:
+                texts += [shape.text for shape in others.pop(kind).values()]
+        return self.fields.keys() - others.keys()
+
+    def or_none(self, shape: Shape) -> Shape:
+        """Returns a shape with the same text that also allows None."""
+        return Shape(shape.text).union((shape, Shape("None").literal((None,))))
+
+    def shape(self, hint: Any, place: Place) -> Shape:
+        """Returns the shape of an annotation, and declares its classes."""
+        origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+        if hint is None:
+            hint = type(None)
+        if origin is Annotated:
+            return self._limited(self.shape(arguments[0], place), list(_limits(arguments[1:])))
+        if origin in _WRAPPERS:
+            return self.shape(arguments[0], place)
+        if origin in (typing.Union, types.UnionType):
+            return self._union([self.shape(each, place) for each in arguments])
+        if origin in (Literal, typing_extensions.Literal):
+            for each in arguments:
+                self.shape(type(each), place)
+            return Shape(f"Literal[{', '.join(sorted(map(exact, arguments)))}]").literal(arguments)
+        if isinstance(hint, typing.NewType):
+            return self.shape(hint.__supertype__, place)
+        if isinstance(hint, TypeVar):
+            return self._union([self.shape(each, place) for each in bounds_of(hint)])
+        kind = origin or hint
+        if is_alias(kind):
+            return self._alias(kind, arguments, place)
+        if not isinstance(kind, type) or kind in (Any, object):  # also Self, and the inner name of a recursive alias
+            return Shape("Any")
+        return self._of_class(_STANDS_FOR.get(type_name(kind), kind), arguments, place)
+
+    @staticmethod
+    def _limited(inner: Shape, limits: list[tuple[str, Any]]) -> Shape:
+        if not limits:
+            return inner
+        text = ", ".join(sorted(f"{name}={exact(getattr(limit, 'pattern', limit))}" for name, limit in limits))
+        return Shape(f"{inner.text} with {text}").limited(inner, _allows(limits))
+
+    @staticmethod
+    def _union(choices: list[Shape]) -> Shape:
+        text = " | ".join(sorted({each.text for each in choices}, key=lambda text: (text == "None", text)))
+        return choices[0] if len(choices) == 1 else Shape(text).union(tuple(choices))
+
+    def _alias(self, alias: Any, arguments: tuple[Any, ...], place: Place) -> Shape:
+        texts = [self.shape(each, place).text for each in arguments]
+        if (alias, *place.use) not in self._named:
+            shape = self._named[alias, *place.use] = Shape(alias.__name__)
+            inner = self.shape(alias_value(alias), place)
+            shape.union((inner,))
+            self.aliases[alias.__name__] = inner.text
+        named = self._named[alias, *place.use]
+        return Shape(f"{named.text}[{', '.join(texts)}]").union((named,)) if texts else named
+
+    def _of_class(self, kind: type, arguments: tuple[Any, ...], place: Place) -> Shape:
+        if kind is abc.Callable or issubclass(kind, abc.Iterator | abc.Awaitable):  # type: ignore[comparison-overlap]
+            instead = "a list" if issubclass(kind, abc.Iterator) else "plain data"
+            raise TypeError(_cannot(place, f"is a {kind.__name__}, which cannot be stored. Use {instead}"))
+        if is_table(kind):
+            raise TypeError(f"{place} {MISPLACED_TABLE}")
+        if place.in_state and issubclass(kind, set | frozenset):
+            ordered = "OrderedSet" if issubclass(kind, set) else "FrozenOrderedSet"
+            raise TypeError(
+                f"{place} has a built-in {kind.__name__}, whose order differs between the nodes. Use paxos.{ordered} instead"
+            )
+        if any(map(is_unpacked, arguments)):  # the items have no fixed positions, so only their classes are declared
+            for each in arguments:
+                self.shape(
+                    each if isinstance(each, types.GenericAlias) or not is_unpacked(each) else each.__args__[0], place
+                )
+            arguments = ()
+        inner = [self.shape(each, place) for each in arguments if each is not ... and not isinstance(each, list)]
+        texts = [each.text for each in inner] + ["..."] * (... in arguments)
+        name = "None" if kind is type(None) else type_name(kind)
+        shape = Shape(f"{name}[{', '.join(texts)}]" if texts else name)
+        if (getattr(kind, "_is_protocol", False) or inspect.isabstract(kind)) and not is_foreign(kind):
+            self.abstract.append((kind, place))
+        if name in MODEL_BASES:
+            self.abstract.append((kind, place))
+            return shape.instance((kind,), self._checked)
+        if getattr(kind, "_is_protocol", False) or kind is type:
+            return shape
+        if typing_extensions.is_typeddict(kind):
+            return shape.union((self._typed_dict(kind, place),))
+        self.declare(kind, place)
+        classes = _ALLOWED.get(kind, (kind,))
+        if issubclass(kind, tuple) and self.fields.get(kind):
+            return shape.positions(classes, tuple(self.fields[kind].values()))
+        if not inner or not is_foreign(kind):
+            return shape.instance(classes, self._checked)
+        if kind is tuple and ... not in arguments:
+            return shape.positions(classes, tuple(inner))
+        if issubclass(kind, abc.Mapping):
+            return shape.mapping(classes, inner[0], Shape("Any") if kind is collections.Counter else inner[-1])
+        return shape.items(classes, inner[0]) if issubclass(kind, abc.Iterable) else shape.instance(classes, {})
+
+    def _typed_dict(self, kind: Any, place: Place) -> Shape:
+        if (kind, *place.use) not in self._named:
+            shape = self._named[kind, *place.use] = Shape(type_name(kind))
+            hints = annotations_of(kind, kind)
+            items = {key: self.shape(hint, place.within(f"{kind.__name__}.{key}")) for key, hint in hints.items()}
+            # With `from __future__ import annotations`, the class itself cannot see Required and NotRequired.
+            marks = {key: _need(hint) for key, hint in hints.items()}
+            required = [key for key in hints if marks[key] is typing.Required or key in kind.__required_keys__]
+            required = [key for key in required if marks[key] is not typing.NotRequired]
+            shape.keys(items, tuple(required))
+            self.fields[kind] = {
+                key: item if key in required else Shape(f"NotRequired[{item.text}]") for key, item in items.items()
+            }
+        return self._named[kind, *place.use]
+
+    def declare(self, kind: type, place: Place) -> None:
+        """Declares a class, and the classes of its fields."""
+        seen = self.in_state if place.in_state else self.in_commands if place.in_command else self.classes
+        if kind in seen or kind in _PLAIN or leaf_of(kind) is not None:
+            return
+        if is_foreign(kind) and (
+            inspect.isabstract(kind) or any(map(_is_leaf, kind.__subclasses__())) or kind is enum.Enum
+        ):
+            return  # such as Sequence, Path or tzinfo
+        self.classes[kind] = None
+        if place.in_state:
+            self.in_state[kind] = place
+        if place.in_command:
+            self.in_commands[kind] = place
+        if issubclass(kind, enum.Enum):
+            return
+        try:
+            description = describe(kind)
+        except Unstorable as error:
+            raise TypeError(_cannot(place, str(error))) from None
+        _check_class(description, place)
+        for base in getattr(kind, "__orig_bases__", ()):  # class Orders(dict[str, Order])
+            for each in typing.get_args(base):
+                self.shape(each, place)
+        for hint in description.private:
+            self.shape(hint, place)
+        shapes = {name: self._field(description, name, place) for name in description.fields}
+        self.fields[kind] = shapes
+        if not description.validates and not issubclass(kind, tuple):
+            self._checked[kind] = shapes
+
+    def _field(self, description: Description, name: str, place: Place) -> Shape:
+        shape = self.shape(description.fields[name], place.within(f"{description.kind.__name__}.{name}"))
+        if name in description.defaults and description.defaults[name]() is None:  # `note: str = None`
+            return self.or_none(shape)
+        return shape
+
+
+def _need(hint: Any) -> object:
+    """Returns Required or NotRequired if the annotation of a key has this mark, also below other marks."""
+    origin = typing.get_origin(hint)
+    if origin in (typing.Required, typing.NotRequired):
+        return origin
+    return _need(typing.get_args(hint)[0]) if origin in (Annotated, *_WRAPPERS) else None
+
+
+def _is_leaf(kind: type) -> bool:
+    return leaf_of(kind) is not None
+
+
+def _cannot(place: Place, why: str) -> str:
+    return f"{place} {why}" + f". {OR_TRANSIENT}" * place.in_state
+
+
+def _check_class(description: Description, place: Place) -> None:
+    kind, name = description.kind, description.kind.__name__
+    if is_foreign(kind):
+        return
+    if issubclass(kind, set | frozenset):
+        raise TypeError(
+            f"{place}: {name} is a built-in set, whose order differs. Derive it from paxos.OrderedSet instead"
+        )
+    if description.transient and not hasattr(kind, "after_restore"):
+        raise TypeError(
+            f"{name}.{min(description.transient)} is Transient, so a copy of the object lacks it. Give {name} a method "
+            "after_restore(self) that sets it"
+        )
+    if place.in_state and not description.frozen and (cached := description.cached - description.transient):
+        raise TypeError(
+            f"{name}.{min(cached)} is a cached_property, which would be out of date on some nodes. Use a property, or make "
+            f"{name} frozen"
+        )

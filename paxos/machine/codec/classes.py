@@ -1,0 +1,379 @@
+"""Finds out where the objects of a class keep their content, without making or calling one."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import functools
+import inspect
+import logging
+import pathlib
+import re
+import struct
+import sys
+import types
+import typing
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Annotated, Any, ClassVar, Final, TypeAlias, TypeVar
+
+import msgspec
+
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.containers import CONTAINERS, Container
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.hints import alias_value, annotations_of, is_alias, resolved
+from paxos.machine.codec.leaves import leaf_of
+
+T = TypeVar("T")
+
+_TRANSIENT: Final = "paxos.Transient"
+Transient: TypeAlias = Annotated[T, _TRANSIENT]
+"""Marks an attribute that is no part of the state, such as an index or a callback: ``by_name: Transient[dict[str, User]]``.
+
+Checkpoints do not contain the attribute. The method ``after_restore`` of its class sets it again."""
+
+#: The one built-in set that may be in a state. Its order never shows.
+FIELDS_SET: Final = "__pydantic_fields_set__"
+#: Attributes that typing, attrs and msgspec add. A hash differs between processes.
+_NO_CONTENT: Final = frozenset({"__orig_class__", "__msgspec_cached_hash__", "_attrs_cached_hash"})
+#: Classes whose objects no command changes.
+_UNCHANGING: Final = (
+    type(None), bool, int, float, str, bytes, enum.Enum, type, types.FunctionType, types.MappingProxyType, re.Pattern,
+    struct.Struct, logging.Logger,
+)  # fmt: skip
+_OWN_CONTAINERS: Final = "paxos.machine.codec.ordered_set", "paxos.machine.tables.table"
+#: The name of the class of tables, which lies in a layer above the codec.
+TABLE: Final = "paxos.Table"
+MISPLACED_TABLE: Final = (
+    "has a table, which can only be an attribute of the state machine itself. For rows within rows, give one table a key of "
+    "two parts. Elsewhere, use a dict"
+)
+_HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8  # flags of classes
+#: Python 3.13 has renamed these members of HTTPStatus. Bytes and checksums have the old names, which every Python knows.
+OLD_MEMBER_NAMES: Final = {
+    "CONTENT_TOO_LARGE": "REQUEST_ENTITY_TOO_LARGE",
+    "URI_TOO_LONG": "REQUEST_URI_TOO_LONG",
+    "RANGE_NOT_SATISFIABLE": "REQUESTED_RANGE_NOT_SATISFIABLE",
+    "UNPROCESSABLE_CONTENT": "UNPROCESSABLE_ENTITY",
+}
+
+
+class Description(msgspec.Struct, frozen=True):
+    """The fields of a class, and the places in which its objects keep their content."""
+
+    kind: type
+    style: str
+    """Such as "a dataclass". It is a part of the schema."""
+    container: Container | None
+    slots: Mapping[str, Any]
+    """The descriptors of the attributes that are not in ``__dict__``."""
+    fields: Mapping[str, Any]
+    """The annotations of the stored attributes, or of the items of a named tuple. An object may have more attributes."""
+    defaults: Mapping[str, Callable[[], object]]
+    """Returns the default of a field. It has no factories of the user, because they must run only where an object is made."""
+    transient: frozenset[str]
+    cached: frozenset[str]
+    """The names of cached properties, which are not stored."""
+    frozen: bool
+    validates: bool = False
+    """Whether the class checks its fields itself, and may store other types than the annotated ones."""
+    private: tuple[Any, ...] = ()
+    """The annotations of the private attributes of a pydantic model."""
+    tables: frozenset[str] = frozenset()
+    """The fields that are tables. A checkpoint has them after the other attributes."""
+
+    @property
+    def skipped(self) -> frozenset[str]:
+        """The attributes that the codec leaves out."""
+        return self.transient | self.cached | self.tables | _NO_CONTENT
+
+
+def is_foreign(kind: type) -> bool:
+    """Whether a class belongs to Python or to a library that the codec knows. Its inner parts may change with a release."""
+    package = kind.__module__.partition(".")[0]
+    if package in sys.stdlib_module_names:
+        # A class that a function such as make_dataclass has made claims one of these modules.
+        return getattr(sys.modules.get(kind.__module__), kind.__name__, None) is kind or package == "builtins"
+    if package == "pydantic" and "__pydantic_core_schema__" in vars(kind):
+        return getattr(sys.modules[kind.__module__], kind.__name__, None) is kind
+    return package in ("pydantic", "pydantic_core", "msgspec") or kind.__module__ in _OWN_CONTAINERS
+
+
+@cached
+def type_name(kind: type) -> str:
+    """Returns the name by which schemas and bytes know a class. It does not depend on the module of a user's class."""
+    if kind is re.error:
+        return "re.error"  # Python 3.13 has renamed it
+    if is_foreign(kind):
+        package = kind.__module__.partition(".")[0].lstrip("_")
+        return kind.__name__ if package == "builtins" else f"{package}.{kind.__name__}"
+    return kind.__qualname__.rpartition("<locals>.")[2]
+
+
+def name_of_member(member: enum.Enum) -> str:
+    """Returns the name by which schemas and bytes know a member of an enum. It is the same on every Python."""
+    name = member._name_
+    return OLD_MEMBER_NAMES[name] if name in OLD_MEMBER_NAMES and is_foreign(type(member)) else name
+
+
+# -- annotations
+
+
+def is_transient(hint: Any) -> bool:
+    if is_alias(hint):
+        return is_transient(alias_value(hint))
+    if typing.get_origin(hint) in (typing.Union, types.UnionType, Final):
+        return any(map(is_transient, typing.get_args(hint)))
+    return any(mark is _TRANSIENT for mark in getattr(hint, "__metadata__", ()))
+
+
+def is_table(hint: Any) -> bool:
+    """Whether an annotation is ``paxos.Table[...]``."""
+    if is_alias(hint):
+        return is_table(alias_value(hint))
+    if (kind := typing.get_origin(hint) or hint) in (Annotated, Final):
+        return any(map(is_table, typing.get_args(hint)[:1]))
+    return isinstance(kind, type) and type_name(kind) == TABLE
+
+
+def own_classes(kind: type) -> list[type]:
+    """Returns the user's classes among a class and its bases, the bases first."""
+    library = ("paxos.machine.statemachine", "paxos.machine.replicated")
+    return [each for each in kind.__mro__[::-1] if not is_foreign(each) and each.__module__ not in library]
+
+
+def _inherited_annotations(kind: type) -> dict[str, Any]:
+    return {name: hint for each in own_classes(kind) for name, hint in annotations_of(each, each).items()}
+
+
+def object_annotations(kind: type) -> dict[str, Any]:
+    """Returns the annotations of the attributes that the objects of a class have."""
+    apart = class_constants(kind)
+    return {
+        name: hint
+        for name, hint in _inherited_annotations(kind).items()
+        if not (name in apart or isinstance(hint, dataclasses.InitVar) or hint is dataclasses.KW_ONLY)
+    }
+
+
+def class_constants(kind: type) -> frozenset[str]:
+    """Returns the names that are annotated as ClassVar, or as Final with a value in the class body."""
+    if _is_model(kind):
+        return frozenset(kind.__class_vars__)  # type: ignore[attr-defined]
+    fields = getattr(kind, "__dataclass_fields__", ())
+    return frozenset(
+        name
+        for name, hint in _inherited_annotations(kind).items()
+        if (origin := typing.get_origin(hint) or hint) is ClassVar
+        or (origin is Final and name not in fields and not hasattr(getattr(kind, name, property), "__get__"))
+    )
+
+
+# -- descriptions
+
+
+def _container_of(kind: type) -> Container | None:
+    """Returns the built-in base that has the content. Raises Unstorable if a base keeps content that Python cannot see."""
+    if issubclass(kind, pathlib.PurePath) and not is_foreign(kind):
+        raise Unstorable(
+            kind,
+            f"is of the class {kind.__name__}, which is derived from a class of pathlib. Its inner parts differ between "
+            "the nodes. Use the class of pathlib itself",
+        )
+    if is_table(kind):
+        raise Unstorable(kind, MISPLACED_TABLE)
+    for each in kind.__mro__[:-1]:
+        if each in CONTAINERS:
+            return CONTAINERS[each]
+        compiled = not each.__flags__ & _HEAP_TYPE or each.__flags__ & _IMMUTABLE_TYPE
+        makes_itself = isinstance(vars(each).get("__new__"), types.BuiltinFunctionType)
+        if makes_itself or (compiled and each.__basicsize__ > object.__basicsize__ and each is not typing.Generic):
+            break
+    else:
+        if kind is not object:
+            return None
+    if kind in (types.FunctionType, types.MethodType, types.BuiltinFunctionType):
+        raise Unstorable(
+            kind,
+            "is a function, which cannot be stored. As the factory of a defaultdict, use a class, or functools.partial "
+            "with a class, as in defaultdict(partial(defaultdict, int)) or defaultdict(partial(float, 1.0))",
+        )
+    if kind is object:
+        raise Unstorable(
+            kind,
+            "is of the class object, so a copy would be another marker. Use None, or a member of an enum that an "
+            "annotation names",
+        )
+    raise Unstorable(kind, f"is of the class {kind.__name__}, whose content cannot be stored. Use plain data")
+
+
+def slots_in(classes: Sequence[type]) -> dict[str, Any]:
+    """Returns the descriptors of the slots in a class and its bases, by name."""
+    return {
+        name: each
+        for base in classes[::-1]
+        for name, each in sorted(vars(base).items(), key=lambda item: item[0])
+        if isinstance(each, types.MemberDescriptorType) and each.__objclass__ is base
+    }
+
+
+class _UnlessFalse:
+    """A slot that counts as empty while it is False."""
+
+    def __init__(self, slot: Any) -> None:
+        self._slot = slot
+
+    def __get__(self, target: object, kind: type | None = None) -> object:
+        if (value := self._slot.__get__(target)) is False:
+            raise AttributeError(self._slot.__name__)
+        return value
+
+    def __set__(self, target: object, value: object) -> None:
+        self._slot.__set__(target, value)
+
+
+def _slots(kind: type, container: Container | None) -> dict[str, Any]:
+    found = slots_in([base for base in kind.__mro__ if "__slots__" in vars(base) and base not in CONTAINERS])
+    if container is not None and "default_factory" in vars(container.kind):
+        found["default_factory"] = vars(container.kind)["default_factory"]
+    if "_keep_empty" in found and is_foreign(found["_keep_empty"].__objclass__):
+        found["_keep_empty"] = _UnlessFalse(found["_keep_empty"])  # only since Python 3.15, a parsed URL has this slot
+    return found
+
+
+def _constant(value: object) -> Callable[[], object]:
+    return lambda: value
+
+
+def written_defaults(kind: Any, fields: Mapping[str, Any]) -> Iterator[tuple[str, Any, Any, object]]:
+    """Yields the name, the default and the factory of each field, and the object that stands for no default."""
+    if dataclasses.is_dataclass(kind):
+        for field in dataclasses.fields(kind):
+            if type(field.default).__name__ == "FieldInfo" and hasattr(kind, "__pydantic_fields__"):
+                yield _pydantic_default(field.name, field.default)
+            else:
+                yield field.name, field.default, field.default_factory, dataclasses.MISSING
+    elif hasattr(kind, "__attrs_attrs__"):
+        for each in kind.__attrs_attrs__:
+            factory, nothing = getattr(each.default, "factory", None), sys.modules["attr"].NOTHING
+            yield each.name, nothing if factory or each.converter else each.default, factory, nothing
+    elif issubclass(kind, msgspec.Struct):
+        for name, default in zip(kind.__struct_fields__[::-1], kind.__struct_defaults__[::-1], strict=False):
+            factory = getattr(default, "factory", None)
+            yield name, msgspec.NODEFAULT if factory else default, factory, msgspec.NODEFAULT
+    elif _is_model(kind):
+        for name, info in kind.model_fields.items():
+            yield _pydantic_default(name, info)
+    else:
+        for name in fields:
+            default = inspect.getattr_static(kind, name, dataclasses.MISSING)
+            yield name, dataclasses.MISSING if hasattr(default, "__get__") else default, None, dataclasses.MISSING
+
+
+def _pydantic_default(name: str, info: Any) -> tuple[str, Any, Any, object]:
+    return name, info.default, info.default_factory, sys.modules["pydantic_core"].PydanticUndefined
+
+
+def _defaults(kind: type, fields: Mapping[str, Any]) -> dict[str, Callable[[], object]]:
+    found: dict[str, Callable[[], object]] = {}
+    for name, default, factory, nothing in written_defaults(kind, fields):
+        if type(default) in (list, dict) and not default:
+            factory = type(default)
+        if name in fields and (factory in (list, dict, tuple) or default is not nothing):
+            found[name] = factory if factory in (list, dict, tuple) else _constant(default)
+    return found
+
+
+def _is_model(kind: type) -> bool:
+    return hasattr(kind, FIELDS_SET)
+
+
+def _style(kind: Any) -> tuple[str, bool]:
+    """Returns the style of a class, and whether its objects are frozen."""
+    if _is_model(kind):
+        return "a pydantic model", bool(kind.model_config.get("frozen"))
+    if dataclasses.is_dataclass(kind):
+        return "a dataclass", kind.__dataclass_params__.frozen  # type: ignore[union-attr]
+    if hasattr(kind, "__attrs_attrs__"):
+        return "an attrs class", kind.__setattr__.__name__ == "_frozen_setattrs"
+    if issubclass(kind, msgspec.Struct):
+        return "a msgspec.Struct", kind.__struct_config__.frozen
+    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+        return f"a named tuple of {', '.join(kind._fields)}", True
+    return "a class", False
+
+
+def _model_annotations(kind: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
+    """Returns the annotations of the fields of a pydantic model, and those of its private attributes."""
+    if not kind.__pydantic_complete__:
+        kind.model_rebuild(raise_errors=False)
+    fields = {}
+    for name, info in kind.model_fields.items():
+        hint = resolved(info.annotation, kind.__module__, {kind.__name__: kind}, kind.__name__)
+        fields[name] = Annotated[hint, _TRANSIENT] if any(mark is _TRANSIENT for mark in info.metadata) else hint
+    if not kind.__private_attributes__:
+        return fields, ()
+    private = tuple(hint for name, hint in _inherited_annotations(kind).items() if name in kind.__private_attributes__)
+    if any(map(is_transient, private)):
+        raise TypeError(f"{kind.__name__}: a private attribute of a pydantic model cannot be Transient. Use a property")
+    return fields, private
+
+
+@cached
+def describe(kind: type) -> Description:
+    """Describes a class that is no enum.
+
+    Raises Unstorable if its objects cannot be stored, and TypeError if its annotations cannot be read.
+    """
+    assert not issubclass(kind, enum.Enum)
+    container = _container_of(kind)
+    slots = _slots(kind, container)
+    style, frozen = _style(kind)
+    hints, private = _model_annotations(kind) if _is_model(kind) else (object_annotations(kind), ())
+    transient = frozenset(name for name, hint in hints.items() if is_transient(hint))
+    fields = {name: hint for name, hint in hints.items() if name not in transient}
+    caches = {
+        name for each in kind.__mro__ for name, found in vars(each).items() if isinstance(found, functools.cached_property)
+    }  # fmt: skip
+    if hasattr(kind, "__attrs_attrs__") and hasattr(kind, "__getattr__"):  # attrs moves cached properties into slots
+        caches |= slots.keys() - {each.name for each in kind.__attrs_attrs__} - _NO_CONTENT
+    if container is not None and not issubclass(kind, tuple):
+        style += f" derived from {container.kind.__name__}"
+    if not kind.__dictoffset__ and container is None and not issubclass(kind, msgspec.Struct):
+        style += " with slots"
+    validates = _is_model(kind) or hasattr(kind, "__pydantic_validator__")
+    defaults = _defaults(kind, fields)
+    tables = frozenset(name for name, hint in fields.items() if is_table(hint))
+    return Description(
+        kind,
+        style,
+        container,
+        slots,
+        fields,
+        defaults,
+        transient,
+        frozenset(caches),
+        frozen,
+        validates,
+        private,
+        tables,
+    )
+
+
+def is_value(kind: type) -> bool:
+    """Whether a copy can stand for an object of a class. The object cannot change, though its parts may."""
+    if issubclass(kind, tuple | str | bytes | int | float):
+        return True
+    description = describe(kind)
+    is_frozen = description.frozen or (is_foreign(kind) and description.container is None and bool(kind.__hash__))
+    return is_frozen and kind.__eq__ is not object.__eq__
+
+
+def is_immutable(value: Any) -> bool:
+    """Whether several objects may share a value, because nobody can change it or its parts."""
+    kind = type(value)
+    if isinstance(value, _UNCHANGING) or kind is object or leaf_of(kind) is not None:
+        return True
+    if isinstance(value, tuple | frozenset) or type_name(kind) == "paxos.FrozenOrderedSet":
+        return all(map(is_immutable, value))
+    return _style(kind)[1] and all(is_immutable(getattr(value, name, None)) for name in describe(kind).fields)

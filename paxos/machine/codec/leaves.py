@@ -1,0 +1,198 @@
+"""Immutable values of the standard library and of pydantic, such as dates. Each becomes a code and some bytes."""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import ipaddress
+import pathlib
+import struct
+import uuid
+import zoneinfo
+from collections.abc import Callable
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
+from decimal import Decimal
+from fractions import Fraction
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from paxos.machine.codec.errors import Malformed, Unavailable, Unstorable
+
+_DATE: Final = struct.Struct("<HBB")
+_TIME: Final = struct.Struct("<BBBIB")  # the last byte is the fold
+_DATETIME: Final = struct.Struct("<HBBBBBIB")
+_TIMEDELTA: Final = struct.Struct("<iII")
+_COMPLEX: Final = struct.Struct("<dd")
+_LONGEST_ZONE: Final = 100  # bytes of a name
+_SAFETY: Final = (uuid.SafeUUID.unknown, uuid.SafeUUID.safe, uuid.SafeUUID.unsafe)
+
+
+class Leaf(NamedTuple):
+    """How the values of one class are stored."""
+
+    kind: type | str
+    """The class, or the name of a class of ``pydantic_core``, which is optional."""
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], object]
+
+
+def _text(value: object) -> bytes:
+    return str(value).encode("utf-8", "surrogatepass")
+
+
+def _as_text(kind: type) -> Leaf:
+    return Leaf(kind, _text, lambda data: kind(data.decode("utf-8", "surrogatepass")))
+
+
+def _ipv6_text(value: Any) -> bytes:
+    """Writes all groups, because the short form of ``::ffff:1.2.3.4`` depends on the version of Python."""
+    address = getattr(value, "network_address", value)
+    text = address.packed.hex(":", 2) + ("" if address.scope_id is None else f"%{address.scope_id}")
+    network = getattr(value, "network", value)
+    return _text(f"{text}/{network.prefixlen}" if hasattr(network, "prefixlen") else text)
+
+
+def _as_ipv6(kind: type) -> Leaf:
+    return _as_text(kind)._replace(encode=_ipv6_text)
+
+
+def _numbers(*numbers: int) -> bytes:
+    return b" ".join([b"%x" % number for number in numbers])  # Python limits the length of decimal numbers
+
+
+def _as_numbers(kind: type, *names: str) -> Leaf:
+    return Leaf(
+        kind,
+        lambda value: _numbers(*[getattr(value, name) for name in names]),
+        lambda data: kind(*[int(number, 16) for number in data.split()]),
+    )
+
+
+def _pydantic(name: str) -> Any:
+    try:
+        return getattr(importlib.import_module("pydantic_core"), name)
+    except ImportError:
+        raise Unavailable(f"a value contains a {name} of pydantic: install pydantic on this machine") from None
+
+
+def _timedelta_bytes(value: timedelta) -> bytes:
+    return _TIMEDELTA.pack(value.days, value.seconds, value.microseconds)
+
+
+def _timezone_bytes(value: Any) -> bytes:
+    if value is UTC:
+        return b""
+    offset, *name = value.__getinitargs__()
+    return _timedelta_bytes(offset) + b"".join([b"=" + _text(each) for each in name])
+
+
+def _timezone(data: bytes) -> timezone:
+    if not data:
+        return UTC
+    offset, name = timedelta(*_TIMEDELTA.unpack_from(data)), data[_TIMEDELTA.size :]
+    return timezone(offset, name[1:].decode("utf-8", "surrogatepass")) if name else timezone(offset)
+
+
+def _zone_key(value: zoneinfo.ZoneInfo) -> bytes:
+    if value.key is None or len(_text(value.key)) > _LONGEST_ZONE:
+        raise Unstorable(value, "has a time zone without a name. Use ZoneInfo('Europe/Paris') or datetime.timezone")
+    return _text(value.key)
+
+
+def _named_zone(data: bytes) -> zoneinfo.ZoneInfo:
+    if len(data) > _LONGEST_ZONE:  # zoneinfo imports a package for each part of the name, recursively
+        raise Malformed("the name of a time zone is too long")
+    key = data.decode()
+    try:
+        return zoneinfo.ZoneInfo(key)
+    except (KeyError, ValueError, OSError) as error:
+        raise Unavailable(
+            f"this machine does not know the time zone {key!r:.80}: install the package tzdata"
+        ) from error
+
+
+def _zone_bytes(value: datetime | time) -> bytes:
+    if value.tzinfo is None:
+        return b""
+    if (code := leaf_of(type(value.tzinfo))) is None:
+        name = type(value.tzinfo).__name__
+        raise Unstorable(value, f"has a time zone of the class {name}. Use zoneinfo.ZoneInfo or datetime.timezone")
+    try:
+        return bytes([code]) + LEAVES[code].encode(value.tzinfo)
+    except Unstorable as error:
+        raise Unstorable(value, str(error)) from None
+
+
+@functools.lru_cache(maxsize=1024)  # a million dates share their zone
+def _zone(data: bytes) -> tzinfo | None:
+    if not data:
+        return None
+    leaf = LEAVES[data[0]]
+    if leaf.kind not in (timezone, zoneinfo.ZoneInfo, "TzInfo"):
+        raise Malformed("a time has a zone that is none")
+    zone: tzinfo = leaf.decode(data[1:])  # type: ignore[assignment]
+    return zone
+
+
+def _datetime_bytes(at: datetime) -> bytes:
+    fields = _DATETIME.pack(at.year, at.month, at.day, at.hour, at.minute, at.second, at.microsecond, at.fold)
+    return fields + _zone_bytes(at)
+
+
+def _datetime(data: bytes) -> datetime:
+    year, month, day, hour, minute, second, microsecond, fold = _DATETIME.unpack_from(data)
+    return datetime(year, month, day, hour, minute, second, microsecond, _zone(data[_DATETIME.size :]), fold=fold)
+
+
+def _time_bytes(at: time) -> bytes:
+    return _TIME.pack(at.hour, at.minute, at.second, at.microsecond, at.fold) + _zone_bytes(at)
+
+
+def _time(data: bytes) -> time:
+    hour, minute, second, microsecond, fold = _TIME.unpack_from(data)
+    return time(hour, minute, second, microsecond, _zone(data[_TIME.size :]), fold=fold)
+
+
+#: The index is the code, so new entries go to the end.
+LEAVES: Final = (
+    # The context of a thread decides between "1E+3" and "1e+3".
+    Leaf(Decimal, lambda value: _text(value).upper(), lambda data: Decimal(data.decode())),
+    Leaf(
+        uuid.UUID,
+        lambda value: value.bytes + bytes([_SAFETY.index(value.is_safe)]),
+        lambda data: uuid.UUID(bytes=data[:-1], is_safe=_SAFETY[data[-1]]),
+    ),
+    Leaf(datetime, _datetime_bytes, _datetime),
+    Leaf(date, lambda day: _DATE.pack(day.year, day.month, day.day), lambda data: date(*_DATE.unpack(data))),
+    Leaf(time, _time_bytes, _time),
+    Leaf(timedelta, _timedelta_bytes, lambda data: timedelta(*_TIMEDELTA.unpack(data))),
+    Leaf(timezone, _timezone_bytes, _timezone),
+    Leaf(zoneinfo.ZoneInfo, _zone_key, _named_zone),
+    Leaf(complex, lambda value: _COMPLEX.pack(value.real, value.imag), lambda data: complex(*_COMPLEX.unpack(data))),
+    _as_numbers(Fraction, "numerator", "denominator"),
+    _as_numbers(range, "start", "stop", "step"),
+    _as_text(pathlib.PurePosixPath),
+    _as_text(pathlib.PureWindowsPath),
+    _as_text(pathlib.PosixPath),
+    _as_text(ipaddress.IPv4Address),
+    _as_ipv6(ipaddress.IPv6Address),
+    _as_text(ipaddress.IPv4Network),
+    _as_ipv6(ipaddress.IPv6Network),
+    _as_text(ipaddress.IPv4Interface),
+    _as_ipv6(ipaddress.IPv6Interface),
+    Leaf(msgspec.UnsetType, lambda value: b"", lambda data: msgspec.UNSET),
+    Leaf(
+        "TzInfo",
+        lambda zone: _numbers(int(zone.utcoffset(None).total_seconds())),
+        lambda data: _pydantic("TzInfo")(int(data, 16)),
+    ),
+    Leaf("Url", _text, lambda data: _pydantic("Url")(data.decode())),
+    Leaf("MultiHostUrl", _text, lambda data: _pydantic("MultiHostUrl")(data.decode())),
+)
+_CODES: Final = {leaf.kind: code for code, leaf in enumerate(LEAVES)}
+
+
+def leaf_of(kind: type) -> int | None:
+    """Returns the code of a class in :data:`LEAVES`, or None."""
+    return _CODES.get(kind.__name__ if kind.__module__.startswith("pydantic_core") else kind)

@@ -1,0 +1,94 @@
+"""Values, and the paths to them, as text: for schemas and for messages."""
+
+from __future__ import annotations
+
+import enum
+from collections import deque
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from paxos.machine.codec._checksum import Checksum
+from paxos.machine.codec._objects import attributes
+from paxos.machine.codec.classes import name_of_member, type_name
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.leaves import leaf_of
+
+_STEPS: Final = 1 << 14  # for the checksum of a value
+_SHORT: Final = 40  # characters of a value in a message
+_SCALARS: Final = (type(None), bool, int, float, str, bytes)
+
+
+def _is_short(value: Any) -> bool:
+    if type(value) in (str, bytes):
+        return len(value) <= _SHORT
+    return value.bit_length() <= 128 if type(value) is int else type(value) in _SCALARS
+
+
+def exact(value: object) -> str:
+    """Returns a text that is the same on every Python, and differs for other values. It runs no code of the value."""
+    if _is_short(value) or (type(value) in (list, tuple, dict) and not value):
+        return ascii(value)
+    if isinstance(value, enum.Enum):
+        return f"{type_name(type(value))}.{name_of_member(value)}"
+    checksum = Checksum(_STEPS)
+    checksum.add(value)
+    return f"<{type_name(type(value))} with the checksum {checksum.value:016x}>"
+
+
+def brief(value: Any) -> str:
+    """Returns a short text for a message. It runs no code of the value."""
+    if type(value) in (str, bytes) and not _is_short(value):
+        return f"{value[:_SHORT]!r}..."
+    if _is_short(value) or isinstance(value, enum.Enum):
+        return exact(value)
+    return f"<{type(value).__name__}>"
+
+
+def path_text(steps: Iterable[Any]) -> str:
+    """Returns a text such as ``.orders[3]``. A step is the name of an attribute, or a list with one index or key."""
+    texts = [f"[{brief(step[0])}]" if isinstance(step, list) else f".{step}" for step in steps]
+    return "".join(texts if len(texts) <= 20 else [*texts[:12], " ... ", *texts[-6:]])
+
+
+def _parts(value: Any) -> Iterator[tuple[Any, object]]:
+    if type(value) in _SCALARS or isinstance(value, type) or leaf_of(type(value)) is not None:
+        return
+    if isinstance(value, dict):
+        for key, item in dict.items(value):
+            yield "keys()", key
+            yield [key], item
+    elif isinstance(value, list | tuple | deque | set | frozenset):
+        yield from (([index], item) for index, item in enumerate(value))
+    try:
+        yield from attributes(value).items()
+    except Unstorable:
+        return  # the search goes on in other parts
+
+
+def path_to(part: object, root: object) -> str:
+    """Returns the shortest path from ``root`` to one of its parts. Returns an empty text if there is none."""
+    return path_text(step for _, step in _way_to(part, root))
+
+
+def holder_of(part: object, root: object) -> object:
+    """Returns the last object on that path, which contains the part itself."""
+    way = _way_to(part, root)
+    return way[-1][0] if way else root
+
+
+def _way_to(part: object, root: object) -> list[tuple[object, Any]]:
+    waiting: deque[tuple[object, Any]] = deque([(root, None)])
+    seen = {id(root)}
+    while waiting and part is not None:
+        value, way = waiting.popleft()
+        if value is part:
+            steps = []
+            while way is not None:
+                step, way = way
+                steps.append(step)
+            return steps[::-1]
+        for step, each in _parts(value):
+            if type(each) not in _SCALARS and id(each) not in seen:
+                seen.add(id(each))
+                waiting.append((each, ((value, step), way)))
+    return []

@@ -1,0 +1,45 @@
+"""Decides whether an exception of a command or a timer is a result, fails its call, or stops the node (rule 64)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from paxos.errors import DamagedState
+from paxos.machine.codec.errors import Unavailable
+
+#: These exceptions tell of the machine, and not of the call. Even if all nodes have one now, a replay may not.
+_LOCAL: Final = MemoryError, RecursionError, ImportError, OSError, SystemError, DamagedState, Unavailable
+
+#: By the id of a state machine: the function of its group that takes the last three arguments of :func:`fails_call`.
+REPORTS: Final[WeakValueDictionary[int, Callable[[str, int | None, Exception], object]]] = WeakValueDictionary()
+
+
+def _is_local(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(_is_local, error.exceptions))
+    return isinstance(error, _LOCAL)
+
+
+def is_declared(error: BaseException, raises: tuple[type[BaseException], ...]) -> bool:
+    """Returns whether an exception is a plain result of a command that declares ``raises``."""
+    if not isinstance(error, raises) or isinstance(error, DamagedState):  # only this node has the damage (rule 58)
+        return False
+    return not _is_local(error) or any([each is not Exception and isinstance(error, each) for each in raises])
+
+
+def goes_on(root: object, serving: Any) -> bool:
+    """Returns whether a state machine outlives undeclared exceptions. ``serving`` is the object of the code in force."""
+    return id(root) in REPORTS and not serving.stop_on_error
+
+
+def fails_call(root: object, serving: object, name: str, index: int | None, error: BaseException) -> bool:
+    """Reports an undeclared exception of the method ``name`` to the group. Returns False if the node must stop instead.
+
+    ``index`` is the place of the call in the values for ``apply_batch``. A timer has none.
+    """
+    if not goes_on(root, serving) or not isinstance(error, Exception) or _is_local(error):
+        return False
+    REPORTS[id(root)](name, index, error)
+    return True

@@ -1,0 +1,260 @@
+# cython: language_level=3
+"""Shows the other nodes that this node is alive, and finds nodes that have failed without notice.
+
+The first group notices such a failure by itself, because its leader sends frequent heartbeats. The leaders of the other
+groups send few heartbeats, and none while their group sleeps (native/protocol/_sleep). Instead, each node with such groups
+sends ALIVE to all other nodes. If a node falls silent, the others treat this like a lost connection: each group that it
+has led elects a new leader. And a sleeping leader that no longer hears a majority wakes, so that it steps down.
+
+ALIVE only says that the process lives, and not that it still leads a certain group. If another node has taken over a
+group, that node sends heartbeats, and these heartbeats end the sleep of the group. They may not arrive. So a sleeping
+leader also wakes from time to time while one of its members is silent, and when that member is back.
+
+The heartbeats of the first group and their replies count as signs of life, too. A node that gets them needs no ALIVE.
+
+ALIVE also carries the wall clock of its sender; see _peer_clocks. For this purpose, each node sends ALIVE to all others
+every one or two seconds, also if it has only one group.
+
+**Long log writes.** On a slow disk, the log write of a large value takes longer than an election timeout. During the
+write, the engine's thread neither reads nor handles frames. The other nodes would elect another leader, and the new
+leader would have to write the same value again.
+
+So the log divides a long write into pieces, and calls long_write_pause after each piece. This function
+
+- sends the frames that wait, and tells the other nodes that this node is alive. These messages confirm nothing, and
+  depend on no record that is not durable (rule 2).
+- does not blame the other nodes for their silence, because this node does not listen to them during the write.
+"""
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcpy, memset
+
+from paxos._core cimport replica_peer, replica_show
+from paxos.native.engine._busy cimport busy_wake
+from paxos.native.engine._chosen_cache cimport frame_head
+from paxos.native.engine._effects cimport execute_effects, group_member_index, node_member_indexes, note_sign_of_life
+from paxos.native.engine._queues cimport clock_now
+from paxos.native.engine._state cimport Group, Host
+from paxos.native.engine._peer_clocks cimport peer_clocks_check_own, peer_clocks_note
+from paxos.native.protocol._codec cimport crc32c, out_free
+from paxos.native.protocol._election cimport election_deaf
+from paxos.native.protocol._formation cimport formation_admits
+from paxos.native.protocol._links cimport DELAY_MAX, link_crowded, link_slack
+from paxos.native.protocol._membership cimport membership_index
+from paxos.native.protocol._proposer cimport idle_heartbeat
+from paxos.native.protocol._replica cimport ROLE_LEADER
+from paxos.native.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, Outbox, bit, is_quorum
+
+cdef int64_t WALL_EVERY = 1000000000    # ns between two ALIVE frames to all members
+cdef uint32_t DOUBT_EVERY = 20          # periods between two checks of a sleeping leader that misses a member
+cdef uint32_t DOUBTS_AT_ONCE = 16       # with many groups, the checks are rarer: about so many in each period
+
+
+cdef inline int64_t _period(const Host *h) noexcept nogil:
+    return idle_heartbeat(&h.options) if h.group_count > 1 else WALL_EVERY
+
+
+cdef inline int64_t _tell_all_at(const Host *h) noexcept nogil:
+    """With several groups, most members get the wall clock with their signs of life."""
+    return h.alive_told + (2 * WALL_EVERY if h.group_count > 1 else WALL_EVERY)
+
+
+cdef inline int64_t _send_at(const Host *h, uint32_t index) noexcept nogil:
+    """Returns when a member needs the next sign of life. The extra quarter lets a heartbeat come first."""
+    if index == h.formation.self or not h.formation.members.present & bit(index):
+        return INT64_MAX
+    return h.alive_sent[index] + h.alive_period + (h.alive_period >> 2)
+
+
+cdef inline int64_t _lost_at(const Host *h, uint32_t index) noexcept nogil:
+    """Returns when a silent member counts as lost. Its sign of life may wait behind bytes that are still arriving."""
+    if h.alive[index] == 0:
+        return INT64_MAX
+    return h.alive[index] + (DELAY_MAX if link_crowded(&h.links[index], h.now, h.options.election_min) else 0)
+
+
+cdef inline bint _tells(const Host *h) noexcept nogil:
+    # The frame names the cluster, so the formation record must be durable (rule 9).
+    return (h.group_count > 1 or (h.wall_known and h.groups[0].begun)) and h.formation.durable >= h.formation.record
+
+
+cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
+    cdef uint8_t out[88]
+    cdef Frame f
+    cdef Alive body
+    note_sign_of_life(h, peers)
+    if not _tells(h) or h.stopped_voting:
+        return
+    body.every = <uint64_t>_period(h)
+    body.wall = clock_now(&h.queues.clock) + h.wall_offset if h.wall_known else 0
+    body.asks = asks
+    frame_head(h, &f, FRAME_ALIVE, sizeof(out))
+    memcpy(out, &f, sizeof(Frame))
+    memcpy(out + sizeof(Frame), &body, sizeof(Alive))
+    f.crc = crc32c(0, out + 12, sizeof(out) - 12)
+    memcpy(out, &f, sizeof(Frame))
+    h.link.send(h.link.context, peers & ~bit(h.formation.self), out, sizeof(out), NULL)
+
+
+cdef void _rouse(Host *h, Group *g, uint32_t member_index) noexcept nogil:
+    """Makes a sleeping leader talk to a member, as after a new connection. One of the two may have missed an election."""
+    if member_index != NOWHERE and g.replica.asleep and g.replica.role == ROLE_LEADER:
+        replica_peer(g.replica, h.now, member_index, True)
+        execute_effects(h, &g.replica.out, g)
+
+
+cdef void _doubt(Host *h) noexcept nogil:
+    """Wakes a few sleeping leaders that do not hear all their members. A silent member may have taken over with the others."""
+    cdef uint32_t elections_begun = max(DOUBT_EVERY, h.group_count // DOUBTS_AT_ONCE)
+    cdef uint32_t k = <uint32_t>(h.now // _period(h) % elections_begun) + 1
+    cdef uint32_t i, heard
+    cdef bint silent
+    cdef Group *g
+    while k < h.group_count:
+        g = h.groups[k]
+        k += elections_begun
+        if g.replica == NULL:
+            continue
+        heard, silent = NOWHERE, False
+        for i in range(g.replica.members.count):
+            if i != g.replica.self and g.member_indexes[i] != NOWHERE:
+                if h.alive[g.member_indexes[i]] == 0:
+                    silent = True
+                else:
+                    heard = i
+        if silent:
+            _rouse(h, g, heard)
+
+
+cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
+    cdef Alive body
+    cdef uint32_t i, member_index
+    if not formation_admits(&h.formation, frame):
+        return
+    member_index = membership_index(&h.formation.members, frame.sender)
+    if h.alive[member_index] == 0:
+        for i in range(1, h.group_count):
+            if h.groups[i].replica != NULL:
+                _rouse(h, h.groups[i], group_member_index(h.groups[i], member_index))
+    if frame.type == FRAME_ALIVE:
+        memcpy(&body, frame + 1, sizeof(Alive))
+        # The sender may have other options than this node.
+        h.alive_every[member_index] = <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX)
+    h.alive[member_index] = (h.now + max(h.options.election_min, 3 * h.alive_every[member_index])
+                             + link_slack(&h.links[member_index]))
+    if frame.type != FRAME_ALIVE:
+        return
+    if body.asks:
+        _send(h, bit(member_index), False)
+    if peer_clocks_note(h, frame.sender, body.wall):
+        for i in range(h.group_count):      # batches may wait for this clock
+            if h.groups[i].replica != NULL and h.groups[i].replica.queue_head != NULL:
+                busy_wake(h, h.groups[i])
+
+
+cdef void _check_majority(Host *h, Group *g) noexcept nogil:
+    """Reports the silent members to a leader, if the others are no majority. In its sleep it would not notice that it is cut off.
+
+    A leader that is still awake must know it, too. Otherwise it may fall asleep before its own timeout.
+    """
+    cdef uint32_t i, silent = 0
+    for i in range(g.replica.members.count):
+        if i != g.replica.self and g.member_indexes[i] != NOWHERE and h.alive[g.member_indexes[i]] == 0:
+            silent |= bit(i)
+    if not is_quorum(&g.replica.members, g.replica.chosen, ~(silent | g.replica.down)):
+        for i in range(g.replica.members.count):
+            if silent & bit(i):
+                replica_peer(g.replica, h.now, i, False)
+                execute_effects(h, &g.replica.out, g)
+
+
+cdef void _lost(Host *h, uint32_t index) noexcept nogil:
+    cdef uint32_t i, member_index
+    cdef Group *g
+    for i in range(1, h.group_count):
+        g = h.groups[i]
+        member_index = group_member_index(g, index)
+        if member_index != NOWHERE and g.replica.leader == h.formation.members.members[index].node:
+            replica_peer(g.replica, h.now, member_index, False)
+            execute_effects(h, &g.replica.out, g)
+        elif member_index != NOWHERE and g.replica.role == ROLE_LEADER:
+            _check_majority(h, g)
+
+
+cdef void alive_check(Host *h) noexcept nogil:
+    cdef uint32_t i
+    cdef uint32_t up = h.link.connected(h.link.context) if h.wall_known and _tells(h) else 0
+    if up & ~h.alive_peers:
+        _send(h, up & ~h.alive_peers, True)     # a new leader should know all wall clocks before its first batch
+    h.alive_peers = up
+    if h.peer_clocks_wanted and h.now - h.peer_clocks_asked >= h.options.heartbeat:
+        h.peer_clocks_asked = h.now
+        _send(h, h.formation.members.present, True)
+    h.peer_clocks_wanted = False
+    if h.now >= _tell_all_at(h) or h.alive_period != _period(h):
+        h.alive_told = h.now
+        h.alive_period = _period(h)
+        _send(h, h.formation.members.present, False)
+        if h.wall_known and h.groups[0].begun:
+            peer_clocks_check_own(h)
+    if h.now >= h.doubted_at + h.alive_period:
+        h.doubted_at = h.now
+        _doubt(h)
+    for i in range(h.formation.members.count):
+        if h.now >= _send_at(h, i):
+            _send(h, bit(i), False)
+        if h.now >= _lost_at(h, i):
+            h.alive[i] = 0
+            _lost(h, i)
+
+
+cdef void alive_deaf(Host *h, int64_t time) noexcept nogil:
+    """Call this after this node has not listened to the other nodes for `time` ns."""
+    cdef uint32_t i
+    for i in range(h.formation.members.count):
+        if h.alive[i] != 0:
+            h.alive[i] += time
+
+
+cdef int64_t alive_deadline(const Host *h) noexcept nogil:
+    cdef int64_t when = min(_tell_all_at(h), h.doubted_at + _period(h)) if _tells(h) else INT64_MAX
+    cdef uint32_t i
+    for i in range(h.formation.members.count):
+        when = min(when, _lost_at(h, i), _send_at(h, i) if _tells(h) else INT64_MAX)
+    return when
+
+
+# ---- long log writes ----
+
+cdef void _show(Host *h, Group *g) noexcept nogil:
+    # The log may also write while the host carries out the effects of a step. So these effects must stay as they are.
+    cdef Outbox out = g.replica.out
+    cdef Effect *e
+    cdef size_t i
+    memset(&g.replica.out, 0, sizeof(Outbox))
+    replica_show(g.replica)
+    for i in range(g.replica.out.count):
+        e = &g.replica.out.effects[i]
+        if e.type == EFFECT_SEND and e.after <= g.replica.durable:
+            h.link.send(h.link.context, node_member_indexes(g, e.peers), g.replica.out.arena + e.head, e.head_size, e.value)
+    out_free(&g.replica.out)
+    g.replica.out = out
+
+
+cdef void long_write_pause(void *host) noexcept nogil:
+    cdef Host *h = <Host *>host
+    cdef int64_t now = clock_now(&h.queues.clock)
+    cdef int64_t deaf = now - max(h.now, h.paused_at)
+    cdef bint show = now - h.shown_at >= h.options.heartbeat
+    cdef uint32_t i
+    h.paused_at = now
+    if show:
+        h.shown_at = now
+        if h.group_count > 1:
+            _send(h, h.formation.members.present, False)
+    alive_deaf(h, deaf)
+    for i in range(h.group_count):
+        if h.groups[i].replica != NULL and not h.groups[i].replica.asleep:
+            election_deaf(h.groups[i].replica, deaf)
+            if show:
+                _show(h, h.groups[i])
+    h.link.flush(h.link.context, now)

@@ -1,0 +1,20 @@
+# cython: language_level=3
+"""The record ``Calls`` of group/system/records.py, for compiled code."""
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
+
+cdef extern from *:
+    const uint32_t SYSTEM "0xFFFFFFFCU"
+    const uint32_t CALLS "0xFFFFFFFBU"
+
+cdef enum:
+    CALLS_KIND = 0x1301             # the first bytes of the record: format 1, kind 19
+
+cdef struct CallHead:
+    uint32_t kind
+    uint32_t skipped
+    uint32_t machine
+    uint32_t count
+    uint8_t caller[16]
+    uint64_t number
+    uint64_t watermark
+    uint64_t expiry

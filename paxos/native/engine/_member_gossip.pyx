@@ -1,0 +1,134 @@
+# cython: language_level=3
+"""Handles messages and requests about the members of the cluster. The .pxd file describes the functions."""
+from libc.stdint cimport int64_t, uint32_t
+from libc.stdio cimport snprintf
+from libc.string cimport memcpy
+
+from paxos._core cimport replica_change, replica_members, replica_replace
+from paxos.native.engine._effects cimport execute_effects
+from paxos.native.engine._queues cimport ALARM_NEWER_MEMBERS, queues_alarm
+from paxos.native.protocol._formation cimport formation_newer
+from paxos.native.protocol._membership cimport membership_alone, membership_has, membership_index, membership_rows
+from paxos.native.engine._state cimport group_of
+from paxos.native.protocol._replica cimport ROLE_LEADER, Replica
+from paxos.native.protocol._starts cimport starts_answered, starts_newest
+from paxos.native.protocol._types cimport Change, Member, Membership, NOWHERE, Start, bit
+
+cdef enum:
+    ALONE = 10                      # least number of seconds without a leader until this node believes an unknown node
+
+
+cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
+    cdef Group *g = group_of(h, frame.group)
+    cdef const Replica *first = h.groups[0].replica
+    # The first group decides which incarnation of a node belongs to the cluster. A copy of the node may ask the other
+    # groups, too.
+    if frame.group != 0 and (first == NULL or not membership_has(&first.members, frame.sender, frame.inc_hi,
+                                                                 frame.inc_lo)):
+        return
+    # A copy of an earlier incarnation that runs elsewhere must not take the place of the present one.
+    if g != NULL and g.replica != NULL and starts_newest(&h.formation.starts, frame):
+        replica_replace(g.replica, h.now, frame.sender, frame.inc_hi, frame.inc_lo)
+        execute_effects(h, &g.replica.out, g)
+
+
+cdef bint _is_alone(const Host *h, const Replica *r) noexcept nogil:
+    """Whether this node has known no leader for some time. The members that it knows may all have been removed.
+
+    A node that is the only voter has chosen its members itself, so that node believes no other node.
+    """
+    cdef int64_t since = max(h.awake, max(h.met_at, r.heard_leader))
+    cdef int64_t patience = max(ALONE * <int64_t>1000000000, max(2 * h.options.election_max, 3 * r.leader_every))
+    return r.role != ROLE_LEADER and not membership_alone(r) and h.now - since >= patience
+
+
+cdef void members_met(Host *h) noexcept nogil:
+    """Notes when this node reached a member after a long time without one. That member may soon name a leader.
+
+    A short break counts for nothing: a node that was removed accepts each connection, and ends it at once.
+    """
+    if h.now - h.contact_at >= ALONE * <int64_t>1000000000:
+        h.met_at = h.now
+    h.contact_at = h.now
+
+
+cdef void _outgrown(Host *h, const Frame *frame) noexcept nogil:
+    """Raises an alarm if this node is the only voter that it knows, and another node has newer members.
+
+    The only voter has chosen each version itself. So a copy of its data directory runs somewhere (rule 31). This node
+    cannot know which of the two is the copy.
+    """
+    cdef char text[768]
+    cdef Membership members
+    if (h.outgrown or not membership_alone(h.groups[0].replica)
+            or not formation_newer(&h.formation, frame, &members)):
+        return
+    h.outgrown = frame.sender
+    snprintf(text, sizeof(text), "node %u has newer members of this cluster, but this node was its only voter. So one "
+             "of the two runs on an old copy of a data directory, and each takes writes that the other one never gets. "
+             "Stop the node that runs on the copy. Keep both data directories", frame.sender)
+    queues_alarm(&h.queues, ALARM_NEWER_MEMBERS, 50, text)
+
+
+cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil:
+    """Handles a newer membership from another node.
+
+    Without this message, a node could not learn the present members if all members that it knows were removed while the
+    node was stopped. But the sender may also be a copy that runs elsewhere, and may have chosen other members together with
+    other copies (rule 31). So this node believes an unknown sender only while this node finds no leader. This node
+    believes a member only if that member answers at its address.
+    """
+    cdef Membership members
+    cdef Group *g = h.groups[0]     # the sender's membership is that of the first group
+    cdef bint known = membership_index(&h.formation.members, frame.sender) != NOWHERE
+    if g.replica == NULL or not (answers or (starts_newest(&h.formation.starts, frame) if known
+                                             else _is_alone(h, g.replica))):
+        if g.replica != NULL and not known:
+            _outgrown(h, frame)
+        return
+    if formation_newer(&h.formation, frame, &members):
+        replica_members(g.replica, h.now, &members)
+        execute_effects(h, &g.replica.out, g)
+
+
+cdef bint members_heard(const Host *h, const Frame *frame) noexcept nogil:
+    cdef const Replica *r = h.groups[0].replica
+    cdef const Member *m
+    cdef uint32_t member_index
+    if r == NULL:
+        return False
+    member_index = membership_index(&r.members, frame.sender)
+    m = &r.members.members[member_index]
+    return (member_index != NOWHERE and (m.inc_hi != frame.inc_hi or m.inc_lo != frame.inc_lo)
+            and r.heard[member_index] != 0 and h.now - r.heard[member_index] < h.options.election_max)
+
+
+cdef bint _keeps_majority(const Host *h, const Membership *next) noexcept nogil:
+    """Whether a majority of the new voters still have their logs, as far as this node knows.
+
+    A node that has lost its log answers with a new incarnation. Its vote comes back when the group has taken this
+    incarnation in. Until then, the group may need the vote of a node that leaves.
+    """
+    cdef const Start *met
+    cdef const Member *m
+    cdef uint32_t i, voters = 0, lost = 0
+    for i in range(next.count):
+        m = &next.members[i]
+        if not next.voters & bit(i):
+            continue
+        voters += 1
+        met = starts_answered(&h.formation.starts, m.node)
+        lost += met != NULL and (m.inc_hi != 0 or m.inc_lo != 0) and (met.inc_hi != m.inc_hi or met.inc_lo != m.inc_lo)
+    return lost == 0 or 2 * (voters - lost) > voters
+
+
+cdef void members_change(Host *h, Group *g, const Value *value) noexcept nogil:
+    cdef Membership next
+    cdef Change head
+    if g.replica == NULL:
+        return
+    next = g.replica.members
+    memcpy(&head, value.data, sizeof(Change))           # GroupEngine.change_members() has checked the bytes
+    if (membership_rows(&next, value.data, value.size) == 0 and head.version == next.version
+            and _keeps_majority(h, &next)):
+        replica_change(g.replica, h.now, &next)

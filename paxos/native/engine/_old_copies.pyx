@@ -1,0 +1,160 @@
+# cython: language_level=3
+"""Finds data directories that are old copies (rule 31). The .pxd file describes the functions.
+
+Each frame without a value names the position up to which the sender's log is durable (_effects.send). Each node keeps
+the highest position of every other node, and the start that has named this position. The node adds these positions to its
+next log write, and sends them to the other members. A HELLO contains what the sender knows about the receiver.
+
+So a node learns from others how far its log once reached. If the log was shorter when the node started, the directory
+is an old copy. While a node starts, it first waits for the HELLO of all other members (native_ask in native/network/_host). If
+a HELLO proves that the directory is an old copy, the node sets its log aside at once. If the proof comes later, the node
+stops voting, and sets its log aside at its next start.
+"""
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdio cimport snprintf
+from libc.string cimport memcpy
+
+from paxos.native.engine._chosen_cache cimport frame_head
+from paxos.native.engine._effects cimport execute_effects
+from paxos.native.log._log_writer cimport store_append
+from paxos.native.protocol._codec cimport crc32c
+from paxos.native.protocol._formation cimport REFUSE_NONE, REFUSE_OLD_COPY, STATE_FORMED, formation_try
+from paxos.native.protocol._membership cimport membership_index
+from paxos.native.protocol._replica cimport Replica
+from paxos.native.protocol._starts cimport (
+    STARTS_FRAME, STARTS_MAX, Starts, start_follows, starts_copied, starts_find, starts_greeted, starts_learn,
+    starts_met, starts_own, starts_proved, starts_write,
+)
+from paxos.native.protocol._types cimport FRAME_STARTS, Frame, Hello, NOWHERE, RECORD_STARTS, Start, bit
+
+cdef enum:
+    EVERY = 100000000               # ns. The others are told, and the log is written, at most once in this time
+
+
+cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
+    """Handles what another node knows about this node."""
+    cdef const Start *own
+    if not starts_proved(&h.formation.starts, node):
+        return
+    h.greeted_by |= bit(membership_index(&h.formation.members, node))
+    if h.old_copy_reason[0] or not starts_copied(&h.formation.starts, claim):
+        return
+    own = &h.formation.starts.own[h.formation.starts.own_count - 1]
+    snprintf(h.old_copy_reason, sizeof(h.old_copy_reason),
+             "the data directory is an old copy: node %u knows that this node wrote its "
+             "log up to position %llu in its start number %u, but the log ended at position %llu when start number %u "
+             "began. A snapshot or a backup was restored, or another process runs on a copy of the directory",
+             node, <unsigned long long>claim.position, claim.restart_count, <unsigned long long>own.began,
+             own.restart_count)
+
+
+cdef void _proved(Host *h, uint32_t node, const Start *claim) noexcept nogil:
+    """Handles a HELLO. This HELLO and an earlier one may prove that this start of the node answers at its address."""
+    _claimed(h, node, claim)
+    if (h.formation.members.present & ~bit(h.formation.self) & ~h.link.connected(h.link.context)) == 0:
+        formation_try(&h.formation)
+    execute_effects(h, &h.formation.out, NULL)
+
+
+cdef bint _lives(Host *h, const Start *next) noexcept nogil:
+    """Whether another start of the sender is alive. That start then keeps its connections."""
+    cdef const Replica *r = h.groups[0].replica
+    cdef const Starts *s = &h.formation.starts
+    cdef uint32_t member_index = membership_index(&h.formation.members, next.node), at = 0
+    while at < s.count and s.rows[at].node != next.node:
+        at += 1
+    if (r == NULL or member_index == NOWHERE or at == s.count or s.rows[at].number == next.number
+            or s.greeted[at] == 0 or s.greeted[at] != s.rows[at].number or r.down & bit(member_index)):
+        return False
+    if s.rows[at].inc_hi == next.inc_hi and s.rows[at].inc_lo == next.inc_lo:
+        return r.heard[member_index] != 0 and h.now - r.heard[member_index] < h.options.election_max
+    # The sender is a copy of an earlier incarnation, or the node has lost its log and answers at its address.
+    return s.met[at].number != next.number
+
+
+cdef int copies_hello(Host *h, const Frame *frame) noexcept nogil:
+    cdef Hello hello
+    cdef const Start *known
+    memcpy(&hello, frame + 1, sizeof(Hello))
+    if hello.own.node != frame.sender or hello.own.inc_hi != frame.inc_hi or hello.own.inc_lo != frame.inc_lo:
+        return REFUSE_NONE          # the sender does not tell its start, so its log positions do not count
+    if h.formation.state == STATE_FORMED:
+        # The sender may know no cluster yet, because its log was copied before the member had joined.
+        known = starts_find(&h.formation.starts, frame.sender, frame.inc_hi, frame.inc_lo)
+        if (known != NULL and not start_follows(known, &hello.own)) or _lives(h, &hello.own):
+            return REFUSE_OLD_COPY
+    starts_greeted(&h.formation.starts, &h.formation.members, &hello.own)
+    _proved(h, frame.sender, &hello.known)
+    return REFUSE_NONE
+
+
+cdef void copies_answer(Host *h, const Frame *frame) noexcept nogil:
+    cdef Hello hello
+    memcpy(&hello, frame + 1, sizeof(Hello))
+    if membership_index(&h.formation.members, frame.sender) == NOWHERE:
+        # Only cluster= names the sender. The sender may run on a copy itself, so the rest of its HELLO has no effect.
+        if hello.state == STATE_FORMED and hello.config > h.formation.members.version:
+            h.outgrown = frame.sender
+        return
+    if hello.own.node == frame.sender and hello.own.inc_hi == frame.inc_hi and hello.own.inc_lo == frame.inc_lo:
+        starts_met(&h.formation.starts, &h.formation.members, &hello.own)
+        h.formation.starts.untold = True
+        _proved(h, frame.sender, &hello.known)
+
+
+cdef void copies_told(Host *h, const Frame *frame) noexcept nogil:
+    cdef const Start *rows = <const Start *>(frame + 1)
+    cdef Start row
+    cdef size_t i
+    if not starts_proved(&h.formation.starts, frame.sender):
+        return
+    for i in range((frame.length - sizeof(Frame)) // sizeof(Start)):
+        memcpy(&row, rows + i, sizeof(Start))
+        if row.node == h.options.node:
+            _claimed(h, frame.sender, &row)
+        elif row.node != frame.sender:
+            starts_learn(&h.formation.starts, &h.formation.members, &row)
+
+
+cdef void copies_tell(Host *h) noexcept nogil:
+    cdef uint8_t out[STARTS_FRAME]
+    cdef Frame f
+    cdef size_t size
+    if not h.formation.starts.untold or h.now < h.tell_due or h.stopped_voting or h.formation.durable < h.formation.record:
+        return                      # the frame names the cluster, so the formation record must be durable (rule 9)
+    h.formation.starts.untold = False
+    h.tell_due = h.now + EVERY
+    size = sizeof(Frame) + starts_write(&h.formation.starts, <Start *>(out + sizeof(Frame)))
+    frame_head(h, &f, FRAME_STARTS, size)
+    memcpy(out, &f, sizeof(Frame))
+    f.crc = crc32c(0, out + 12, size - 12)
+    memcpy(out, &f, sizeof(Frame))
+    h.link.send(h.link.context, h.formation.members.present & ~bit(h.formation.self), out, size, NULL)
+
+
+cdef void copies_log(Host *h) noexcept nogil:
+    cdef Start rows[STARTS_MAX]
+    cdef uint64_t segment = h.store.writer.segment
+    cdef int error = 0
+    if not h.formation.starts.unlogged or h.now < h.starts_due or h.backlog.count:
+        return
+    # If the log has no room now, a later write contains the record.
+    if store_append(h.store, RECORD_STARTS, 0, 0, rows, starts_write(&h.formation.starts, rows), NULL, 0, &error) != 0:
+        h.formation.starts.unlogged = False
+        h.starts_due = h.now + EVERY
+        h.starts_segment = segment
+
+
+cdef int copies_restore(Host *h, const uint8_t *body, uint32_t size, uint64_t segment) noexcept nogil:
+    cdef Start row
+    cdef uint32_t i
+    if size == 0 or size > sizeof(Start) * STARTS_MAX or size % sizeof(Start) != 0:
+        return -1
+    for i in range(size // <uint32_t>sizeof(Start)):
+        memcpy(&row, body + i * sizeof(Start), sizeof(Start))
+        if row.node == h.options.node:
+            starts_own(&h.formation.starts, &row)
+        else:
+            starts_learn(&h.formation.starts, NULL, &row)
+    h.starts_segment = segment
+    return 0

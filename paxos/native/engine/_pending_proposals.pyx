@@ -1,0 +1,280 @@
+# cython: language_level=3
+"""Python's side of the queues. This module tracks pending chunks, and converts engine events into Python objects.
+
+A chunk is pending until Python knows its outcome. All functions need the GIL.
+
+Each group numbers its chunks from 1 on. The number is in the head of the chunk, so it also identifies the chunk among
+the chosen values.
+"""
+import logging
+
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdlib cimport free
+from libc.string cimport memcpy
+from paxos.native.engine._admission cimport (
+    admission_begin, admission_done, admission_refuses, admission_settled, admission_take,
+)
+from paxos.native.engine._queues cimport (
+    EVENT_AHEAD, EVENT_BEHIND, EVENT_CHAIN, EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, EVENT_LEADER, EVENT_LEADERSHIP,
+    EVENT_MEMBERSHIP, EVENT_PEER_MESSAGE, EVENT_READ_INDEX, EVENT_SETTLED, EVENT_STEP, Event, GroupQueue,
+    PendingProposal, Queues, Step, clock_now, queues_group, queues_pop, queues_put,
+)
+from paxos.native.engine._step_log cimport step_text
+from paxos.native.protocol._types cimport (
+    CHUNK_WINDOW, ChunkHead, VALUE_BATCH, Value, incarnation_tag_of, value_new, value_unref, xzalloc,
+)
+from paxos.native.log._values cimport chunk_head, chunk_values
+
+from paxos.alarm import text_of_peer
+from paxos.native.engine.engine_events import (
+    AppliedAhead, ChainAnswer, ChainsDiffer, Chosen, ChunkFailed, ClusterFormed, FellBehind, LogLine, LeaderChanged,
+    LeadershipChosen, MembershipChanged, PeerMessage, ReadAnswer,
+)
+from paxos.errors import NodeClosed, Overloaded, ValueTooLarge
+
+cdef enum:
+    RESERVE = 64                    # a group uses the reserve only for up to this part of `max_pending_bytes`
+
+cdef int DEBUG = logging.DEBUG
+# Names of the alarms in paxos.alarm, by AlarmKind.
+cdef tuple ALARMS = (None, "disk-full", "log-lost", "value-too-large", "old-copy", "newer-members", "clock-wrong")
+
+
+cdef uint64_t pend(Queues *d, GroupQueue *q, int64_t now, uint64_t values, uint64_t bytes) noexcept nogil:
+    cdef PendingProposal *old = q.proposals
+    cdef PendingProposal *p
+    cdef uint64_t seq = q.next_seq, room = q.room, i
+    if seq - q.oldest == room:      # each room is a power of two, up to CHUNK_WINDOW
+        q.room = max(<uint64_t>4, 2 * room)
+        q.proposals = <PendingProposal *>xzalloc(q.room * sizeof(PendingProposal))
+        for i in range(q.oldest, seq):
+            proposal(q, i)[0] = old[i & (room - 1)]
+        free(old)
+    q.next_seq += 1
+    p = proposal(q, seq)
+    p.seq = seq
+    p.bytes = bytes
+    p.values = values
+    p.at = now
+    if q.pending_chunks == 0:
+        admission_begin(&q.admission, now)
+    admission_take(&q.admission, now, values, bytes)
+    q.pending_chunks += 1
+    q.pending_bytes += bytes
+    d.pending_bytes += bytes
+    return seq
+
+
+cdef bint settle(Queues *d, GroupQueue *q, uint64_t seq) noexcept nogil:
+    cdef PendingProposal *p
+    if q == NULL or not q.oldest <= seq < q.next_seq or proposal(q, seq).seq != seq:
+        return False
+    p = proposal(q, seq)
+    p.seq = 0
+    q.pending_chunks -= 1
+    q.pending_bytes -= p.bytes
+    d.pending_bytes -= p.bytes
+    admission_settled(&q.admission, p.values, p.bytes)
+    while q.oldest < q.next_seq and proposal(q, q.oldest).seq != q.oldest:
+        q.oldest += 1
+    return True
+
+
+cdef GroupQueue *proposals_queue(Queues *d, uint32_t group) except NULL:
+    cdef GroupQueue *q = queues_group(d, group)
+    if q == NULL:
+        raise NodeClosed(f"group {group} has been dropped")
+    return q
+
+
+cdef bint _room(const Queues *d, const GroupQueue *q, uint64_t size) noexcept nogil:
+    """Returns whether `size` more bytes may wait.
+
+    All groups share the limit, and one group can reach it alone. So there is a reserve for groups of which little is
+    waiting. It is an eighth of the limit.
+    """
+    if d.pending_bytes + size <= d.max_pending_bytes:
+        return True
+    return (q.pending_bytes + size <= d.max_pending_bytes // RESERVE
+            and d.pending_bytes + size <= d.max_pending_bytes + d.max_pending_bytes // 8)
+
+
+cdef int proposals_admit(Queues *d, uint32_t group, int64_t now) except -1:
+    cdef const GroupQueue *q = proposals_queue(d, group)
+    cdef int64_t wait
+    if q.pending_chunks >= d.max_pending or q.next_seq - q.oldest >= CHUNK_WINDOW - 1:
+        raise Overloaded(f"{q.pending_chunks} proposals are waiting already: try again later, or propose less at once")
+    # After the pending bytes reached their limit, later proposals are refused here, before their values are copied.
+    if d.crowded:
+        d.crowded = d.pending_bytes + d.max_pending_bytes // 8 > d.max_pending_bytes
+        if d.crowded and q.pending_bytes > d.max_pending_bytes // RESERVE:
+            raise Overloaded(f"proposals of {d.pending_bytes} bytes are waiting already: try again later")
+    if q.pending_chunks:
+        wait = admission_refuses(&q.admission, now, now - proposal(q, q.oldest).at)
+        if wait:
+            raise Overloaded(f"a proposal made now would wait for about {wait / 1e9:.1f} s, which is longer than "
+                             f"max_wait={q.admission.max_wait / 1e9:g} s: try again later, or propose less", wait / 1e9)
+    return 0
+
+
+cdef Value *_new_chunk(Queues *d, uint32_t group, uint32_t machine, int64_t now, uint32_t count, uint64_t size) except NULL:
+    """Returns a pending chunk with room for `size` bytes after its head. The caller must fill it, and put it in the queue."""
+    cdef GroupQueue *q = proposals_queue(d, group)
+    if not _room(d, q, size):
+        d.crowded = True
+        raise Overloaded(f"proposals of {d.pending_bytes} bytes are waiting already: try again later")
+    cdef Value *chunk = value_new(VALUE_BATCH, count, <uint32_t>(sizeof(ChunkHead) + size))
+    cdef ChunkHead *head = <ChunkHead *>chunk.data
+    head.size = <uint32_t>size
+    head.count = count
+    head.origin = d.node
+    head.restart_count = d.restart_count
+    head.seq = pend(d, q, now, count, size)
+    head.machine = machine
+    head.incarnation_tag = incarnation_tag_of(d.inc_lo)
+    return chunk
+
+
+cdef inline uint8_t *_fill(uint8_t *p, object value) noexcept:
+    cdef uint32_t length = <uint32_t>PyBytes_GET_SIZE(value)
+    memcpy(p, &length, 4)
+    memcpy(p + 4, PyBytes_AS_STRING(value), length)
+    return p + 4 + length
+
+
+cdef uint64_t _hand_in(Queues *d, uint32_t group, int64_t deadline, Value *chunk) noexcept:
+    cdef uint64_t seq = (<ChunkHead *>chunk.data).seq       # the engine may free the chunk as soon as it is in the queue
+    queues_put(d, group, deadline, chunk)
+    return seq
+
+
+cdef object proposals_submit_one(Queues *d, uint32_t group, uint32_t machine, bytes value, int64_t now, int64_t deadline):
+    proposals_admit(d, group, now)
+    cdef Value *chunk = _new_chunk(d, group, machine, now, 1, 4 + <uint64_t>len(value))
+    _fill(chunk.data + sizeof(ChunkHead), value)
+    return _hand_in(d, group, deadline, chunk)
+
+
+cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object values, int64_t deadline):
+    cdef uint64_t size = 0
+    cdef uint64_t n
+    cdef uint8_t *p
+    cdef Value *chunk
+    cdef int64_t now
+    # This copy is needed because another thread may change the caller's list while this function reads it.
+    cdef list items = list(values)
+    now = clock_now(&d.clock)
+    proposals_admit(d, group, now)
+    if not items:
+        raise ValueError("a chunk holds at least one value")
+    for i in range(len(items)):
+        value = items[i]
+        if not PyBytes_CheckExact(value):
+            value = items[i] = memoryview(value).tobytes()
+        n = <uint64_t>PyBytes_GET_SIZE(value)
+        if n > d.max_value:
+            raise ValueTooLarge(f"a value of {n} bytes is above the limit of {d.max_value} bytes")
+        size += 4 + n
+    if size > d.max_chunk:
+        raise ValueTooLarge(f"values of {size} bytes together are above the limit of {d.max_chunk} bytes for one "
+                            "submission: split them into several")
+    chunk = _new_chunk(d, group, machine, now, <uint32_t>len(items), size)
+    p = chunk.data + sizeof(ChunkHead)
+    for value in items:
+        p = _fill(p, value)
+    return _hand_in(d, group, deadline, chunk)
+
+
+# ---- events from the engine ----
+
+cdef bint own_chunk(const Queues *d, const ChunkHead *head) noexcept nogil:
+    return (head.origin == d.node and head.restart_count == d.restart_count
+            and head.incarnation_tag == incarnation_tag_of(d.inc_lo))
+
+
+cdef object decode(Queues *d, const Event *e):
+    """Converts a chosen instance into a Chosen event."""
+    cdef list runs = []
+    cdef object settled = ()
+    cdef list values = None
+    cdef const uint8_t *p
+    cdef const uint8_t *end
+    cdef ChunkHead head
+    cdef uint32_t machine = 0
+    cdef Py_ssize_t start
+    cdef GroupQueue *q
+    cdef PendingProposal *pending
+    if e.value == NULL or e.value.kind != VALUE_BATCH:
+        return Chosen(e.group, e.instance, e.a, runs, settled)
+    p = e.value.data
+    end = p + e.value.size
+    while p < end:
+        p = chunk_head(&head, p, end, e.instance)
+        if values is None or machine != head.machine:
+            machine = head.machine
+            values = []
+            runs.append((machine, values))
+        start = len(values)
+        p = chunk_values(&head, p, e.instance, values)
+        if own_chunk(d, &head):
+            # While Python made the values, another thread may have run and dropped the group.
+            q = queues_group(d, e.group)
+            if settle(d, q, head.seq):
+                pending = proposal(q, head.seq)
+                admission_done(&q.admission, d.last_drain, pending.values, pending.bytes)
+                if not settled:
+                    settled = []    # most instances settle nothing at a follower
+                settled.append((head.seq, len(runs) - 1, start, head.count))
+    return Chosen(e.group, e.instance, e.a, runs, settled)
+
+
+cdef object to_python(Queues *d, const Event *e):
+    if e.type == EVENT_CHOSEN:
+        return decode(d, e)
+    if e.type == EVENT_SETTLED:
+        # Python gets one outcome for each chunk. The result None means: Python already knows that the chunk was chosen.
+        return ChunkFailed(e.group, e.instance, e.a) if settle(d, queues_group(d, e.group), e.instance) else None
+    if e.type == EVENT_LEADER:
+        return LeaderChanged(e.group, e.a, e.instance, e.b != 0)
+    if e.type == EVENT_LOG:
+        return LogLine(<int>e.a, text_of_peer(<bytes>e.text), ALARMS[<int>e.b])
+    if e.type == EVENT_FORMED:
+        return ClusterFormed()
+    if e.type == EVENT_AHEAD:
+        return AppliedAhead(e.group, e.instance)
+    if e.type == EVENT_BEHIND:
+        return FellBehind(e.group, e.instance, e.a)
+    if e.type == EVENT_PEER_MESSAGE:
+        return PeerMessage(e.group, e.a, PyBytes_FromStringAndSize(<const char *>e.value.data, e.value.size))
+    if e.type == EVENT_MEMBERSHIP:
+        return MembershipChanged(e.group, e.a)
+    if e.type == EVENT_CHAIN:
+        return ChainAnswer(e.group, e.instance, e.a, e.b)
+    if e.type == EVENT_LEADERSHIP:
+        return LeadershipChosen(e.group, e.a, e.b, e.instance)
+    if e.type == EVENT_READ_INDEX:
+        return ReadAnswer(e.group, e.instance, e.a)
+    if e.type == EVENT_STEP:
+        return LogLine(DEBUG, step_text(<const Step *>e.value.data, e.a), None)
+    return ChainsDiffer(e.group, e.instance, e.a)
+
+
+cdef list proposals_drain(Queues *d, Py_ssize_t max_values):
+    cdef list result = []
+    cdef Event *events
+    cdef size_t count, i
+    if max_values < 1:
+        raise ValueError("max_values must be at least 1")
+    count = queues_pop(d, clock_now(&d.clock), <size_t>max_values, &events)
+    try:
+        for i in range(count):
+            item = to_python(d, &events[i])
+            if item is not None:
+                result.append(item)
+    finally:
+        for i in range(count):
+            value_unref(events[i].value)
+            free(events[i].text)
+        free(events)
+    return result

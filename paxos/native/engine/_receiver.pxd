@@ -1,0 +1,51 @@
+# cython: language_level=3
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from paxos.native.engine._meter cimport Meter
+from paxos.native.engine._queues cimport Event, Queues
+from paxos.native.engine._timeline cimport Timeline
+from paxos.native.engine._wakeups cimport Wakeups
+from paxos.machine._checksums cimport Tally
+from paxos.machine._command_timer cimport CommandTimer
+
+# The stub _receiver.pyi explains the fields of both classes.
+cdef class Callers:
+    cdef public int64_t fast_limit
+    cdef public int64_t batch_limit
+    cdef public uint32_t machine
+    cdef public object submit_one
+    cdef public object gather
+    cdef public dict waiting
+    cdef public object lock
+    cdef readonly Meter meter
+    cdef uint64_t read_moment       # of the newest read index; see `Meter.unpack`
+    cdef int64_t read_taken         # time when Python took it from the engine
+
+    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, CommandTimer command_timer) except -1
+    cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)
+
+cdef class Receiver:
+    cdef public bint fast_path
+    cdef public bint applying
+    cdef public bint chained
+    cdef public uint32_t checksum
+    cdef public int64_t applied
+    cdef public int64_t since
+    cdef public int64_t busy
+    cdef public uint32_t machine
+    cdef public object apply_batch
+    cdef public Callers callers
+    cdef public object calls
+    cdef public object after_stamp
+    cdef public object after_values
+    cdef Timeline timeline
+    cdef Tally tally
+    cdef bint typed
+    cdef int64_t begun, ended       # of the newest instance on the general path
+
+    cdef bint takes(self, const Event *e) noexcept
+    cdef int take(self, Queues *d, const Event *e) except -1
+    cdef list unwrap(self, const uint8_t *p, const uint8_t *end, list entries, list places)
+
+# Takes events from the queue. Gives chosen values to the receivers whose fast path is open. Appends all other events
+# to `parts`, which has a list for each group.
+cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict receivers, dict applied) except -1

@@ -1,0 +1,106 @@
+"""The fast path: from the caller of a proposal to the engine, and from the engine to the state machine."""
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeAlias, TypeVar
+
+from typing_extensions import disjoint_base
+
+from paxos.machine._checksums import Tally
+from paxos.native.engine._meter import Meter
+from paxos.native.engine._timeline import Timeline
+from paxos.native.engine.engine_events import Settled
+
+__test__: dict[str, str]
+_E = TypeVar("_E", bound=BaseException)
+_R = TypeVar("_R")
+_T = TypeVar("_T")
+_AfterValues: TypeAlias = Callable[[int, int, list[bytes], list[object]], object]
+
+def raw_size(values: list[Any]) -> int:
+    """Returns the number of bytes that the values take in a chunk, or -1 unless they all have the type ``bytes``."""
+
+class Batch(list[bytes]):
+    """The values of an instance for one state machine. The list remembers which value the state machine took last."""
+    def last_taken(self) -> int | None:
+        """Returns the index of the value that ``apply_batch`` was working on, or None if this is not known.
+
+        It is not known if ``apply_batch`` reads the values by index, or has taken them all already.
+        """
+
+@disjoint_base
+class Callers:
+    """The callers that wait for the proposals of one group. This is the native part of ``Proposals``."""
+
+    def __init__(self, meter: Meter = ...) -> None: ...
+    #: Values for ``machine`` of up to this many bytes take the fast path. -1: no value takes it.
+    fast_limit: int
+    #: The same for a batch of ``execute`` with its record. Its values were checked, and may be for any state machine.
+    batch_limit: int
+    #: The id of the first state machine.
+    machine: int
+    #: The engine's ``submit_one``. None: the first state machine takes only commands, so its values need a check.
+    submit_one: Callable[[Callers, Any, bytes, float, int], bool] | None
+    #: The engine's ``gather``.
+    gather: Callable[[bool], None]
+    #: By the number of the chunk: its caller, the deadline in ns, and the time of the call if it counts for the meter.
+    #: While the instance waits on the general path, its first entry also has two fields of ``Course``.
+    waiting: dict[int, tuple[Any, int, int | None, *tuple[int, ...]]]
+    #: A thread holds this lock while it adds a caller to ``waiting``.
+    lock: Any
+    @property
+    def meter(self) -> Meter:
+        """If it has limits, a subclass needs the methods ``slow_apply``, ``slow_write`` and ``slow_read``."""
+    def counted(self, error: _E) -> _E:
+        """Counts a proposal that ends with this error. Returns the error."""
+    def submit_fast_path(self, completion: Any, value: object, timeout: float, machine: int) -> bool:
+        """Proposes bytes that need no check. Returns False if the value needs checks. Raises Overloaded."""
+    def answer_all(
+        self, results: Sequence[Sequence[object]], settled: Settled, receiver: Receiver | None = None
+    ) -> None:
+        """Answers the callers whose proposals an instance contains. ``receiver`` has just applied it with ``timed``."""
+
+@disjoint_base
+class Receiver:
+    """Applies chosen values without calls of Python code of this library. This is the native part of ``Applier``.
+
+    Only the applying thread may change the fields. With ``typed``, the subclass needs ``failed_calls`` and ``withhold``.
+    """
+
+    def __init__(
+        self, callers: Callers, timeline: Timeline, tally: Tally, typed: bool, after_values: _AfterValues | None
+    ) -> None:
+        """``tally`` gets all results. ``typed`` says whether the first state machine takes commands."""
+    #: Whether the next chosen instance may take the fast path. False while something else has to happen first.
+    fast_path: bool
+    #: True while a method of the state machines is running.
+    applying: bool
+    #: The last instance that all state machines have applied.
+    applied: int
+    checksum: int
+    #: Whether ``checksum`` is the chain checksum after instance ``applied``.
+    chained: bool
+    #: A state machine may have applied this instance before the process started, but no later one.
+    since: int
+    #: For how many ns this process has applied instances of the group.
+    busy: int
+    #: The id of the first state machine.
+    machine: int
+    #: The method of the only state machine. None: all values take the general path.
+    apply_batch: Callable[[int, Sequence[bytes]], Sequence[object]] | None
+    callers: Callers
+    #: The table of callers, with the methods ``enter`` and ``leave``. None: batches of ``execute`` take the general path.
+    calls: Any
+    #: Gets the steady time of each instance with a timestamp, before its values. None: the group has no keys and no timer.
+    after_stamp: Callable[[int], object] | None
+    #: Gets each instance after its values: its number, chain checksum, values and results. None: no timer, and no marks.
+    after_values: _AfterValues | None
+    def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R, apart: bool = False) -> _T:
+        """Returns ``apply(instance, runs)``, and tells the meter how long it took. ``apart``: on another thread."""
+    def raised(
+        self, instance: int, values: list[bytes], place: int | None, error: BaseException, settled: Settled
+    ) -> None:
+        """Called after the state machine could not apply an instance on the fast path.
+
+        ``values`` also has the records. ``place`` is the index of the value that caused the error, if it is known.
+        ``settled`` has the callers that still wait.
+        """

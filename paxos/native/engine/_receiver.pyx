@@ -1,0 +1,512 @@
+# cython: language_level=3
+"""The fast path: from the caller of a proposal to the engine, and from the engine to the state machine.
+
+In a node with many groups, most instances have one value. So the cost of an instance counts more than that of a value.
+Most instances have only values for the only state machine of their group, plain or in batches of ``execute``, and nothing
+else happens in the group. A Receiver applies such an instance at once: without an event object, and without a call of Python
+code of this library, unless the group has keys, a timer or marks.
+All other events take the general path, through Group.handle.
+"""
+
+cimport cython
+from cpython.dict cimport PyDict_GetItem
+from cpython.object cimport PyObject
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdlib cimport free
+from libc.string cimport memcpy
+from paxos.native.engine._admission cimport admission_done
+from paxos.native.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
+from paxos.native.engine._histogram cimport histogram_add
+from paxos.native.engine._meter cimport Meter
+from paxos.native.engine._pending_proposals cimport own_chunk, proposal, settle, to_python
+from paxos.native.engine._prefetch cimport prefetch
+from paxos.native.engine._queues cimport (
+    EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, EVENT_READ_INDEX, Event, GroupQueue, PendingProposal, Queues, clock_now,
+    queues_group, queues_pop,
+)
+from paxos.native.engine._timeline cimport Timeline
+from paxos.native.engine._wakeups cimport Wakeups, complete, complete_in_row
+from paxos.native.log._values cimport chunk_head, chunk_values
+from paxos.machine._checksums cimport Tally
+from paxos.machine._command_timer cimport CommandTimer, command_timer_use
+from paxos.native.protocol._batch_timestamps cimport STAMP_KIND, stamp_at, stamp_read
+from paxos.native.protocol._types cimport VALUE_BATCH, ChunkHead, Stamp, value_unref
+
+from paxos.errors import PaxosError
+from paxos.machine import statemachine
+
+cdef uint32_t RESERVED = statemachine.RESERVED
+cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a rare record; see group/system/records.py
+cdef Meter UNUSED = Meter()         # compiled code needs no check for None then
+cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
+
+
+def raw_size(list values not None):
+    cdef Py_ssize_t size = 0
+    for value in values:
+        if type(value) is not bytes:
+            return -1
+        size += 4 + len(<bytes>value)
+    return size
+
+
+class Batch(list):
+    """The values of an instance for one state machine. The list remembers which value the state machine took last."""
+
+    __slots__ = ("_taken",)
+
+    def __iter__(self):
+        self._taken = list.__iter__(self)
+        return self._taken
+
+    def last_taken(self):
+        taken = getattr(self, "_taken", None)
+        if taken is None:
+            return None
+        index = taken.__reduce__()[2:]      # the index of the next value; nothing after the end of the list
+        return index[0] - 1 if index and index[0] else None
+
+
+cdef bint _is_batch(const ChunkHead *head, const uint8_t *body, CallHead *record) noexcept nogil:
+    """Returns whether a chunk is exactly one batch of calls without keys. If so, reads its record."""
+    cdef uint32_t length
+    if (head.machine != SYSTEM and head.machine != CALLS) or head.size < 4 + sizeof(CallHead):
+        return False
+    memcpy(&length, body, 4)
+    memcpy(record, body + 4, sizeof(CallHead))
+    if length < sizeof(CallHead) or record.kind != CALLS_KIND or record.skipped:
+        return False
+    return <uint64_t>record.count + 1 == head.count and (record.count == 0) == (head.machine == SYSTEM)
+
+
+cdef bint _only_for(const Event *e, uint32_t machine, bint batches) noexcept nogil:
+    """Returns whether an instance has values, and all of them are for this state machine. `batches`: they may be in batches.
+
+    The instance may also have a timestamp that names no version.
+    """
+    cdef CallHead record
+    cdef ChunkHead head
+    cdef Stamp stamp
+    cdef size_t at = 0
+    if e.value == NULL or e.value.kind != VALUE_BATCH or e.value.size == 0:
+        return False
+    while at < e.value.size:
+        if e.value.size - at < sizeof(ChunkHead):
+            return False
+        if at and stamp_at(e.value, at):
+            stamp_read(e.value, &stamp)
+            return stamp.version == 0
+        memcpy(&head, e.value.data + at, sizeof(ChunkHead))
+        at += sizeof(ChunkHead)
+        if head.size > e.value.size - at:
+            return False
+        if head.machine != machine and not (batches and _is_batch(&head, e.value.data + at, &record)
+                                            and record.machine == machine):
+            return False
+        at += head.size
+    return True
+
+
+cdef bint _has_records(const Event *e) noexcept nogil:
+    """Returns whether an event is an instance with records of the library. The timestamp and batches do not count."""
+    cdef CallHead record
+    cdef ChunkHead head
+    cdef size_t at = 0
+    if e.type != EVENT_CHOSEN or e.value == NULL or e.value.kind != VALUE_BATCH:
+        return False
+    while at + sizeof(ChunkHead) <= e.value.size:
+        memcpy(&head, e.value.data + at, sizeof(ChunkHead))
+        if head.machine >= RESERVED and not (head.size <= e.value.size - at - sizeof(ChunkHead)
+                                             and _is_batch(&head, e.value.data + at + sizeof(ChunkHead), &record)):
+            return not stamp_at(e.value, at)
+        at += sizeof(ChunkHead) + <size_t>head.size
+    return False
+
+
+cdef Py_ssize_t _calls_in(list values) except -1:
+    """Returns the number of values in a run for the id CALLS, without the records that begin its batches."""
+    cdef Py_ssize_t at = 0, records = 0
+    while at < len(values):
+        records += 1
+        at += 1 + int.from_bytes(values[at][12:16], "little")       # the field `count`
+    return len(values) - records
+
+
+cdef class Callers:
+    """See the stub _receiver.pyi."""
+
+    def __cinit__(self):
+        self.fast_limit = self.batch_limit = -1
+        self.waiting = {}
+        self.meter = UNUSED
+
+    def __init__(self, Meter meter not None=UNUSED):
+        self.meter = meter
+
+    def submit_fast_path(self, completion, value, timeout, machine):
+        try:
+            return self.submit_one is not None and self.submit_one(self, completion, value, timeout, machine)
+        except PaxosError as error:
+            self.counted(error)
+            raise
+
+    def counted(self, error):
+        if self.meter.counts:
+            self.meter.errors[type(error)] = self.meter.errors.get(type(error), 0) + 1
+        return error
+
+    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, CommandTimer command_timer) except -1:
+        """Counts an instance with this number of values."""
+        if self.meter.counts:
+            self.meter.values += <uint64_t>values
+            histogram_add(&self.meter.apply, now - begun)
+        if now - begun >= self.meter.notable:
+            run = command_timer.name, command_timer.calls, command_timer.longest, command_timer.row
+            self.slow_apply(begun, now, *(run if command_timer.longest else ()))
+        return 0
+
+    # The results come from Python code. If they do not fit `settled`, that must be an exception and not a crash.
+    @cython.boundscheck(True)
+    def answer_all(self, results, settled, Receiver receiver=None):
+        cdef Wakeups wakeups = None
+        cdef Meter meter = self.meter
+        meter.now, meter.moment = clock_now(&meter.clock), 0
+        meter.begun, meter.ended = (meter.now, meter.now) if receiver is None else (receiver.begun, receiver.ended)
+        for seq, run, start, count in settled:
+            wakeups = self.answer(wakeups, seq, results[run], start, count)
+
+    @cython.boundscheck(True)
+    cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count):
+        """Gives a caller its results. For `wakeups` and the returned object, see complete_in_row."""
+        entry = self.waiting.pop(seq, None)
+        if entry is None:
+            with self.lock:                 # another thread may be submitting this proposal
+                entry = self.waiting.pop(seq, None)
+            if entry is None:
+                return wakeups              # the caller already got an error
+        caller = (<tuple>entry)[0]
+        cdef Meter meter = self.meter
+        cdef int64_t took
+        if len(<tuple>entry) > 3:           # see _note_moment
+            meter.moment, meter.taken = (<tuple>entry)[3], (<tuple>entry)[4]
+        if (<tuple>entry)[2] is not None:
+            took = meter.now - <int64_t>(<tuple>entry)[2]
+            if meter.counts:
+                meter.answered += 1
+                histogram_add(&meter.whole, took)
+            if took >= meter.limit:
+                self.slow_write(caller, meter.now - took, meter.moment, meter.taken, meter.begun, meter.ended, meter.now)
+        if count != 1:
+            caller.set_results(results[start:start + count])
+        elif len(results) == 1:
+            complete(caller, results[0])
+        else:
+            return complete_in_row(wakeups, caller, results[start], self.gather)
+        return None
+
+
+cdef class Receiver:
+    """See the stub _receiver.pyi."""
+
+    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, bint typed, after_values):
+        self.after_values = after_values
+        self.tally = tally
+        self.typed = typed
+        self.timeline = timeline
+        self.callers = callers
+        self.machine = callers.machine
+        self.applied = self.since = -1
+
+    def raised(self, instance, values, place, error, settled):
+        raise NotImplementedError
+
+    def timed(self, apply, instance, runs, bint apart=False):
+        cdef Meter meter = self.callers.meter
+        cdef CommandTimer command_timer = meter.new_command_timer() if apart else meter.command_timer
+        cdef Py_ssize_t count = 0
+        for machine, values in runs if meter.counts else ():
+            if machine == CALLS:
+                count += _calls_in(values)
+                continue
+            count += len(values) - (machine >= RESERVED and values[len(values) - 1].startswith(STAMP_PREFIX))
+        self.begun = clock_now(&meter.clock)
+        command_timer.longest = 0
+        command_timer_use(command_timer)
+        try:
+            results = apply(instance, runs)
+        finally:
+            command_timer_use(None)
+        self.ended = clock_now(&meter.clock)
+        self.busy += self.ended - self.begun
+        if not apart:
+            meter.ran(self.begun, self.ended)
+        self.callers.applied(self.begun, self.ended, count, command_timer)
+        return results
+
+    cdef bint takes(self, const Event *e) noexcept:
+        return (self.fast_path and <int64_t>e.instance == self.applied + 1 and <int64_t>e.instance > self.since
+                and <int64_t>e.instance != self.tally.stop_at and _only_for(e, self.machine, self.calls is not None))
+
+    cdef int take(self, Queues *d, const Event *e) except -1:
+        """Applies an instance, and answers the callers whose proposals it contains."""
+        cdef const uint8_t *p = e.value.data
+        cdef const uint8_t *end = p + e.value.size
+        cdef list entries = [], values, results, places = None, answers = None
+        cdef ChunkHead head
+        cdef Stamp stamp
+        cdef GroupQueue *q
+        cdef PendingProposal *pending
+        cdef Py_ssize_t start = 0, chunk = 0, answered = 0
+        cdef bint own = False
+        cdef uint32_t total = self.tally.total
+        cdef Wakeups wakeups = None
+        cdef Meter meter = self.callers.meter
+        while p < end:
+            if stamp_at(e.value, p - e.value.data):
+                stamp_read(e.value, &stamp)
+                self.timeline.advance(e.instance, &stamp)
+                end = p
+                break
+            p = chunk_head(&head, p, end, e.instance)
+            p = chunk_values(&head, p, e.instance, entries)
+            if head.machine != self.machine and places is None:
+                places = []
+            if own_chunk(d, &head):
+                own = True
+                q = queues_group(d, e.group)
+                if settle(d, q, head.seq):
+                    pending = proposal(q, head.seq)
+                    admission_done(&q.admission, d.last_drain, pending.values, pending.bytes)
+        self.timeline.context.instance = e.instance
+        place = None
+        cdef int64_t begun = clock_now(&d.clock), now
+        meter.command_timer.longest = 0
+        self.applying = True
+        try:
+            if self.after_stamp is not None and end != e.value.data + e.value.size:       # the instance has a timestamp
+                self.after_stamp(self.timeline.steady)
+            values = entries if places is None else self.unwrap(e.value.data, end, entries, places)
+            batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
+            if self.typed:
+                command_timer_use(meter.command_timer)
+            try:
+                found = self.apply_batch(e.instance, batch)
+            except BaseException:
+                place = 0 if len(values) == 1 else batch.last_taken()
+                raise
+            finally:
+                if self.typed:
+                    command_timer_use(None)
+            results = found if type(found) is list else list(found)
+            if len(results) != len(values):
+                name = type(self.apply_batch.__self__).__name__
+                raise TypeError(f"{name}.apply_batch returned {len(results)} results for {len(values)} values of "
+                                f"instance {e.instance}")
+            self.tally.add(e.instance, self.machine, results, self.typed)
+            if self.after_values is not None:
+                self.after_values(e.instance, e.a, entries, results)
+            if places is not None:
+                answers = self.calls.leave(results)
+        except BaseException as error:
+            self.applying = False
+            self.tally.total = total        # the checksum of the instances before this one is still of use
+            place = place if place is None or places is None else _place(places, place)
+            self.raised(e.instance, entries, place, error, _own_chunks(d, e.value.data, end))
+            return 0
+        self.applying = False
+        self.applied = <int64_t>e.instance
+        self.checksum = <uint32_t>e.a
+        self.chained = True
+        now = clock_now(&d.clock)
+        self.busy += now - begun
+        meter.ran(begun, now)
+        if meter.counts or now - begun >= meter.notable:
+            self.callers.applied(begun, now, len(values), meter.command_timer)
+        if self.typed and self.failed_calls.doubt is not None:
+            _withhold(self, d, e, end, entries, results, places, answers)
+            return 0
+        if own:
+            meter.moment = e.b if e.b > 1 else 0
+            meter.taken, meter.begun, meter.ended, meter.now = begun, begun, now, now
+        p = e.value.data
+        while own and p < end:
+            memcpy(&head, p, sizeof(ChunkHead))
+            p += sizeof(ChunkHead) + head.size
+            if head.machine == self.machine:
+                if own_chunk(d, &head):
+                    start = start if places is None else places[chunk][0]
+                    wakeups = self.callers.answer(wakeups, head.seq, results, start, head.count)
+                start += head.count
+            else:
+                if own_chunk(d, &head):
+                    wakeups = self.callers.answer(None, head.seq, [answers[answered]], 0, 1)
+                answered += 1
+            chunk += 1
+        return 0
+
+    cdef list unwrap(self, const uint8_t *p, const uint8_t *end, list entries, list places):
+        """Takes the records of the chunks from `p` to `end`, whose `entries` were read. Returns the values to apply.
+
+        For each chunk, appends to `places` the index of its first value in the returned list, and the index in `entries`.
+        """
+        cdef list values = []
+        cdef ChunkHead head
+        cdef Py_ssize_t at = 0, first
+        while p < end:
+            memcpy(&head, p, sizeof(ChunkHead))
+            p += sizeof(ChunkHead) + head.size
+            first = at + (head.machine == CALLS)
+            places.append((len(values), first))
+            if head.machine == self.machine or self.calls.enter(entries[at], len(values), self.timeline.steady):
+                if head.machine == SYSTEM:
+                    values.append((<bytes>entries[at])[sizeof(CallHead):])
+                else:
+                    values += entries[first:at + head.count]
+            at += head.count
+        return values
+
+
+cdef list _takers(const Event *e):
+    """Returns the nodes that have taken the calls of an instance. Timestamps and the records in JSON are no calls."""
+    cdef list takers = []
+    cdef ChunkHead head
+    cdef size_t at = 0
+    cdef uint32_t kind
+    while e.value != NULL and e.value.kind == VALUE_BATCH and at + sizeof(ChunkHead) <= e.value.size:
+        memcpy(&head, e.value.data + at, sizeof(ChunkHead))
+        at += sizeof(ChunkHead)
+        kind = 0
+        if head.machine >= RESERVED and at + 8 <= e.value.size:
+            memcpy(&kind, e.value.data + at + 4, 4)
+        if kind != STAMP_KIND and kind != JSON_KIND and head.origin not in takers:
+            takers.append(head.origin)
+        at += head.size
+    return takers
+
+
+cdef int _withhold(Receiver receiver, const Queues *d, const Event *e, const uint8_t *end, list entries, list results,
+                   list places, list answers) except -1:
+    """Takes the place of the end of `Receiver.take` after a call has failed. The answers must wait (rule 64)."""
+    cdef const uint8_t *p = e.value.data
+    cdef list settled = []
+    cdef ChunkHead head
+    cdef Py_ssize_t start = 0, chunk = 0, answered = 0
+    receiver.fast_path = False
+    while p < end:
+        memcpy(&head, p, sizeof(ChunkHead))
+        p += sizeof(ChunkHead) + head.size
+        if own_chunk(d, &head) and head.machine == receiver.machine:
+            settled.append((head.seq, 0, start if places is None else places[chunk][0], head.count))
+        elif own_chunk(d, &head):
+            settled.append((head.seq, 1, answered, 1))
+        start += head.count
+        answered += head.machine != receiver.machine
+        chunk += 1
+    receiver.failed_calls.locate(e.instance, entries, lambda _, index: index if places is None else _place(places, index))
+    receiver.withhold(e.instance, _takers(e), [results, answers], settled)
+    return 0
+
+
+cdef list _own_chunks(const Queues *d, const uint8_t *p, const uint8_t *end):
+    """Returns the proposals of this process from `p` to `end`, in the form of `Chosen.settled`."""
+    cdef list settled = []
+    cdef ChunkHead head
+    cdef uint32_t machine = 0
+    cdef Py_ssize_t run = -1, start = 0
+    while p < end:
+        memcpy(&head, p, sizeof(ChunkHead))
+        p += sizeof(ChunkHead) + head.size
+        if run < 0 or head.machine != machine:
+            machine, run, start = head.machine, run + 1, 0
+        if own_chunk(d, &head):
+            settled.append((head.seq, run, start, head.count))
+        start += head.count
+    return settled
+
+
+cdef object _place(list places, index):
+    """Returns the index among all entries of an instance for the index of an applied value. See `Receiver.unwrap`."""
+    start, first = [each for each in places if each[0] <= index].pop()
+    return first + index - start
+
+
+cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
+    """Begins to load what the four events after `e` need."""
+    cdef PyObject *next = PyDict_GetItem(receivers, e[2].group)
+    prefetch(e[4].value, 192)
+    prefetch(queues_group(d, e[4].group), sizeof(GroupQueue))
+    prefetch(PyDict_GetItem(receivers, e[4].group), 128)
+    if next != NULL:
+        prefetch(<void *>(<Receiver?>next).apply_batch, 1)
+        prefetch(<void *>(<Receiver>next).callers, 128)
+        prefetch(<void *>(<Receiver>next).tally, 1)
+        prefetch(<void *>(<Receiver>next).timeline, 128)
+        prefetch(<void *>(<Receiver>next).calls, 128)
+        prefetch(<void *>(<Receiver>next).failed_calls, 128)
+    return 0
+
+
+cdef int _note_moment(Queues *d, const Event *e, item, Receiver receiver) except -1:
+    """Keeps the moment of an event on the general path for the calls that wait for it."""
+    if receiver is None:
+        return 0
+    cdef dict waiting = receiver.callers.waiting
+    cdef tuple entry
+    if e.type == EVENT_READ_INDEX:
+        receiver.callers.read_moment, receiver.callers.read_taken = e.b, clock_now(&d.clock)
+    elif settled := item.settled:
+        seq = settled[0][0]         # the times hold for the next callers, too
+        if (entry := waiting.get(seq)) is not None:
+            waiting[seq] = (entry[0], entry[1], entry[2], e.b, clock_now(&d.clock))
+    return 0
+
+
+cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict receivers, dict applied) except -1:
+    cdef Event *events
+    cdef Event *e
+    cdef size_t count, i
+    cdef Receiver receiver
+    cdef list part
+    problem = None
+    if max_values < 1:
+        raise ValueError("max_values must be at least 1")
+    count = queues_pop(d, clock_now(&d.clock), <size_t>max_values, &events)
+    try:
+        for i in range(count):
+            # A record may decide to skip a value of an earlier instance. So all events of its group take the general path.
+            if _has_records(&events[i]):
+                parts.setdefault(events[i].group, [])
+        for i in range(count):
+            e = &events[i]
+            if i + 4 < count:
+                _events_ahead(d, e, receivers)
+            group = 0 if e.type == EVENT_LOG or e.type == EVENT_FORMED else e.group
+            part = parts.get(group)
+            if part is None and problem is None and e.type == EVENT_CHOSEN:
+                receiver = receivers.get(group)
+                if receiver is not None and receiver.takes(e):
+                    applied[group] = None
+                    try:
+                        receiver.take(d, e)
+                    except BaseException as error:
+                        problem = error     # for example Ctrl-C: the next call handles the other events
+                    continue
+            item = to_python(d, e)
+            if item is None:
+                continue
+            if e.type == EVENT_CHOSEN and group in receivers:
+                item.takers = _takers(e)
+            if (e.type == EVENT_CHOSEN or e.type == EVENT_READ_INDEX) and e.b > 1:
+                _note_moment(d, e, item, receivers.get(group))
+            if part is None:
+                parts[group] = [item]
+            else:
+                part.append(item)
+    finally:
+        for i in range(count):
+            value_unref(events[i].value)
+            free(events[i].text)
+        free(events)
+    if problem is not None:
+        raise problem
+    return 0

@@ -1,0 +1,823 @@
+# cython: language_level=3
+"""The steps of one round of a node. They run without the GIL, and use the network only through the Host.
+
+First the engine (or the simulator) passes on the frames that have arrived, and reports connections that were made or
+lost. Then it calls these functions in order:
+
+    round_steps      takes submissions from Python, handles timeouts, lets the replicas propose, and sends frames
+    round_writes     checks whether a log write is needed; if so, gives Python its events before the write
+    round_write      writes the log, then sends the frames that depend on the new records
+    round_end        gives Python its events, and sends peers the values that they missed
+    round_deadline   returns the time of the next round, which begins earlier if a frame or submission arrives
+
+Accept frames are sent before the log write, so the network and the disk work at the same time. Frames and submissions
+that arrive during a write are handled in the next round, and share its log write. This is group commit without a timer.
+
+The replicas and the formation make all decisions. This module makes sure that everything happens in the right order:
+
+- The effects of a step are carried out before the next step.
+- A frame that depends on log records waits until they are durable.
+- Python gets each instance once and in order. If Python has fallen behind, the instances come from the log.
+"""
+from libc.errno cimport ENOENT
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdio cimport snprintf
+from libc.stdlib cimport free
+from libc.string cimport memcpy, memset, strerror
+from paxos.native.protocol._codec cimport out_free
+from paxos._core cimport (
+    replica_deadline, replica_durable, replica_peer, replica_pump, replica_receive,
+    replica_restore_base, replica_seal, replica_tick,
+)
+from paxos.native.engine._alive cimport alive_deadline, alive_heard, alive_check
+from paxos.native.engine._busy cimport busy_due, busy_rest, busy_delay_election, busy_unsealed
+from paxos.native.engine._queues cimport (
+    ALARM_DISK_FULL, ALARM_LOG_LOST, ALARM_OLD_COPY, EVENT_CHOSEN, EVENT_READ_INDEX, Event, GroupStatus, Status,
+    Submission, clock_now, queues_add, queues_alarm, queues_log, queues_oldest, queues_peer_message, queues_ping,
+    queues_publish, queues_room, queues_take, queues_tell,
+)
+from paxos.native.engine._effects cimport (
+    begin, execute_effects, expire, group_member_index, held_free, held_release, make_replica, members_changed, restore_record,
+    submit, tell_lease,
+)
+from paxos.native.engine._groups cimport (
+    group_stamp, group_stand, groups_add, groups_ask, groups_dropped, groups_free, groups_stop_voting, groups_log,
+    groups_restore, groups_stand,
+)
+from paxos.native.engine._histogram cimport histogram_add, shared_set
+from paxos.native.engine._orders cimport handle_orders
+from paxos.native.protocol._formation cimport (
+    HELLO_NEWER, REFUSE_NONE, REFUSE_OTHER_INCARNATION, STATE_EMPTY, STATE_FORMED, formation_admits, formation_durable,
+    formation_outside, formation_receive, formation_restore, formation_start, formation_tick,
+)
+from paxos.native.engine._chosen_cache cimport cache_behind, cache_free, cache_refill, cache_serve
+from paxos.native.protocol._leadership cimport leadership_best
+from paxos.native.engine._member_gossip cimport members_heard, members_join, members_met, members_told
+from paxos.native.protocol._proposer cimport proposer_crowded, proposer_distance
+from paxos.native.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
+from paxos.native.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
+from paxos.native.engine._state cimport PEER_BACKLOG, Group, Host, LinkFigures, arrays_ahead, busy_ahead, group_ahead, group_of, shows_life
+from paxos.native.protocol._links cimport LANE_BULK, LinkState
+from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, slack_of_voters
+from paxos.native.protocol._starts cimport starts_heard, starts_newest
+from paxos.native.log._log_writer cimport (
+    STORE_NO_ROOM, store_flush, store_full, store_pending, store_recycle, store_rotate,
+)
+from paxos.native.protocol._types cimport (
+    FRAME_ALIVE, FRAME_PEER_MESSAGE, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MEMBERS,
+    FRAME_PREVOTE, FRAME_READ_INDEX_REPLY, FRAME_STARTS, GROUP_MAX, RECORD_BASE, RECORD_DROPPED, RECORD_FORMATION,
+    RECORD_FORMED, RECORD_IDENTITY, RECORD_STARTS, PeerMessage, Frame, Membership, NOWHERE, Value, bit, value_new,
+    value_unref,
+)
+from paxos.native.engine._log_backlog cimport (
+    backlog_free, fits_log, log_backlog, log_takes, log_takes_queue, log_too_small,
+)
+from paxos.native.protocol._membership cimport membership_has, membership_index, votes
+
+cdef enum:
+    SECOND = 1000000000
+    MILLISECOND = 1000000
+    FORMATION_TICK = 100            # ms between two calls of formation_tick()
+    SEAL_AFTER = 100                # the log is sealed after this many ms without a write
+    STAYS = 500                     # maximum ms that a stopping leader waits for a new leader, besides round trips
+    NOTICE_SHARE = 200000           # each busy group lets the notices of all groups but the first wait for this many ns
+    PING_AFTER = 1                  # after this many s without a drain(), the engine asks Python to call drain()
+    GAP = 3                         # s. A longer pause between two rounds means that the whole process was probably
+                                    # stopped. Python does not count as stuck because of such a pause
+
+
+# ---- frames and connections ----
+
+cdef void receive_peer_message(Host *h, const Frame *frame) noexcept nogil:
+    """Queues bytes from another node for Python.
+
+    While the queue is full, the bytes are dropped. The other node repeats its message if it needs an answer.
+    """
+    cdef size_t before = sizeof(Frame) + sizeof(PeerMessage)
+    cdef Value *bytes
+    if not queues_room(&h.queues):
+        return
+    bytes = value_new(0, 0, <uint32_t>(frame.length - before))
+    memcpy(bytes.data, <const uint8_t *>frame + before, frame.length - before)
+    queues_peer_message(&h.queues, frame.group, frame.sender, bytes)
+    value_unref(bytes)
+
+
+cdef void leave_old_copy(Host *h) noexcept nogil:
+    """Stops voting if the data directory has turned out to be an old copy.
+
+    New votes of this round wait for their log write. So these votes are never sent.
+    """
+    cdef char text[768]
+    if h.old_copy_reason[0] and not h.stopped_voting:
+        snprintf(text, sizeof(text), "%s. This node has lost promises, so it stops voting. Restart it: it then sets "
+                 "its log aside, and fetches its data from the other nodes", h.old_copy_reason)
+        queues_alarm(&h.queues, ALARM_OLD_COPY, 50, text)
+        groups_stop_voting(h)
+
+
+cdef bint _superseded(const Host *h, const Group *g, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
+    """Whether a named group still has an incarnation of a node, although the first group has replaced it by another one."""
+    cdef const Membership *cluster = &h.formation.members
+    cdef uint32_t member_index = membership_index(cluster, node)
+    if member_index == NOWHERE or (cluster.members[member_index].inc_hi == inc_hi and cluster.members[member_index].inc_lo == inc_lo):
+        return False
+    return ((cluster.members[member_index].inc_hi != 0 or cluster.members[member_index].inc_lo != 0)
+            and membership_has(&g.replica.members, node, inc_hi, inc_lo))
+
+
+cdef void _alarm_log_lost(Host *h) noexcept nogil:
+    cdef char text[256]
+    snprintf(text, sizeof(text),
+             "this node has started without a log, but it had one in this cluster before. "
+             "It asks to join as a new incarnation of node %u, and does not vote until it has learned everything",
+             h.options.node)
+    queues_alarm(&h.queues, ALARM_LOG_LOST, 50, text)
+
+
+cdef void _check_earlier_log(Host *h) noexcept nogil:
+    """Raises the alarm log-lost if this node began empty, and the members name another incarnation of it.
+
+    The row of a node that was only added has no incarnation. The member that sent the WELCOME may be behind, so the check
+    is repeated until this node has its place.
+    """
+    cdef const Membership *members = &h.formation.members
+    if not h.met_formed or h.formation.state != STATE_FORMED:
+        return
+    if h.formation.lost or not formation_outside(&h.formation):     # round_hello has reported a log that is known as lost
+        h.met_formed = 0
+    elif not membership_has(members, h.options.node, 0, 0):
+        h.met_formed = 0
+        _alarm_log_lost(h)
+
+
+cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
+    cdef Group *g
+    _check_earlier_log(h)           # before this frame can change the members
+    if h.stopped_voting and frame.type != FRAME_PEER_MESSAGE:
+        return ROUND_TAKEN
+    if frame.type == FRAME_MEMBERS:
+        members_told(h, frame, False)
+        return ROUND_TAKEN
+    if frame.type == FRAME_ALIVE:
+        if starts_newest(&h.formation.starts, frame):
+            alive_heard(h, frame)
+        return ROUND_TAKEN
+    if frame.type == FRAME_STARTS:
+        if formation_admits(&h.formation, frame):
+            copies_told(h, frame)
+        return ROUND_TAKEN
+    if frame.type < FRAME_PREVOTE:
+        formation_receive(&h.formation, h.now, frame)
+        execute_effects(h, &h.formation.out, NULL)
+        _check_earlier_log(h)
+        if frame.type == FRAME_JOIN and frame.signature != 0 and formation_admits(&h.formation, frame):
+            members_join(h, frame)
+        return ROUND_TAKEN
+    if h.formation.state != STATE_FORMED or h.formation.durable < h.formation.record:
+        return ROUND_TAKEN          # ignore the frame: an answer would name the cluster before the log does (rule 9)
+    if not formation_admits(&h.formation, frame):
+        return ROUND_NOT_ADMITTED
+    g = group_of(h, frame.group)
+    if g == NULL:
+        return ROUND_NO_GROUP
+    if not fits_log(h, frame):
+        log_too_small(h, frame.sender)
+        return ROUND_TOO_LARGE
+    if not starts_newest(&h.formation.starts, frame):
+        return ROUND_TAKEN          # ignore the frame until this start answers at the address of the member (rule 31)
+    starts_heard(&h.formation.starts, &h.formation.members, frame)
+    if shows_life(frame):
+        alive_heard(h, frame)
+    if frame.type == FRAME_PEER_MESSAGE:
+        receive_peer_message(h, frame)
+        return ROUND_TAKEN
+    if (frame.type != FRAME_LEARN and frame.type != FRAME_READ_INDEX_REPLY
+            and (g.abstains or not log_takes(h, frame.length))):
+        # Without room in the log, this node must not promise or accept anything. The node still sends chosen values to
+        # nodes that ask for them, and still handles the answers to its own reads.
+        return ROUND_TAKEN
+    if (frame.group != 0 and frame.type != FRAME_LEARN and frame.type != FRAME_LEARNED and frame.type != FRAME_LOG_TRUNCATED
+            and (_superseded(h, g, frame.sender, frame.inc_hi, frame.inc_lo)
+                 or _superseded(h, g, h.options.node, h.formation.inc_hi, h.formation.inc_lo))):
+        # The nodes remember only the log of the new incarnation. So they could not tell if the replaced one ran on an old
+        # copy (rules 10 and 31). Chosen values may still be learned from it.
+        return ROUND_TAKEN
+    replica_receive(g.replica, h.now, frame)
+    execute_effects(h, &g.replica.out, g)
+    return ROUND_TAKEN
+
+
+cdef int round_hello(Host *h, const Frame *frame) noexcept nogil:
+    cdef int reason = formation_receive(&h.formation, h.now, frame)
+    execute_effects(h, &h.formation.out, NULL)
+    if reason == HELLO_NEWER:
+        return reason
+    if reason == REFUSE_NONE and members_heard(h, frame):
+        return REFUSE_OTHER_INCARNATION
+    if reason == REFUSE_NONE:
+        reason = copies_hello(h, frame)
+    if h.formation.state == STATE_EMPTY and h.formation.met_formed and not h.met_formed:
+        h.met_formed = h.formation.met_formed
+        if h.formation.lost:
+            _alarm_log_lost(h)
+        else:
+            queues_log(&h.queues, 30, "this node has an empty data directory, and asks to join the cluster of the others")
+    return reason
+
+
+cdef void round_peer(Host *h, uint32_t index, bint up) noexcept nogil:
+    cdef uint32_t k, member_index
+    cdef Group *g
+    if up:
+        members_met(h)
+    for k in range(h.group_count):
+        g = h.groups[k]
+        if g.replica == NULL:
+            continue
+        member_index = group_member_index(g, index)
+        if member_index != NOWHERE:
+            replica_peer(g.replica, h.now, member_index, up)
+            execute_effects(h, &g.replica.out, g)
+
+
+cdef void watch_python(Host *h) noexcept nogil:
+    """Checks that Python takes the chosen values. A leader whose Python side is stuck gives up the leadership."""
+    cdef char text[256]
+    cdef int64_t last = h.queues.seen_drain
+    if h.stuck_since:
+        if not h.queues.seen_signalled or last > h.stuck_since:
+            h.stuck_since = 0
+            queues_log(&h.queues, 30, "the Python side takes chosen values again")
+            groups_stand(h)
+        return
+    if not h.queues.seen_signalled:
+        if h.now - last >= PING_AFTER * <int64_t>SECOND:
+            queues_ping(&h.queues)
+        return
+    if last < h.awake:
+        last = h.awake
+    if h.now - last < h.stuck_limit:
+        return
+    h.stuck_since = h.now
+    snprintf(text, sizeof(text), "the Python side has taken nothing for %.1f s (stuck_limit): this node gives up the "
+             "leadership, and does not stand for election until Python continues", <double>(h.now - last) / SECOND)
+    queues_log(&h.queues, 40, text)
+    groups_stand(h)
+
+
+cdef void log_failed(Host *h, int error) noexcept nogil:
+    cdef const char *what = "writing the log failed"
+    if error == ENOENT:
+        what = "the data directory was deleted while this node was running"
+    h.hooks.fatal(h, what, error)
+
+
+cdef void watch_disk(Host *h) noexcept nogil:
+    """Checks that the disk has room for the next segment. A node whose disk has no room must not lead.
+
+    Such a node still votes and writes its log until its spare segments are nearly full. After that, it ignores frames
+    that need log records, until the disk has room again. The rest of the room is for records that delete old segments.
+    """
+    cdef char text[768]
+    cdef int error
+    cdef bint silent
+    if h.store.disk.directory >= 0 and h.now - h.log_checked_at >= SECOND:
+        h.log_checked_at = h.now
+        # A write of no bytes only shows whether the file still exists.
+        if h.store.disk.write(h.store.disk, h.store.current, h.store.block, 0, 0, False) == ENOENT:
+            log_failed(h, ENOENT)
+    if h.backlog.count:
+        log_backlog(h)
+    error = store_full(h.store)
+    if error and not h.disk_full:
+        h.disk_full = True
+        h.pruning = h.pruning or h.group_count > 1
+        snprintf(text, sizeof(text), "the log in %.400s has no room for another segment of %llu bytes (%s): this node "
+                 "gives up the leadership and takes no proposals. It continues by itself when there is room. Until "
+                 "then it votes as long as its spare segments last",
+                 h.store.where, <unsigned long long>h.store.spares.least, strerror(error))
+        queues_alarm(&h.queues, ALARM_DISK_FULL, 40, text)
+        groups_stand(h)
+    elif h.disk_full and not error:
+        h.disk_full = False
+        h.pruning = True
+        snprintf(text, sizeof(text), "the disk of %.400s has room again", h.store.where)
+        queues_log(&h.queues, 40, text)
+        groups_stand(h)
+    silent = (h.disk_full or h.backlog.count > 0) and not log_takes(h, 0)
+    if silent and not h.silent:
+        snprintf(text, sizeof(text), "the log in %.400s has no room for another record: this node does not even vote "
+                 "until there is room", h.store.where)
+        queues_alarm(&h.queues, ALARM_DISK_FULL, 40, text)
+    h.silent = silent
+
+
+# ---- the status for Python ----
+
+cdef void fill_group(const Host *h, const Group *g, GroupStatus *s) noexcept nogil:
+    memset(s, 0, sizeof(GroupStatus))
+    s.delivered = g.cursor
+    if g.replica != NULL:
+        s.role = g.replica.role
+        s.leader = g.replica.leader
+        s.leader_round = g.replica.leader_ballot.round
+        s.established = g.replica.leader_settled
+        s.distance = proposer_distance(g.replica)
+        s.chosen = g.replica.chosen
+        s.heard_chosen = max(g.replica.heard_chosen, g.replica.chosen)
+        s.chain = g.replica.chain
+        s.chosen_values = g.replica.counters.chosen_values
+        s.rounds = g.replica.counters.rounds
+        s.proposed_values = g.replica.counters.proposed_values
+        s.elections = g.replica.counters.elections
+        s.core_refused = g.replica.counters.refused_frames
+        s.read_rounds = g.replica.counters.read_rounds
+        s.first_instance = g.replica.first_instance
+        s.outsider = g.replica.outsider
+        s.votes = votes(g.replica) and not h.stopped_voting
+        s.replaced = g.replica.outsider and g.replica.was_member
+        s.others_full = proposer_crowded(g.replica)
+
+
+cdef void fill_node(Host *h, Status *s) noexcept nogil:
+    cdef uint32_t i
+    memset(s, 0, sizeof(Status))
+    s.formed = h.formation.state == STATE_FORMED
+    s.sig_hi = h.formation.sig_hi
+    s.sig_lo = h.formation.sig_lo
+    s.writes = h.store.writes
+    s.log_bytes = h.store.bytes
+    s.log_records = h.store.records
+    s.log_time = h.store.time
+    s.segments = h.store.writer.segment - h.store.writer.oldest + 1
+    s.log_size = h.store.size
+    s.segment = h.store.writer.segment
+    s.segment_used = h.store.writer.offset
+    s.disk_full = h.disk_full
+    s.log_pinned = h.log_pinned
+    s.oldest_log_user = h.oldest_log_user
+    s.members = h.formation.members.count         # a free place has node id 0
+    for i in range(s.members):
+        s.nodes[i] = h.formation.members.members[i].node
+    s.connected = h.link.connected(h.link.context)
+    h.link.report(h.link.context, s)
+
+
+cdef void tell_groups(Host *h) noexcept nogil:
+    cdef GroupStatus s
+    cdef uint32_t i
+    for i in range(h.busy_count):
+        if h.busy[i].id != 0 and h.busy[i].status_changed:
+            h.busy[i].status_changed = False
+            fill_group(h, h.busy[i], &s)
+            queues_tell(&h.queues, h.busy[i].id, &s)
+
+
+cdef void tell_links(Host *h) noexcept nogil:
+    cdef const LinkState *link
+    cdef LinkFigures *figures
+    cdef uint32_t i
+    for i in range(h.formation.members.count):
+        link, figures = &h.links[i], &h.timings.links[i]
+        shared_set(&figures.round_trip, link.round_trip)
+        shared_set(&figures.queued, link.waiting[0] + link.waiting[1] + link.in_flight)
+        shared_set(&figures.bulk_received, link.bulk_received)
+        shared_set(&figures.bulk_arriving, link.backlog[<int>LANE_BULK])
+        shared_set(&figures.log_write, link.log_write)
+
+
+cdef void publish_restored(Host *h) noexcept nogil:
+    """Call this at the end of recovery. Python may ask for the state of a group before the first round ends."""
+    h.queues.status.formed = h.formation.state == STATE_FORMED
+    h.queues.status.sig_hi = h.formation.sig_hi
+    h.queues.status.sig_lo = h.formation.sig_lo
+    tell_groups(h)
+
+
+cdef inline void stamp_events(Host *h) noexcept nogil:
+    """Puts the present moment into each event after which a call waits only for Python; see `Meter.unpack`.
+
+    The moment is the time and the sum of all log writes, each in units of about 16 us.
+    """
+    cdef Event *e
+    cdef size_t i
+    if h.queues.fresh_count == h.queues.unawaited:      # no call waits for these events
+        return
+    cdef uint64_t moment = (((<uint64_t>clock_now(&h.queues.clock) >> 14) & 0xFFFFFFFFU) << 32
+                            | (<uint64_t>h.timings.log_write.micros >> 4) & 0xFFFFFFFFU)
+    for i in range(h.queues.fresh_count):
+        e = &h.queues.fresh[i]
+        if e.type == EVENT_CHOSEN:
+            e.b = moment if e.b else 0
+        elif e.type == EVENT_READ_INDEX and group_of(h, e.group) != NULL and group_of(h, e.group).cursor >= e.instance:
+            e.b = moment
+
+
+cdef void publish(Host *h, bint blocked) noexcept nogil:
+    """Gives Python the events of this round, and the present state of the node and of all busy groups."""
+    cdef Status s
+    stamp_events(h)
+    tell_groups(h)
+    fill_node(h, &s)
+    fill_group(h, h.groups[0], &s.group)
+    queues_publish(&h.queues, &s, blocked)
+
+
+# ---- the log ----
+
+cdef void time_trip(Host *h, Group *g, uint64_t before) noexcept nogil:
+    """Times one instance of a leader at a time. The instances from `before` on were proposed just now."""
+    cdef const Replica *r = g.replica
+    if r.role != ROLE_LEADER:
+        g.trip_end = 0
+        return
+    if g.trip_end and r.chosen >= g.trip_end:
+        histogram_add(&h.timings.round_trip, h.now - g.trip_begun)
+        g.trip_end = 0
+    if g.trip_end == 0 and r.next_instance > before:
+        g.trip_end = r.next_instance
+        g.trip_begun = h.now
+
+
+cdef void pump(Host *h) noexcept nogil:
+    cdef uint32_t i
+    cdef uint64_t before
+    cdef Group *g
+    cdef int64_t wait = min(h.active_before * <int64_t>NOTICE_SHARE, 4 * h.options.heartbeat)
+    for i in range(h.busy_count):
+        busy_ahead(h, i)
+        g = h.busy[i]
+        if g.replica != NULL:
+            g.replica.throttled = ((h.awaits_checkpoint and prune_full(h)) or proposer_crowded(g.replica)
+                                   or not log_takes_queue(h, g.replica) or not group_stamp(h, g))
+            g.replica.notice_wait = wait if g.id != 0 else 0
+            before = g.replica.next_instance
+            replica_pump(g.replica, h.now)
+            time_trip(h, g, before)
+            execute_effects(h, &g.replica.out, g)
+
+
+cdef void flush(Host *h) noexcept nogil:
+    """Makes all new log records durable with one write. Then runs the steps that depend on these records."""
+    cdef uint32_t i
+    cdef Group *g
+    cdef uint64_t oldest
+    cdef int error
+    cdef int64_t begun = -h.timings.round_at if h.timings.round_at < 0 else h.now
+    cdef uint64_t writes = h.store.writes
+    copies_log(h)
+    groups_log(h)
+    oldest = prune_next(h)
+    if prune_rotates(h):
+        error = store_rotate(h.store, 0)
+    elif oldest:
+        queues_oldest(&h.queues, oldest + 1)
+        error = store_recycle(h.store, oldest)
+    else:
+        error = store_flush(h.store)
+    if error == STORE_NO_ROOM:
+        h.pruning = False           # the log has no room to record the deletion, so the segment stays for now
+        queues_oldest(&h.queues, h.store.writer.oldest)
+        error = store_flush(h.store)
+    if error:
+        log_failed(h, error)
+    if h.formation.starts.own_count:
+        h.formation.starts.own[h.formation.starts.own_count - 1].position = h.store.told
+    h.now = clock_now(&h.queues.clock)
+    shared_set(&h.timings.round_at, h.now)
+    if h.store.writes != writes:
+        histogram_add(&h.timings.log_write, h.now - begun)
+        shared_set(&h.log_write, h.log_write + (h.now - begun - h.log_write) // 4)
+    for i in range(h.busy_count):
+        busy_ahead(h, i)
+        g = h.busy[i]
+        if g.replica != NULL and g.appended > g.reported:
+            g.reported = g.appended
+            replica_durable(g.replica, h.now, g.reported)
+            held_release(h, &g.held, g.replica.durable)
+            execute_effects(h, &g.replica.out, g)
+    # The formation comes last: once it knows that its records are durable, it may start the groups. The first records of
+    # the groups were not part of this write, so they must not be reported as durable.
+    if h.formation_appended > h.formation_reported:
+        h.formation_reported = h.formation_appended
+        formation_durable(&h.formation, h.now, h.formation_reported)
+        held_release(h, &h.formation_held, h.formation_reported)
+        execute_effects(h, &h.formation.out, NULL)
+
+
+cdef void seal(Host *h) noexcept nogil:
+    """Adds a last write to an idle or closing log. This write proves that the previous write is durable (rule 13)."""
+    cdef Group *g = h.unsealed
+    h.seal_due = 0
+    h.unsealed = NULL
+    while g != NULL:
+        replica_seal(g.replica)
+        execute_effects(h, &g.replica.out, g)
+        g.unsealed = False          # all records after this point need a new seal
+        g = g.next_unsealed
+    h.sealing = store_pending(h.store)
+
+
+cdef bint round_writes(Host *h) noexcept nogil:
+    prune_idle_groups(h)
+    # Before a segment is deleted, the new beginning of the log must be written, even if there are no other records.
+    if not store_pending(h.store) and not prune_next(h) and not prune_rotates(h):
+        return False
+    if h.queues.fresh_count:
+        # Python can handle these events during the write. It also gets a status that is not older than the events.
+        publish(h, False)
+    # A negative time tells Python since when the log is being written. A call may begin or fail in the middle of a long write.
+    shared_set(&h.timings.round_at, -clock_now(&h.queues.clock))
+    return True
+
+
+cdef void round_write(Host *h) noexcept nogil:
+    flush(h)
+    # After seal(), other records may have come into the same write. Those records need a seal of their own.
+    if not h.sealing or h.unsealed != NULL:
+        h.seal_due = h.now + SEAL_AFTER * <int64_t>MILLISECOND
+    h.sealing = False
+    pump(h)
+    h.link.flush(h.link.context, h.now)
+
+
+# ---- the round ----
+
+cdef void round_begin(Host *h, int64_t now) noexcept nogil:
+    if now - h.now > GAP * <int64_t>SECOND:
+        h.awake = now
+    h.now = now
+
+
+cdef void stopping(Host *h) noexcept nogil:
+    """Begins to stop this node. A leader first hands over to the most suitable node, so that there is no long election.
+
+    The old leader keeps running until the new one leads, because the election may need the vote of the old leader.
+    After that, the old leader runs a little longer, to refuse proposals that still arrive. Without a refusal, the
+    outcome of these proposals would be unknown.
+    """
+    cdef uint32_t i
+    cdef const Replica *r
+    h.stop_at = h.now
+    for i in range(h.group_count):
+        r = h.groups[i].replica
+        if (r != NULL and r.role == ROLE_LEADER and r.leader_settled
+                and (r.asleep or leadership_best(r) != NOWHERE)):
+            h.stop_at = max(h.stop_at, h.now + min(h.options.election_min, STAYS * <int64_t>MILLISECOND) + slack_of_voters(r))
+    h.may_lead = False
+    groups_stand(h)
+
+
+cdef bint stopped(Host *h) noexcept nogil:
+    cdef const Replica *r
+    cdef uint32_t i
+    cdef bint succeeded = True
+    for i in range(0 if h.succeeded else h.group_count):
+        r = h.groups[i].replica
+        succeeded = succeeded and r != NULL and r.leader not in (0, h.options.node) and r.leader_settled
+    if succeeded and not h.succeeded:
+        h.succeeded = True
+        h.stop_at = min(h.stop_at, h.now + h.options.heartbeat)
+    return h.now >= h.stop_at
+
+
+cdef bint round_steps(Host *h) noexcept nogil:
+    cdef Submission *taken = NULL
+    cdef Group *g
+    cdef bint stop = False
+    cdef size_t n, submitted
+    cdef uint32_t k
+    submitted = queues_take(&h.queues, &taken, &stop)
+    if h.queues.seen_orders:
+        handle_orders(h)
+    for n in range(submitted):
+        if n + 2 < submitted:
+            group_ahead(group_of(h, taken[n + 2].group))
+            arrays_ahead(group_of(h, taken[n + 1].group))
+        submit(h, &taken[n])
+    if stop and h.stop_at == 0:
+        stopping(h)
+    if h.stop_at != 0 and stopped(h):
+        h.link.flush(h.link.context, h.now)
+        if h.seal_due:
+            seal(h)
+            if store_pending(h.store):
+                round_write(h)
+        return True
+    watch_python(h)
+    watch_disk(h)
+    leave_old_copy(h)
+    expire(h)
+    if (h.formation.state != STATE_FORMED or formation_outside(&h.formation)) and h.now >= h.formation_due:
+        h.formation_due = h.now + FORMATION_TICK * <int64_t>MILLISECOND
+        formation_tick(&h.formation, h.now)
+        execute_effects(h, &h.formation.out, NULL)
+    busy_due(h)
+    h.elections_begun = 0
+    for k in range(h.busy_count):
+        busy_ahead(h, k)
+        g = h.busy[k]
+        if g.replica == NULL:
+            continue
+        if g.id != 0:
+            group_stand(h, g)   # this node may have lost its place. A change of the members makes all groups busy
+        busy_delay_election(h, g)
+        if h.now >= replica_deadline(g.replica):
+            replica_tick(g.replica, h.now)
+            execute_effects(h, &g.replica.out, g)
+            g.status_changed = True  # heartbeats also change figures that no event reports
+    pump(h)
+    copies_tell(h)
+    groups_ask(h)
+    alive_check(h)
+    h.link.flush(h.link.context, h.now)
+    if h.seal_due != 0 and h.now >= h.seal_due and not store_pending(h.store):
+        seal(h)
+    return False
+
+
+cdef bint quiet(const Group *g) noexcept nogil:
+    """Returns whether a group has nothing to do until its next timeout, frame or order."""
+    cdef const Replica *r = g.replica
+    return not (r.logged != g.reported or (r.throttled and r.queue_head != NULL) or cache_behind(g) or g.tail_count
+                or g.reading)
+
+
+cdef void rest(Host *h) noexcept nogil:
+    """Ends the work of the quiet groups. Frees memory that a group does not need while it sleeps."""
+    cdef Group *g
+    cdef uint32_t k = h.busy_count
+    while k:
+        k -= 1
+        g = h.busy[k]
+        if g.id != 0 and quiet(g):
+            busy_rest(h, k, replica_deadline(g.replica))
+            if g.replica.asleep:
+                cache_free(g)
+                held_free(&g.held)
+                out_free(&g.replica.out)
+
+
+cdef void round_end(Host *h) noexcept nogil:
+    cdef Group *g
+    cdef bint blocked = False
+    cdef uint32_t k, member
+    for k in range(h.busy_count):
+        busy_ahead(h, k)
+        g = h.busy[k]
+        if g.replica == NULL:
+            continue
+        if g.delivers and g.cursor < g.replica.chosen:
+            cache_refill(h, g)
+            if g.cursor < g.replica.chosen:
+                blocked = True
+        for member in range(h.formation.members.count if g.reading else 0):
+            if g.reading & bit(member) and cache_serve(h, g, member):
+                h.link.flush(h.link.context, h.now)
+                break               # one frame per round is enough: a peer that catches up must not delay other work
+        if g.replica.members.lease:
+            tell_lease(h, g)        # the lease may be longer now
+    tell_links(h)
+    publish(h, blocked)
+    shared_set(&h.timings.round_at, h.now)
+    shared_set(&h.timings.stuck_since, h.stuck_since)
+    rest(h)
+
+
+cdef int64_t round_deadline(Host *h) noexcept nogil:
+    cdef int64_t when = h.now + PING_AFTER * <int64_t>SECOND
+    cdef uint32_t i, k
+    cdef size_t n
+    cdef Group *g
+    if store_pending(h.store):
+        return h.now
+    if h.formation.state != STATE_FORMED or formation_outside(&h.formation):
+        when = min(when, h.formation_due)
+    if (h.pruning or prune_rotates(h)) and h.backlog.count == 0:
+        return h.now
+    if h.seal_due:
+        when = min(when, h.seal_due)
+    if h.formation.starts.untold and not h.stopped_voting:
+        when = min(when, h.tell_due)
+    if h.queues.seen_due:
+        when = min(when, h.queues.seen_due)
+    if h.queues.wake_due:
+        when = min(when, h.queues.wake_due)
+    if h.stop_at:
+        when = min(when, h.stop_at)
+    for n in range(h.waiting_count):
+        when = min(when, h.waiting[n].deadline)
+    if h.timer_count:
+        when = min(when, h.timers[0].due)
+    if h.outside:
+        when = min(when, h.ask_due)
+    when = min(when, alive_deadline(h))
+    for i in range(h.busy_count):
+        g = h.busy[i]
+        if g.replica == NULL:
+            continue
+        when = min(when, replica_deadline(g.replica))
+        if cache_behind(g) and queues_room(&h.queues):
+            return h.now
+        for k in range(h.formation.members.count if g.reading else 0):
+            if g.reading & bit(k) and h.links[k].waiting[<int>LANE_BULK] <= PEER_BACKLOG:
+                return h.now
+    return when
+
+
+# ---- start and end ----
+
+cdef int host_restore_first(Host *h, uint8_t type, uint32_t group, uint64_t instance, const uint8_t *body,
+                            uint32_t size, uint64_t position, bint newest) noexcept nogil:
+    """Restores a record of the formation. With `newest`, restores instead the newest RECORD_BASE of each group, and the
+    ids of dropped groups.
+
+    Ignores all other records.
+    """
+    cdef Group *g
+    cdef Membership none            # the first members of all groups but the first are in their RECORD_BASE
+    cdef uint64_t segment = position / h.store.writer.segment_size
+    if not newest:
+        if type != RECORD_FORMATION and type != RECORD_FORMED:
+            return 0
+        if type == RECORD_FORMED and h.formation.state == STATE_EMPTY and h.store.writer.oldest > 1:
+            return 0                # the matching RECORD_FORMATION was deleted; newer copies of both records follow
+        h.formation_segment = segment
+        return formation_restore(&h.formation, type, body, size)
+    if type == RECORD_DROPPED:
+        return groups_restore(h, body, size, segment)
+    if type != RECORD_BASE or groups_dropped(h, group):
+        return 0
+    if group > GROUP_MAX or h.formation.state != STATE_FORMED:
+        return -1
+    g = group_of(h, group)
+    if g == NULL:
+        queues_add(&h.queues, group)
+        g = groups_add(h, group)
+    if g.replica != NULL:
+        return 0
+    memset(&none, 0, sizeof(Membership))
+    make_replica(h, g, &h.formation.first if group == 0 else &none)
+    g.base_segment = segment
+    h.pruning = True                # a crash may have prevented the deletion of old segments
+    return replica_restore_base(g.replica, instance, body, size)
+
+
+cdef int host_restore(Host *h, uint8_t type, uint32_t group, uint64_t instance, const uint8_t *body, uint32_t size,
+                      uint64_t position) noexcept nogil:
+    cdef Group *g
+    if type == RECORD_IDENTITY:
+        return 0                    # the log has checked this record, and the replicas do not need it
+    if type == RECORD_FORMATION or type == RECORD_FORMED or type == RECORD_DROPPED or groups_dropped(h, group):
+        return 0                    # host_restore_first has restored these records
+    if type == RECORD_STARTS:
+        return copies_restore(h, body, size, position / h.store.writer.segment_size)
+    g = group_of(h, group)
+    if g == NULL or h.formation.state != STATE_FORMED:
+        return -1
+    if g.replica == NULL:
+        make_replica(h, g, &h.formation.first)
+    return restore_record(g, type, instance, body, size, position, position / h.store.writer.segment_size)
+
+
+cdef void host_restored(Host *h) noexcept nogil:
+    cdef uint32_t i
+    if h.formation.state == STATE_FORMED:
+        if h.groups[0].replica == NULL:
+            make_replica(h, h.groups[0], &h.formation.first)
+        for i in range(h.group_count):
+            members_changed(h, h.groups[i])
+    publish_restored(h)             # also if this log is empty: the status may still be that of a log that was set aside
+
+
+cdef void round_start(Host *h, int64_t now) noexcept nogil:
+    cdef uint32_t k
+    h.now = now
+    h.awake = now
+    shared_set(&h.timings.round_at, now)
+    h.formation_due = now + FORMATION_TICK * <int64_t>MILLISECOND
+    h.queues.seen_drain = now
+    h.seal_due = now + SEAL_AFTER * <int64_t>MILLISECOND       # the records written during the start need a seal
+    formation_start(&h.formation, now)
+    execute_effects(h, &h.formation.out, NULL)
+    for k in range(h.group_count):
+        if h.groups[k].replica != NULL:
+            begin(h, h.groups[k])
+    if h.groups[0].replica != NULL:
+        busy_unsealed(h, h.groups[0])
+
+
+cdef void host_free(Host *h) noexcept nogil:
+    cdef size_t n
+    groups_free(h)
+    backlog_free(h)
+    held_free(&h.formation_held)
+    out_free(&h.formation.out)
+    for n in range(h.waiting_count):
+        value_unref(h.waiting[n].chunk)
+    free(h.waiting)
+    h.waiting = NULL
+    h.waiting_count = 0
+    free(h.scratch)
+    h.scratch = NULL

@@ -1,0 +1,254 @@
+# cython: language_level=3
+"""The debug log of the protocol of a group.
+
+After each step, the engine's thread compares the state of the replica with its state after the previous step. It also
+examines the frames that the step sends. Each change becomes an event for Python that contains only numbers. Python
+makes the text of the log line when it takes the event from the queue.
+
+The replica does not know about this log. So this module derives the reason for a change from the replica's state.
+"""
+from libc.stdint cimport uint32_t, uint64_t
+from libc.string cimport memset
+from paxos.native.engine._queues cimport Step, queues_step
+from paxos.native.engine._state cimport Group, Host
+from paxos.native.protocol._membership cimport membership_index, votes
+from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, ROLE_PREPARING, Replica
+from paxos.native.protocol._types cimport (
+    Ballot, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE,
+    FRAME_REJECT, FRAME_RELIEVE, FRAME_TRANSFER, Frame, Prepare, Prevote, PrevoteReply, Promise, Reject, ballot_compare,
+    bit, is_quorum,
+)
+
+cdef enum What:
+    BEGINS
+    BALLOT
+    MEMBERS_CHOSEN
+    MEMBERS_IN_FORCE
+    LEASE
+    FOLLOWS
+    TAKEN_OVER
+    NO_LEADER
+    ASKS
+    AGREES
+    DISAGREES
+    PREPARES
+    PROMISES
+    REFUSES
+    HANDS_OVER
+    # changes of the role, with their reasons
+    CANDIDATE_SILENCE               # `nodes` is the leader whose heartbeats no longer arrive
+    CANDIDATE_CUT_OFF               # `nodes` is the leader; the connection to it was lost
+    CANDIDATE_NO_LEADER
+    CANDIDATE_NO_PROMISES
+    PREPARING_AGREED
+    PREPARING_HANDED_OVER
+    PREPARING_FORCED
+    LEADER_ELECTED
+    FOLLOWER_NO_VOTE
+    FOLLOWER_MAY_NOT_LEAD
+    FOLLOWER_PROMISED
+    FOLLOWER_HEARS_LEADER
+    FOLLOWER_NO_QUORUM
+    FOLLOWER_NO_LEASE
+    FOLLOWER_REFUSED
+
+# One text for each kind of log line, in the order of the enum What. step_text fills in the fields.
+cdef tuple TEXTS = (
+    "this log begins; the promised ballot is %(ballot)s, and the voters are %(nodes)s",
+    "raises its ballot from %(other)s to %(ballot)s",
+    "a membership is chosen, in force from instance %(number)d on; its voters are %(nodes)s",
+    "a membership is in force; its voters are %(nodes)s",
+    "grants %(nodes)s a lease of %(number)d ms under ballot %(ballot)s, and renews it with each heartbeat",
+    "follows %(nodes)s, the leader under ballot %(ballot)s",
+    "%(nodes)s has taken over as leader under ballot %(ballot)s",
+    "knows of no leader any more",
+    "asks %(nodes)s to agree to ballot %(ballot)s",
+    "agrees to ballot %(ballot)s of %(nodes)s",
+    "does not agree to ballot %(ballot)s of %(nodes)s",
+    "asks %(nodes)s to promise ballot %(ballot)s",
+    "promises ballot %(ballot)s to %(nodes)s",
+    "refuses ballot %(ballot)s of %(nodes)s: ballot %(other)s is promised",
+    "hands the leadership over to %(nodes)s",
+    "becomes a candidate: the leader, %(nodes)s, is not heard any more",
+    "becomes a candidate: the connection to the leader, %(nodes)s, is lost",
+    "becomes a candidate: no leader is known",
+    "becomes a candidate again: too few nodes promised in time",
+    "stands for election: %(nodes)s agreed",
+    "stands for election: the leader has handed over",
+    "stands for election: a majority answers, but it hears a leader that this node does not hear",
+    "becomes leader under ballot %(ballot)s: %(nodes)s promised",
+    "becomes a follower: it has no vote",
+    "becomes a follower: it must not lead (it is closing, its disk is full, its Python side is stuck, or its priority "
+    "is 0)",
+    "becomes a follower: it has promised the higher ballot %(ballot)s",
+    "becomes a follower: it hears %(nodes)s, the leader under ballot %(ballot)s",
+    "becomes a follower: it does not hear a majority",
+    "becomes a follower: it has given up its lease, and no other node took over",
+    "becomes a follower: another node refused its ballot, because it has promised a higher one",
+)
+if len(TEXTS) != FOLLOWER_REFUSED + 1:
+    raise ImportError("paxos: numbers and texts of the step log differ")
+
+
+# ---- engine's thread ----
+
+cdef void tell(Host *h, Group *g, int what, uint32_t nodes, const Ballot *ballot, const Ballot *other,
+               uint64_t number) noexcept nogil:
+    """Queues a line of the debug log. Bit i of `nodes` stands for the member at place i."""
+    cdef Step s
+    cdef uint32_t i
+    memset(&s, 0, sizeof(Step))
+    s.what = what
+    s.at = h.now
+    s.number = number
+    if ballot != NULL:
+        s.ballot = ballot[0]
+    if other != NULL:
+        s.other = other[0]
+    for i in range(g.replica.members.count):
+        if nodes & bit(i):
+            s.nodes[s.count] = g.replica.members.members[i].node
+            s.count += 1
+    queues_step(&h.queues, g.id, &s)
+
+
+cdef inline uint32_t member_index(const Replica *r, uint32_t node) noexcept nogil:
+    return bit(membership_index(&r.members, node)) & r.members.present
+
+
+cdef bint sends(const Replica *r, uint32_t type) noexcept nogil:
+    """Returns whether this step sends a frame of this type."""
+    cdef size_t i
+    for i in range(r.out.count):
+        if r.out.effects[i].type == EFFECT_SEND and (<const Frame *>(r.out.arena + r.out.effects[i].head)).type == type:
+            return True
+    return False
+
+
+cdef void tell_role(Host *h, Group *g) noexcept nogil:
+    cdef const Replica *r = g.replica
+    cdef uint32_t leader = member_index(r, g.told.leader)
+    if r.role == ROLE_PRE_CANDIDATE:
+        if g.told.role == ROLE_PREPARING:
+            tell(h, g, CANDIDATE_NO_PROMISES, 0, NULL, NULL, 0)
+        elif leader == 0:
+            tell(h, g, CANDIDATE_NO_LEADER, 0, NULL, NULL, 0)
+        else:
+            tell(h, g, CANDIDATE_CUT_OFF if r.down & leader else CANDIDATE_SILENCE, leader, NULL, NULL, 0)
+    elif r.role == ROLE_PREPARING:
+        if r.released_by.round != 0:
+            tell(h, g, PREPARING_HANDED_OVER, 0, NULL, NULL, 0)
+        elif is_quorum(&r.members, r.chosen, r.granted):
+            tell(h, g, PREPARING_AGREED, r.granted, NULL, NULL, 0)
+        else:
+            tell(h, g, PREPARING_FORCED, 0, NULL, NULL, 0)
+    elif r.role == ROLE_LEADER:
+        tell(h, g, LEADER_ELECTED, r.promises | bit(r.self), &r.ballot, NULL, 0)
+    elif not votes(r):
+        tell(h, g, FOLLOWER_NO_VOTE, 0, NULL, NULL, 0)
+    elif not r.may_lead or r.options.priority == 0:
+        tell(h, g, FOLLOWER_MAY_NOT_LEAD, 0, NULL, NULL, 0)
+    elif r.leader != 0:
+        tell(h, g, FOLLOWER_HEARS_LEADER, member_index(r, r.leader), &r.leader_ballot, NULL, 0)
+    elif ballot_compare(&r.promised, &g.told.promised) != 0:
+        tell(h, g, FOLLOWER_PROMISED, 0, &r.promised, NULL, 0)
+    elif sends(r, FRAME_RELIEVE):
+        tell(h, g, FOLLOWER_NO_QUORUM, 0, NULL, NULL, 0)
+    elif g.told.role == ROLE_LEADER and r.released:
+        tell(h, g, FOLLOWER_NO_LEASE, 0, NULL, NULL, 0)
+    else:
+        tell(h, g, FOLLOWER_REFUSED, 0, NULL, NULL, 0)
+
+
+cdef void tell_frame(Host *h, Group *g, const Effect *e) noexcept nogil:
+    cdef const Frame *frame = <const Frame *>(g.replica.out.arena + e.head)
+    cdef const void *body = frame + 1
+    if e.peers == 0:
+        return                      # the frame has no receiver
+    if frame.type == FRAME_PREVOTE and g.replica.role == ROLE_PRE_CANDIDATE:
+        tell(h, g, ASKS, e.peers, &(<const Prevote *>body).ballot, NULL, 0)
+    elif frame.type == FRAME_PREVOTE_REPLY:
+        tell(h, g, AGREES if (<const PrevoteReply *>body).granted else DISAGREES, e.peers,
+             &(<const PrevoteReply *>body).ballot, NULL, 0)
+    elif frame.type == FRAME_PREPARE:
+        tell(h, g, PREPARES, e.peers, &(<const Prepare *>body).ballot, NULL, 0)
+    elif frame.type == FRAME_PROMISE:
+        tell(h, g, PROMISES, e.peers, &(<const Promise *>body).ballot, NULL, 0)
+    elif frame.type == FRAME_REJECT:
+        tell(h, g, REFUSES, e.peers, &(<const Reject *>body).ballot, &(<const Reject *>body).promised, 0)
+    elif frame.type == FRAME_TRANSFER:
+        tell(h, g, HANDS_OVER, e.peers, NULL, NULL, 0)
+
+
+cdef void tell_leader(Host *h, Group *g, const Effect *e) noexcept nogil:
+    cdef const Replica *r = g.replica
+    if e.code == 0:
+        if g.told.role == r.role:   # otherwise the line about the new role covers the loss of the leader
+            tell(h, g, NO_LEADER, 0, NULL, NULL, 0)
+    elif e.end:
+        tell(h, g, TAKEN_OVER, member_index(r, e.code), &r.leader_ballot, NULL, 0)
+    elif e.code != r.options.node:
+        tell(h, g, FOLLOWS, member_index(r, e.code), &r.leader_ballot, NULL, 0)
+
+
+cdef void step_log(Host *h, Group *g) noexcept nogil:
+    cdef const Replica *r = g.replica
+    cdef size_t i
+    if ballot_compare(&r.promised, &g.told.promised) != 0:
+        tell(h, g, BALLOT, 0, &r.promised, &g.told.promised, 0)
+    if r.role != g.told.role:
+        tell_role(h, g)
+    for i in range(r.out.count):
+        if r.out.effects[i].type == EFFECT_SEND:
+            tell_frame(h, g, &r.out.effects[i])
+        elif r.out.effects[i].type == EFFECT_LEADER:
+            tell_leader(h, g, &r.out.effects[i])
+    if r.grant_lease != 0 and r.grant.round != 0 and (
+            ballot_compare(&r.grant, &g.told.grant) != 0 or r.grant_lease != g.told.lease):
+        tell(h, g, LEASE, member_index(r, r.grant.node), &r.grant, NULL, r.grant_lease // 1000000)
+    if r.members.version != g.told.version:
+        tell(h, g, MEMBERS_CHOSEN, r.members.voters, NULL, NULL, r.members.in_force)
+        g.told.in_force = False
+    if not g.told.in_force and r.chosen >= r.members.in_force:
+        tell(h, g, MEMBERS_IN_FORCE, r.members.voters, NULL, NULL, 0)
+        g.told.in_force = True
+    note(g)
+
+
+cdef void note(Group *g) noexcept nogil:
+    """Stores the present state of the replica, so that its state after the next step can be compared with it."""
+    g.told.role = g.replica.role
+    g.told.leader = g.replica.leader
+    g.told.promised = g.replica.promised
+    g.told.grant = g.replica.grant
+    g.told.lease = g.replica.grant_lease
+    g.told.version = g.replica.members.version
+
+
+cdef void step_log_switch(Host *h, bint on) noexcept nogil:
+    cdef uint32_t i
+    cdef Group *g
+    h.step_log = on
+    for i in range(h.group_count):
+        g = h.groups[i]
+        if on and g.replica != NULL:
+            note(g)
+            g.told.in_force = g.replica.chosen >= g.replica.members.in_force
+            tell(h, g, BEGINS, g.replica.members.voters, &g.replica.promised, NULL, 0)
+
+
+# ---- Python's threads ----
+
+cdef str ballot_text(const Ballot *ballot):
+    return f"{ballot.round}.{ballot.node}" if ballot.round else "none"
+
+
+cdef str step_text(const Step *s, uint64_t lost):
+    cdef uint32_t i
+    nodes = ", ".join([str(s.nodes[i]) for i in range(s.count)]) or "none"
+    text = TEXTS[s.what] % {
+        "nodes": f"node{'s' if s.count > 1 else ''} {nodes}", "number": s.number,
+        "ballot": ballot_text(&s.ballot), "other": ballot_text(&s.other),
+    }
+    before = f"({lost} lines of this log were lost here) " if lost else ""
+    return f"{before}at {s.at / 1e9:.6f}: {text}"

@@ -1,0 +1,79 @@
+# cython: language_level=3
+"""Computes the two times of a group from the timestamps in its log (rules 37 and 45).
+
+The steady time is a sum of intervals. One clock has measured each interval. An interval counts only if it has begun after
+all earlier timestamps in the log were made. So the intervals do not overlap, and none lies before an earlier instance.
+Rule 45 has the whole argument.
+"""
+import struct
+
+from libc.stdint cimport int64_t, uint64_t
+from libc.string cimport memcpy
+from paxos.native.protocol._types cimport Stamp
+
+cdef enum:
+    DRIFT = 1000                    # the steady time leaves out one part in this many, because a clock may be fast
+    BRAKE = 100                     # an agreed time that is ahead of the wall clocks leaves out one part in this many
+
+cdef object _SAVED = struct.Struct("<qqqQq?QQ")
+SAVED_BYTES = _SAVED.size
+
+
+cdef class Timeline:
+    """See the stub _timeline.pyi."""
+
+    def __init__(self, context):
+        self.context = context
+
+    cdef int advance(self, uint64_t instance, const Stamp *stamp) except -1:
+        cdef int64_t passed = 0
+        if stamp.clock == 0:
+            return 0
+        if stamp.clock != self.clock:
+            self.clock = stamp.clock
+            self.mark = stamp.learned_at
+            self.ordered = False
+            self.others_end = self.end
+        if not self.ordered and stamp.learned >= self.others_end:
+            self.mark = max(self.mark, stamp.learned_at)
+            self.ordered = True
+        if self.ordered and stamp.reading > self.mark:
+            passed = stamp.reading - self.mark
+            passed -= (passed + DRIFT - 1) // DRIFT
+        self.mark = max(self.mark, stamp.reading)
+        self.end = instance + 1
+        self.steady += passed
+        self.wall = stamp.time
+        self.time = max(stamp.time, self.time + passed - passed // BRAKE)
+        return self.publish()
+
+    cdef int publish(self) except -1:
+        self.context.now = self.time / 1e9
+        self.context.steady = self.steady / 1e9
+        return 0
+
+    def take(self, uint64_t instance, bytes record not None):
+        cdef Stamp stamp
+        if <size_t>len(record) != sizeof(Stamp):
+            raise ValueError(f"a timestamp has {sizeof(Stamp)} bytes, but that of instance {instance} has {len(record)}")
+        memcpy(&stamp, <const char *>record, sizeof(Stamp))
+        self.advance(instance, &stamp)
+        return stamp.version
+
+    def last_stamp(self):
+        return b"%d %d" % (self.clock, self.mark)
+
+    @property
+    def stamped(self):
+        return self.end
+
+    def reset_time(self):
+        self.time = self.wall
+        self.publish()
+
+    def save(self):
+        return _SAVED.pack(self.time, self.steady, self.wall, self.clock, self.mark, self.ordered, self.others_end, self.end)
+
+    def restore(self, bytes data not None):
+        self.time, self.steady, self.wall, self.clock, self.mark, self.ordered, self.others_end, self.end = _SAVED.unpack(data)
+        self.publish()

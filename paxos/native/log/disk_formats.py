@@ -1,0 +1,69 @@
+"""Refuses a data directory of a format that this build does not know, before anything in the directory is changed.
+
+Without this check, a node could take such files for damage. It would then move the log to the quarantine, or delete the
+checkpoints. Each version of a segment or manifest keeps its magic, its checksum and its version in the same places.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from paxos.errors import StorageError
+from paxos.native.protocol._codec import checksum
+
+MANIFEST_MAGIC: Final = b"PXCP"
+#: The version of checkpoints. It also covers the system state in them.
+MANIFEST_VERSION: Final = 2
+#: The largest size of a manifest in bytes.
+MAX_MANIFEST: Final = 16 << 20
+
+
+class _Kind(NamedTuple):
+    """A kind of file. It begins with 4 bytes of magic and a checksum of the bytes from offset 8 up to ``checked``."""
+
+    ending: str
+    magic: bytes
+    version_at: slice
+    checked: int
+
+
+_SEGMENT: Final = _Kind(".seg", b"PXS1", slice(8, 12), 4096)
+_MANIFEST: Final = _Kind(".manifest", MANIFEST_MAGIC, slice(12, 13), MAX_MANIFEST)
+
+
+def unknown_version(name: str, version: int, known: int) -> StorageError:
+    """Returns the error for a file of a version that this build does not know."""
+    return StorageError(
+        f"{name} has format version {version}, but this release of paxos knows only version {known}. Nothing was changed. "
+        f"Use the {'older' if version < known else 'newer'} release that wrote it"
+    )
+
+
+def refuse_unknown_formats(directory: str, log: str, segment_version: int) -> None:
+    """Raises StorageError if a segment in ``log`` or a checkpoint in the data ``directory`` has another version."""
+    checkpoints = os.path.join(directory, "checkpoints")
+    for folder, kind, known in ((log, _SEGMENT, segment_version), (checkpoints, _MANIFEST, MANIFEST_VERSION)):
+        for path in _files(folder, kind.ending):
+            if (version := _other_version(path, kind, known)) is not None:
+                raise unknown_version(path, version, known)
+
+
+def _files(folder: str, ending: str) -> Iterator[str]:
+    names = sorted(os.listdir(folder)) if os.path.isdir(folder) else []
+    return (os.path.join(folder, name) for name in names if name.endswith(ending))
+
+
+def _other_version(path: str, kind: _Kind, known: int) -> int | None:
+    """Returns the version of a file if it is not ``known``. Returns None for a damaged file."""
+    try:
+        with open(path, "rb") as file:
+            data = file.read(16)
+            version = int.from_bytes(data[kind.version_at], "little")
+            if data[:4] != kind.magic or version == known:
+                return None
+            data += file.read(kind.checked - len(data))
+    except OSError:
+        return None  # the code that needs the file reports this damage
+    return version if checksum(data[8:]).to_bytes(4, "little") == data[4:8] else None

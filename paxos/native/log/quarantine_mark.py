@@ -1,0 +1,75 @@
+"""Marks the log of a node as wrong, because it contains values that were not chosen (rule 28).
+
+The mark is the file ``distrust`` in the directory of the checkpoints. It contains the first instance with a wrong
+value. Every checkpoint that includes this instance is wrong, too. If another group than the first one is wrong, its own
+mark says so, and the mark of the node only makes the next start set the shared log aside.
+
+At its next start, the node reads the mark, treats the log as damaged and moves it to quarantine. The node then returns
+as a new incarnation. The mark is removed last. So if a crash interrupts these steps, the next start repeats them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from paxos.native.log._python_files import Files
+
+MARK: Final = "distrust"
+ASIDE: Final = "distrusted-"
+#: A mark with this instance says that no value is wrong. The node only must not vote with this log any more.
+NONE_WRONG: Final = 1 << 63
+
+
+def mark(files: Files, first: int, why: str) -> None:
+    """Writes the mark durably. Replaces an existing mark. ``first`` is the first instance with a wrong value."""
+    replace(files, MARK, f"{first}\n{why}\n".encode())
+
+
+def replace(files: Files, name: str, data: bytes) -> None:
+    """Durably replaces the content of a small file. After a crash, the file has its old or its new content."""
+    new = f"{name}.new"
+    if new in files.names():
+        files.remove(new)
+    with files.create(new) as file:
+        file.append(data)
+        file.sync()
+    files.rename(new, name)
+    files.sync_directory()
+
+
+def distrusted(files: Files) -> tuple[int, str] | None:
+    """Returns the mark as (first wrong instance, reason), or None if there is no mark."""
+    if MARK not in files.names():
+        return None
+    with files.open(MARK) as file:
+        text = file.read(0, file.size).decode("utf-8", "replace")
+    first, _, why = text.partition("\n")
+    # If the mark is unreadable, the node trusts no instance.
+    return int(first) if first.isascii() and first.isdigit() else 0, why.strip() or "the mark left no reason"
+
+
+def hide_checkpoints(files: Files, prefix: str, is_wrong: Callable[[int], bool]) -> None:
+    """Durably puts a prefix before the names of some checkpoints. ``is_wrong`` gets the instance of each."""
+    # A checkpoint without a manifest is ignored. So the manifest is renamed first.
+    for name in sorted(files.names(), key=lambda name: not name.endswith(".manifest")):
+        if re.match("[0-9a-f]{16}", name) and is_wrong(int(name[:16], 16)):
+            files.rename(name, prefix + name)
+    files.sync_directory()
+
+
+def set_aside(files: Files) -> None:
+    """Renames the checkpoints that contain a wrong instance, so that no node uses them. Then removes the mark.
+
+    Call this after the log was moved to quarantine. Without a mark, the function does nothing.
+    """
+    marked = distrusted(files)
+    if marked is None:
+        return
+    for name in files.names():
+        if found := re.fullmatch(f"(g[0-9]+-){MARK}", name):
+            set_aside(files.part(found[1]))  # the checkpoints of another group
+    hide_checkpoints(files, ASIDE, lambda instance: instance > marked[0])
+    files.remove(MARK)
+    files.sync_directory()

@@ -1,0 +1,20 @@
+# cython: language_level=3
+"""Connects this node to its peers. Only the engine's thread uses these functions. No function blocks."""
+from libc.stdint cimport uint32_t
+from paxos.native.network._conn cimport Conn, Net
+
+# Sets the addresses of a peer in the membership and in cluster= of this node. An address that is not known is "". The
+# caller must first clear the peer's entry in Net.peers.
+cdef void dial_to(Net *net, uint32_t index, const char *in_members, const char *in_cluster) noexcept nogil
+# Sets the address that the peer has named in a valid HELLO. This node uses it only without another address of the
+# peer.
+cdef void dial_named(Net *net, uint32_t index, const char *text) noexcept nogil
+# Call this when it is time to dial a peer, and regularly while the peer's name is being resolved.
+cdef void dial_due(Net *net, uint32_t index) noexcept nogil
+# Logs a failed attempt to connect, after two seconds of failures and then once a minute. So nothing is logged if all
+# nodes of a cluster start within two seconds, and a peer that stays down does not fill the log.
+cdef void dial_failed(Net *net, uint32_t index, const char *why) noexcept nogil
+# Call this at the first event on a dialled connection. It finds out whether the connection is open or has failed.
+cdef void connected(Net *net, Conn *conn) noexcept nogil
+# Call this after the peer has answered the HELLO on a dialled connection. From then on, other frames may be sent.
+cdef void dial_proved(Net *net, Conn *conn) noexcept nogil

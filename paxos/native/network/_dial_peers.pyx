@@ -1,0 +1,264 @@
+# cython: language_level=3
+"""Connects this node to its peers. After a failure, the pause before the next attempt grows.
+
+The name of a peer is resolved again for each attempt, in another thread (see _resolver). If there is no address in
+time, this node uses the addresses in the last good answer. If a name has several addresses, the node tries one after
+the other.
+
+An address may be wrong, and another process may answer there. So a peer has up to three places, which are tried in turn.
+The peer is found when the node that answers has proved in its HELLO that it is the peer (rule 29).
+"""
+from libc.errno cimport EINPROGRESS, errno
+from libc.stdint cimport INT64_MAX, int64_t, uint32_t
+from libc.stdio cimport snprintf
+from libc.string cimport memcpy, memset, strcmp, strerror, strlen
+from paxos.native._kernel cimport READABLE, WRITABLE, poller_add, poller_change, tcp_open
+from paxos.native.network._conn cimport (
+    BACKOFF_LOW, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_OPEN, HELLO_TIMEOUT, PEER_PLACES, PLACE_CLUSTER,
+    PLACE_HELLO, PLACE_MEMBERS, Conn, Net, Peer, Place, back_off, conn_new, drop, note_obstacle, options,
+)
+from paxos.native.engine._queues cimport queues_log
+from paxos.native.log._reserve cimport FOR_LOG, reserve_lend, reserve_refill
+from paxos.native.network._obstacle cimport OBSTACLE_NONE, OBSTACLE_ONE_WAY
+from paxos.native.network._resolver cimport lookup_answered, lookup_drop, lookup_start
+from paxos.native.network._sockets cimport (
+    SOL_SOCKET, SO_ERROR, Address, address_equal, address_family, address_pointer, address_set, address_size,
+    address_split, address_text, connect, getsockopt, socklen_t,
+)
+from paxos.native.network._tls cimport tls_new
+from paxos.native.protocol._types cimport bit
+
+cdef enum:
+    SECOND = 1000000000
+    MILLISECOND = 1000000
+    CONNECT_TIMEOUT = 2             # s
+    ANSWER_TIMEOUT = 1              # number of seconds to wait until a name is resolved
+    COMPLAIN_AFTER = 2              # the first log message follows after this many seconds of failed attempts
+    COMPLAIN_EVERY = 60             # number of seconds between the log messages after that
+
+
+cdef void set_place(Peer *p, uint32_t kind, const char *text) noexcept nogil:
+    cdef Place *place = &p.places[kind]
+    lookup_drop(place.lookup)
+    memset(place, 0, sizeof(Place))
+    if p.at == kind:
+        p.asked = 0
+    if text[0] == 0:
+        return
+    snprintf(place.text, sizeof(place.text), "%s", text)
+    if address_split(place.text, place.host, &place.port) != 0:
+        place.host[0] = 0
+        snprintf(place.why, sizeof(place.why), "its address is not HOST:PORT")
+    elif address_set(&place.found[0], place.host, place.port) == 0:
+        place.found_count = 1
+    else:
+        place.named = True
+    if not p.known:
+        p.known = True
+        p.at = kind
+
+
+cdef void dial_to(Net *net, uint32_t index, const char *in_members, const char *in_cluster) noexcept nogil:
+    cdef char said[200]
+    cdef Peer *p = &net.peers[index]
+    p.backoff = BACKOFF_LOW * MILLISECOND
+    p.next_dial = net.now
+    if p.node == 0 or p.node == net.node:
+        return
+    set_place(p, PLACE_MEMBERS, in_members)
+    set_place(p, PLACE_CLUSTER, in_cluster)
+    if not p.known:
+        snprintf(said, sizeof(said), "node %u has no address, neither in the membership nor in cluster= of this node. "
+                 "This node can reach it only after node %u has connected to this node", p.node, p.node)
+        queues_log(net.queues, 30, said)
+
+
+cdef void dial_named(Net *net, uint32_t index, const char *text) noexcept nogil:
+    cdef Peer *p = &net.peers[index]
+    # A copy of the peer's data directory, started elsewhere, names its own address. If the copy got votes and values
+    # while the peer is down, acknowledged writes could be lost. So the named address is not used if an operator has given
+    # this node an address of the peer.
+    if p.places[PLACE_MEMBERS].text[0] or p.places[PLACE_CLUSTER].text[0]:
+        snprintf(p.claimed, sizeof(p.claimed), "%s", text)
+        return
+    if text[0] and strcmp(p.places[PLACE_HELLO].text, text) != 0:
+        set_place(p, PLACE_HELLO, text)
+
+
+cdef void dial_failed(Net *net, uint32_t index, const char *why) noexcept nogil:
+    cdef char text[1280]
+    cdef char address[80]
+    cdef size_t length
+    cdef Peer *p = &net.peers[index]
+    cdef Place *place = &p.places[p.at]
+    if p.accepted != NULL and p.dialled != NULL:
+        note_obstacle(net, p.dialled, p.node, OBSTACLE_ONE_WAY)
+    elif p.dialled != NULL and net.obstacles[index].cause == OBSTACLE_ONE_WAY:
+        note_obstacle(net, p.dialled, p.node, OBSTACLE_NONE)
+    if not place.failing:
+        place.failing = True
+        place.complained = net.now - (COMPLAIN_EVERY - COMPLAIN_AFTER) * <int64_t>SECOND
+    if net.now - place.complained < COMPLAIN_EVERY * <int64_t>SECOND:
+        return
+    place.complained = net.now
+    if place.named and why != place.why:
+        address_text(&p.address, address, sizeof(address))
+        snprintf(text, sizeof(text), "node %u at %s (%s) cannot be reached: %s%s%s; trying again", p.node, place.text,
+                 address, why, "; " if place.why[0] else "", place.why)
+    else:
+        snprintf(text, sizeof(text), "node %u at %s cannot be reached: %s; trying again", p.node, place.text, why)
+    if p.claimed[0] and strcmp(p.claimed, p.places[PLACE_MEMBERS].text) and strcmp(
+            p.claimed, p.places[PLACE_CLUSTER].text):
+        length = strlen(text)
+        snprintf(text + length, sizeof(text) - length, ". A process with its data says that it is at %s. If you have moved "
+                 "the node there: paxos member move %u %s", p.claimed, p.node, p.claimed)
+    queues_log(net.queues, 30, text)
+
+
+cdef bint is_new(const Peer *p, uint32_t kind) noexcept nogil:
+    """Returns whether a place has an address, and no earlier place has the same one."""
+    cdef uint32_t i
+    for i in range(kind):
+        if strcmp(p.places[i].text, p.places[kind].text) == 0:
+            return False
+    return p.places[kind].text[0] != 0
+
+
+cdef void next_place(Peer *p) noexcept nogil:
+    """Goes on to the next place where the peer may be. Forgets the address that was dialled last."""
+    cdef uint32_t i
+    memset(&p.address, 0, sizeof(Address))
+    for i in range(PEER_PLACES):
+        p.at = (p.at + 1) % PEER_PLACES
+        if is_new(p, p.at):
+            return
+
+
+cdef void choose(Peer *p) noexcept nogil:
+    """Chooses the address to dial: the last dialled address, or the next address if the last connection failed."""
+    cdef const Place *place = &p.places[p.at]
+    cdef uint32_t i
+    for i in range(place.found_count):
+        if address_equal(&place.found[i], &p.address):
+            p.address = place.found[(i + p.try_next) % place.found_count]
+            return
+    p.address = place.found[0]
+
+
+cdef bint all_tried(const Peer *p) noexcept nogil:
+    """Returns whether the last address of a place has failed, so that the next place is due."""
+    cdef const Place *place = &p.places[p.at]
+    return p.try_next and place.found_count and address_equal(&place.found[place.found_count - 1], &p.address)
+
+
+cdef void dial(Net *net, uint32_t index) noexcept nogil:
+    cdef Peer *p = &net.peers[index]
+    cdef Conn *conn
+    cdef int error = 0
+    cdef int fd
+    choose(p)
+    fd = tcp_open(address_family(&p.address))
+    error = errno if fd < 0 else 0
+    if reserve_lend(error, FOR_LOG):
+        fd = tcp_open(address_family(&p.address))
+        error = errno if fd < 0 else 0
+        reserve_refill()
+    if fd < 0:
+        p.try_next = True
+        p.next_dial = net.now + SECOND
+        dial_failed(net, index, strerror(error))
+        return
+    conn = conn_new(fd, CONN_DIALLED, CONN_CONNECTING, net.now, net.now + CONNECT_TIMEOUT * <int64_t>SECOND, &p.address)
+    conn.peer = index
+    conn.node = p.node
+    p.dialled = conn
+    error = options(net, fd)
+    if error == 0 and connect(fd, address_pointer(&p.address), address_size(&p.address)) != 0 and errno != EINPROGRESS:
+        error = errno
+    if error == 0 and poller_add(&net.poller, fd, READABLE | WRITABLE, conn) != 0:
+        error = errno
+    if error:
+        dial_failed(net, index, strerror(error))
+        drop(net, conn)
+
+
+cdef bint resolved(Net *net, Peer *p) noexcept nogil:
+    """Resolves the name of a peer. Returns whether to dial the peer now."""
+    cdef Place *place = &p.places[p.at]
+    if place.lookup == NULL:
+        place.lookup = lookup_start(place.host, place.port, &net.queues.wake_engine)
+    if lookup_answered(place.lookup):           # the answer counts even if it came late
+        if place.lookup.count:
+            memcpy(place.found, place.lookup.found, sizeof(place.found))
+            place.found_count = place.lookup.count
+            place.why[0] = 0
+        else:
+            snprintf(place.why, sizeof(place.why), "the name does not resolve (%s)", place.lookup.why)
+        lookup_drop(place.lookup)
+        place.lookup = NULL
+    elif p.asked == 0:
+        p.asked = net.now + ANSWER_TIMEOUT * <int64_t>SECOND
+        return False
+    elif net.now < p.asked:
+        return False
+    else:
+        snprintf(place.why, sizeof(place.why), "the name does not resolve (no answer within %d s)", <int>ANSWER_TIMEOUT)
+    p.asked = 0
+    return True
+
+
+cdef void dial_due(Net *net, uint32_t index) noexcept nogil:
+    cdef Peer *p = &net.peers[index]
+    if p.asked == 0 and all_tried(p):
+        next_place(p)
+    if p.places[p.at].named and not resolved(net, p):
+        return
+    if p.places[p.at].found_count:
+        dial(net, index)
+        return
+    dial_failed(net, index, p.places[p.at].why)
+    next_place(p)
+    back_off(net, p)
+
+
+cdef void connected(Net *net, Conn *conn) noexcept nogil:
+    cdef int error = 0
+    cdef socklen_t size = sizeof(error)
+    if getsockopt(conn.fd, SOL_SOCKET, SO_ERROR, &error, &size) != 0:
+        error = errno
+    if error == 0 and poller_change(&net.poller, conn.fd, READABLE, conn) != 0:
+        error = errno
+    if error:
+        dial_failed(net, conn.peer, strerror(error))
+        drop(net, conn)
+        return
+    conn.state = CONN_HANDSHAKE
+    conn.deadline = net.now + HELLO_TIMEOUT * <int64_t>SECOND
+    if net.tls != NULL and not net.peers[conn.peer].cleartext:
+        conn.tls = tls_new(net.tls, conn.fd, conn.node)
+        conn.more = True            # the first read begins the handshake, and the HELLO follows after it
+    else:
+        conn.undecided = True
+        net.to_greet |= bit(conn.peer)
+
+
+cdef void dial_proved(Net *net, Conn *conn) noexcept nogil:
+    cdef char text[768]
+    cdef Peer *p = &net.peers[conn.peer]
+    cdef const Place *named = &p.places[PLACE_MEMBERS]
+    cdef uint32_t i
+    conn.state = CONN_OPEN
+    conn.opened = net.now
+    conn.deadline = INT64_MAX
+    net.came_up |= bit(conn.peer)
+    note_obstacle(net, conn, p.node, OBSTACLE_NONE)
+    for i in range(PEER_PLACES):
+        p.places[i].failing = False
+    if p.at == PLACE_MEMBERS or named.text[0] == 0 or (
+            p.astray and net.now - p.astray < COMPLAIN_EVERY * <int64_t>SECOND):
+        return
+    p.astray = net.now
+    snprintf(text, sizeof(text), "node %u does not answer at %s, its address in the membership. This node has found it "
+             "at %s. If this stays so, correct the address: paxos member move %u HOST:PORT",
+             p.node, named.text, p.places[p.at].text, p.node)
+    queues_log(net.queues, 30, text)

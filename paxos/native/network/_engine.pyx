@@ -1,0 +1,310 @@
+# cython: language_level=3
+"""The Python class of the engine. It opens, starts, drains and stops the engine. _host contains the engine's loop."""
+import errno
+import logging
+import os
+import socket
+import struct
+import threading
+import weakref
+
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdio cimport snprintf
+from libc.stdlib cimport free
+from paxos.native.network._conn cimport VISITOR, Net
+from paxos.native.network._obstacle cimport OBSTACLE_OLD_COPY, Obstacle
+from paxos.native.engine._histogram cimport shared_get
+from paxos.native.engine._queues cimport ORDER_STEP_LOG, queues_free, queues_init, queues_log, queues_order, queues_stop
+from paxos.native.engine._node_engine cimport NodeEngine
+from paxos.native.network._host cimport Native, native_ask, native_init, native_run
+from paxos.native.network._net cimport net_abandon, net_free, net_init, net_members
+from paxos.native.network._stream cimport stream_renew
+from paxos.native.network._tls cimport TlsContext, context_free, context_new
+from paxos.native.engine._state cimport Host
+from paxos.native.protocol._formation cimport STATE_EMPTY, STATE_FORMED
+from paxos.native.protocol._types cimport Membership, xzalloc
+
+from paxos.config import address_text, doubts, parse_address, reachable_from
+from paxos.errors import ConfigError, NodeClosed
+from paxos.native.protocol.signatures import new_signature
+
+logger = logging.getLogger("paxos")
+
+cdef enum:
+    MAX_OUT = 67108864              # maximum bytes in the queue for one peer; higher if values may be very large
+    OBSTACLE_LASTS = 10             # s; enough to try the other addresses of a peer, and then this one again
+    FRAME_ROOM = 1114112            # a frame may exceed its largest value by this much
+
+
+cdef list own(object what, object address):
+    """Resolves the address to listen on. Returns the result of socket.getaddrinfo()."""
+    host, port = address
+    try:
+        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"{what}: the name {host!r} does not resolve ({getattr(error, 'strerror', None) or error}). "
+                          "Correct the name or use an IP address") from error
+
+
+cdef object listen(object node, object where, object option):
+    """Opens the listening socket. Raises ConfigError if it cannot listen on any address."""
+    problem = None
+    for family, kind, protocol, _, address in where:
+        sock = None
+        try:
+            sock = socket.socket(family, kind, protocol)
+            sock.setblocking(False)
+            # This allows a port with old connections in TIME_WAIT, but not a port with another listener.
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.bind(address)
+            sock.listen(4096)       # a flood must not fill the queue while the engine writes its log; see _gate
+            return sock
+        except OSError as error:
+            if sock is not None:
+                sock.close()
+            problem = problem or (error, address)
+            # A name may have an IPv6 address although this machine has no IPv6, or the other way round. The two errors
+            # below mean this, and the next address is tried. Any other error, such as a port in use, is final.
+            if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                break
+    error, address = problem
+    way_out = f"Stop the process that uses this address, or give the node another one in {option}"
+    if error.errno == errno.EADDRNOTAVAIL:
+        way_out = (f"This machine has no such address: correct it in {option}. If other machines reach this one only "
+                   "through this address, listen on another one with bind=")
+    raise ConfigError(f"node {node} cannot listen on {address[0]}:{address[1]}: {error.strerror}. {way_out}") from error
+
+
+_engines = weakref.WeakSet()
+
+
+def _after_fork():
+    for engine in list(_engines):
+        (<Engine>engine).abandon()
+
+
+os.register_at_fork(after_in_child=_after_fork)
+
+
+cdef class Engine(NodeEngine):
+    """One node: its log, its connections and its replica, run by one native thread. See _engine.pyi."""
+    cdef Native *native             # `host` points to native.host
+    cdef object thread
+    cdef object guard               # a lock, so that start() and stop() cannot run at the same time
+    cdef object __weakref__
+    cdef bint step_log              # true after the engine was told to write the debug log
+    cdef bint foreign               # true if this process is a forked child of the process that runs the engine
+
+    def __cinit__(self):
+        self.native = <Native *>xzalloc(sizeof(Native))
+        self.host = &self.native.host
+        native_init(self.native)
+        self.guard = threading.Lock()
+        _engines.add(self)
+        if queues_init(&self.host.queues, True) != 0:
+            raise OSError("no descriptor or mutex can be made")
+
+    def __init__(self, directory, node_id, addresses, *, bind=None, segment_size=16 << 20, direct=True, quarantine=True,
+                 credentials=None, insecure=False, refuse_new=None, joins=False, spin_ns=0, wake_every_ns=2_000_000,
+                 gather_ns=1_000_000, auto_init=True, **options):
+        if self.log is not None or self.stopped:
+            raise RuntimeError("an Engine can be opened only once")
+        self._configure(node_id, addresses, segment_size=segment_size, **options)
+        self.native.spin = spin_ns
+        self.host.queues.wake_every = wake_every_ns
+        self.host.queues.gather_for = gather_ns
+        book = {node: address_text(*addresses[node]) for node in sorted(addresses)}
+        listens_only = reachable_from(addresses[node_id][0]) == "nowhere"
+        where = own("bind=", bind) if bind is not None else own(f"node {node_id} in cluster=", addresses[node_id])
+        if credentials is not None:
+            context_free(self.context(credentials))     # a wrong file is refused before the log is touched
+        sock = None
+        named = "bind=" if bind is not None else "cluster= (on all nodes)"
+        cdef Membership configured = self.host.configured
+        try:
+            seed, fresh_hi, fresh_lo = struct.unpack(">3Q", os.urandom(8) + (new_signature() if auto_init else bytes(16)))
+            self.recover(directory, segment_size, bool(direct), bool(quarantine), seed, fresh_hi, fresh_lo)
+            if refuse_new is not None and self.host.formation.state == STATE_EMPTY and not self.host.formation.lost:
+                raise ConfigError(refuse_new)
+            where_found = "" if listens_only else book[node_id]
+            if joins:
+                self.host.formation.empty = 0       # so this node takes part in no formation (rule 9)
+            sock = listen(node_id, where, named)
+            self.open_net(book, sock, where_found, credentials, insecure)
+            with nogil:
+                native_ask(self.native)
+            self.refuse_outgrown()
+            if self.host.old_copy_reason[0]:
+                self.close_old_copy()
+                self.host.configured = configured
+                self.recover(directory, segment_size, bool(direct), bool(quarantine), seed, fresh_hi, fresh_lo)
+                sock = listen(node_id, where, named)
+                self.open_net(book, sock, where_found, credentials, insecure)
+        except BaseException:
+            self.release()
+            if sock is not None:
+                sock.close()
+            self.stopped = True
+            raise
+
+    cdef TlsContext *context(self, object credentials) except NULL:
+        return context_new(credentials, self.host.options.node)
+
+    def renew(self, credentials):
+        cdef TlsContext *context = self.context(credentials)
+        if self.stopped:            # stop() cannot come between this test and the next call, because it needs the GIL
+            context_free(context)
+        else:
+            stream_renew(&self.native.net, context)
+
+    def knows_cluster(self):
+        return NodeEngine.knows_cluster(self) or shared_get(&self.native.knows_cluster) != 0
+
+    def obstacles(self):
+        cdef Obstacle *each
+        cdef int i
+        found, connected, since = {}, self.peers(), self.now() - OBSTACLE_LASTS * <int64_t>1_000_000_000
+        for i in range(VISITOR + 1):
+            each = &self.native.net.obstacles[i]
+            node, cause = shared_get(&each.node), shared_get(&each.cause)
+            if cause and shared_get(&each.at) > since and (cause == OBSTACLE_OLD_COPY or not connected.get(node, i != VISITOR)):
+                found.setdefault(node, cause)
+        return found
+
+    cdef int open_net(self, dict book, object sock, str own, object credentials, bint insecure) except -1:
+        """Prepares the connections. ``own`` is the address that this node tells the other nodes, or ""."""
+        cdef Host *h = self.host
+        cdef Net *net = &self.native.net
+        cdef uint32_t i
+        # The queue of a peer has room for at least one window of the largest values of this node, and for any single
+        # frame. These values need no extra memory, because a leader keeps them in memory anyway.
+        cdef uint64_t most = max(max(<uint64_t>MAX_OUT, <uint64_t>h.options.max_frame),
+                                 h.options.window * (h.queues.max_chunk + FRAME_ROOM))
+        listening = sock.getsockname()[0]
+        cdef int error = net_init(net, &h.queues, h.options.node, h.options.max_frame, most, sock.fileno(), h.seed)
+        sock.detach()               # from here on, net_free() closes this socket
+        if error:
+            raise OSError(error, os.strerror(error))
+        if credentials is not None:
+            net.tls = self.context(credentials)
+        net.insecure = insecure
+        net.links, net.log_write = h.links, &h.log_write
+        text = own.encode("ascii")
+        snprintf(h.formation.address, sizeof(h.formation.address), "%s", <const char *>text)
+        for node, address in book.items():
+            text = address.encode("ascii")
+            net.configured[net.configured_count].node = node
+            snprintf(net.configured[net.configured_count].text, sizeof(net.configured[0].text), "%s",
+                     <const char *>text)
+            net.configured_count += 1
+        net_members(net, &h.formation.members)
+        members = sorted([net.peers[i].node for i in range(net.peer_count) if net.peers[i].node != 0])
+        # The engine's thread is not running yet, so this thread may write to its queue.
+        for said in doubts(h.options.node, {node: parse_address(address) for node, address in book.items()}, listening,
+                           h.formation.state == STATE_FORMED or not h.formation.empty):
+            text = said.encode()
+            queues_log(&h.queues, 30, text)
+        if len(members) == 1 and h.options.priority == 0:
+            queues_log(&h.queues, 30, b"this node is alone, and priority=0 keeps it from becoming the leader. So it "
+                       b"accepts no values")
+        if members != list(book):
+            # The option cluster= may name only some of the members. If it names a node that is not a member, the
+            # message is a warning.
+            text = (f"the members are the nodes {members}. cluster= names {list(book)}, but is used for addresses "
+                    "only").encode()
+            queues_log(&h.queues, 20 if set(book) <= set(members) else 30, text)
+        for i in range(h.formation.members.count):
+            node = h.formation.members.members[i].node
+            address = (<bytes>h.formation.members.address[i]).decode("ascii")
+            if node in book and address and address != book[node]:
+                text = (f"node {node} has the address {address} in the membership, which takes precedence over "
+                        f"{book[node]} in cluster=").encode()
+                queues_log(&h.queues, 30, text)
+        return 0
+
+    def __dealloc__(self):
+        # While the engine's thread runs, it holds a reference to this object. So the thread has ended by now.
+        if self.native != NULL and not self.foreign:
+            self.release()
+            queues_free(&self.host.queues)
+            free(self.native)
+            self.native = NULL
+            self.host = NULL
+
+    cdef void release(self) noexcept:
+        net_free(&self.native.net)
+        NodeEngine.release(self)
+
+    cdef abandon(self):
+        """Closes the port, the connections and the log that a forked child process has inherited.
+
+        The engine's thread does not run in the child. Without this call, the port and the lock would stay in use after
+        the end of the parent process.
+        """
+        self.stopped = self.foreign = True
+        self.thread = None
+        net_abandon(&self.native.net)
+        log, self.log = self.log, None
+        if log is not None:
+            log.abandon()
+
+    def start(self, int64_t applied):
+        with self.guard:
+            if self.stopped:
+                raise NodeClosed("this node has been closed")
+            if self.thread is not None:
+                raise RuntimeError("an Engine can be started only once")
+            if self.log is None:
+                raise RuntimeError("the Engine has not been opened")
+            chain = self.set_applied(applied)
+            self.follow_log_level()
+            # This is a daemon thread, so that a program can end without close(). Durable data is not lost in this case.
+            thread = threading.Thread(target=self._run, name=f"paxos-{self.host.options.node}", daemon=True)
+            thread.start()
+            self.thread = thread
+            return chain
+
+    cdef int follow_log_level(self) except -1:
+        """Switches the debug log of the engine on or off, as the log level says.
+
+        The level may change at any time. drain() calls this method at least once a second, even when the engine is
+        idle.
+        """
+        if logger.isEnabledFor(logging.DEBUG) != self.step_log and not self.stopped:
+            self.step_log = not self.step_log
+            queues_order(&self.host.queues, 0, ORDER_STEP_LOG, 0, self.step_log, 0, NULL)
+        return 0
+
+    def _run(self):
+        with nogil:
+            native_run(self.native)
+
+    def stop(self):
+        if self.foreign:
+            return
+        with self.guard:
+            if self.stopped:
+                return
+            self.stopped = True
+            if self.thread is not None:
+                queues_stop(&self.host.queues)
+                self.thread.join()
+                self.thread = None
+            self.release()
+
+    def fileno(self):
+        return self.host.queues.wake_python.readable
+
+    cdef int poke_group(self, uint32_t id) except -1:
+        # Another thread may still call this after stop(). The descriptor is valid as long as this object exists.
+        return 0 if self.foreign else NodeEngine.poke_group(self, id)
+
+    cdef bint drains(self) except -1:
+        if self.foreign:                # this is a forked child, and the queued events belong to the parent
+            return False
+        self.follow_log_level()
+        return True
+
+    cpdef ensure_process(self):
+        if self.foreign:
+            raise NodeClosed("this process is a forked child. The node runs in the parent process, which opened it")

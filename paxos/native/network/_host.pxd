@@ -1,0 +1,21 @@
+# cython: language_level=3
+"""A node on a real network: its Host, its connections, and the loop of its thread."""
+from libc.stdint cimport int64_t
+from paxos.native.network._conn cimport Net
+from paxos.native.engine._state cimport Host
+
+cdef struct Native:
+    Host host                       # must be the first field: a pointer to the Host is also a pointer to the Native
+    Net net
+    int64_t spin                    # after a log write, the thread polls for this many ns
+    int64_t knows_cluster           # whether a peer has shown this empty node that its cluster exists; read with shared_get
+
+# Sets the hooks of the Host, so that it sends its frames through `net`. The caller must initialize `net` and the
+# queues.
+cdef void native_init(Native *n) noexcept nogil
+# Before a node takes part, it exchanges HELLOs with all other members (rule 31). This function waits for them, but at
+# most for one election timeout, or two with TLS.
+# Afterwards, host.copied says whether the data directory is an old copy.
+cdef void native_ask(Native *n) noexcept nogil
+# Runs the loop until the node is told to stop.
+cdef void native_run(Native *n) noexcept nogil

@@ -1,0 +1,712 @@
+# cython: language_level=3
+"""The loop of the engine with a real network. It runs in one native thread, without the GIL.
+
+Each pass of the loop is a round. _round contains the steps of a round.
+"""
+from libc.signal cimport SIGALRM, SIG_DFL, signal
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdio cimport fflush, fprintf, snprintf, stderr
+from libc.string cimport memcpy, memset, strdup, strerror, strlen, strncmp
+from paxos.native._kernel cimport TcpState, tcp_waits
+from paxos.native.protocol._codec cimport crc32c
+from paxos.native.network._conn cimport (
+    BACKOFF_LOW, CONN_HANDSHAKE, CONN_OPEN, NO_PEER, REASON_NOT_MEMBER, REASON_DIRECTION, REASON_GROUP, REASON_LENGTH,
+    REASON_NOT_ADMITTED, REASON_NOT_FOR_ME, REASON_NO_HELLO, REASON_SENDER, Conn, Net, Peer, conn_held, drop,
+    note_obstacle,
+)
+from paxos.native.network._dial_peers cimport dial_named, dial_proved
+from paxos.native.network._gate cimport gate_charge, gate_clock
+from paxos.native.engine._histogram cimport shared_set
+from paxos.native.engine._busy cimport busy_wake
+from paxos.native.protocol._election cimport election_start
+from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE
+from paxos.native.engine._queues cimport Status, clock_now, queues_log, queues_peer_message, queues_room, queues_sleep
+from paxos.native.protocol._formation cimport (
+    Formation, HELLO_FRAME, HELLO_NEWER, MEMBERS_FRAME, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
+    REFUSE_NO_VERSION, REFUSE_OLD_COPY, REFUSE_OTHER_CLUSTER, REFUSE_OTHER_CONFIG, REFUSE_OTHER_INCARNATION, STATE_FORMED,
+    STATE_FORMING, formation_answered, formation_hello, formation_kin, formation_members, formation_version,
+)
+from paxos.native.engine._chosen_cache cimport frame_head
+from paxos.native.network._net cimport (
+    net_connected, net_deadline, net_flush, net_frame, net_hello, net_members, net_more, net_opened, net_poll,
+    net_read, net_refuse, net_refused, net_same, net_send, net_stranger, net_sweep, net_tick,
+)
+from paxos.native.protocol._membership cimport membership_alone, membership_index
+from paxos.native.network._obstacle cimport OBSTACLE_NONE, OBSTACLE_OLD_COPY, TO_NOBODY
+from paxos.native.network._outqueue cimport out_fill, out_open
+from paxos.native.engine._init_request cimport INIT_ANSWER, init_asked
+from paxos.native.engine._member_gossip cimport members_told
+from paxos.native.engine._old_copies cimport copies_answer
+from paxos.native.engine._alive cimport long_write_pause
+from paxos.native.engine._prefetch cimport prefetch
+from paxos.native.engine._round cimport (
+    ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_begin, round_deadline, round_end,
+    round_frame, round_hello, round_peer, round_start, round_steps, round_write, round_writes,
+)
+from paxos.native.engine._state cimport Group, Host, arrays_ahead, group_ahead, group_of
+from paxos.native.protocol._types cimport (
+    FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, MAX_MEMBERS, Member, Membership,
+    NOWHERE, PeerMessage, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
+)
+
+from paxos.errors import no_cluster_advice
+
+# The sentences of the status, for the log. These are copies, because the thread of an engine may outlive Python.
+cdef const char *KNOWS_CLUSTER = strdup(f"this node has no cluster yet. {no_cluster_advice(True)}".encode())
+cdef const char *KNOWS_NONE = strdup(f"this node has no cluster yet. {no_cluster_advice(False)}".encode())
+
+cdef extern from "<unistd.h>" nogil:
+    void _exit(int status)
+    int usleep(unsigned int microseconds)
+    unsigned int alarm(unsigned int seconds)
+
+cdef extern from "<sched.h>" nogil:
+    int sched_yield()
+
+cdef enum:
+    MILLISECOND = 1000000
+    SECOND = 1000000000
+    ROUND_BYTES = 1048576           # maximum bytes that one round reads from one connection
+    LOOK_EVERY = 20                 # ms between two looks at a connection whose frames of an election are under way
+    FAR_ANSWER = 3                  # s that a starting node waits longer, at most, if its peers may be far
+    EXIT_LOG = 74                   # exit status EX_IOERR; see fatal()
+
+
+# ---- the hooks of a Host ----
+
+cdef void fatal(Host *h, const char *what, int error) noexcept nogil:
+    """Ends the process, because the log has failed or returned wrong data (rule 11).
+
+    If the node continued, it could break a promise. Trying the sync again does not help: even if the second sync
+    succeeds, it does not prove that the data is on the disk.
+    """
+    signal(SIGALRM, SIG_DFL)        # this signal ends the process if nobody reads stderr
+    alarm(2)
+    fprintf(stderr, "paxos: node %u: %s: %s (errno %d). The log after position %llu is not trusted. This node has not "
+            "acknowledged anything in that part. The process stops with status %d. Check the disk, then start the node "
+            "again.\n",
+            h.options.node, what, strerror(error), error, <unsigned long long>h.store.writer.durable, <int>EXIT_LOG)
+    fflush(stderr)
+    _exit(EXIT_LOG)
+
+
+cdef void _report(void *context, Status *s) noexcept nogil:
+    cdef const Net *net = <const Net *>context
+    s.frames_sent = net.frames_sent
+    s.frames_received = net.frames_received
+    s.bytes_sent = net.bytes_sent
+    s.bytes_received = net.bytes_received
+    s.frames_dropped = net.dropped
+    memcpy(s.refused, net.refused, sizeof(s.refused))
+
+
+cdef void _send(void *context, uint32_t peers, const uint8_t *head, size_t size, Value *value) noexcept nogil:
+    """Sends a frame. A PEER_MESSAGE for no peer goes to all nodes that ask to join. Each of them picks its own answer."""
+    cdef Net *net = <Net *>context
+    cdef Conn *conn
+    cdef uint32_t i
+    if peers != 0:
+        net_send(context, peers, head, size, value)
+    elif value != NULL and head[13] == FRAME_PEER_MESSAGE:      # the type; `head` may be unaligned
+        i = net.accepted_count
+        while i:
+            i -= 1                  # the last connection moves to the place of one that ends
+            conn = net.accepted[i]
+            if conn.state == CONN_OPEN and conn.node == 0 and net_hello(net, conn, conn.version, head, size):
+                net_hello(net, conn, conn.version, value.data, value.size)
+
+
+cdef void native_init(Native *n) noexcept nogil:
+    n.host.hooks.fatal = fatal
+    n.host.link.context = &n.net
+    n.host.link.send = _send
+    n.host.link.flush = net_flush
+    n.host.link.connected = net_connected
+    n.host.link.report = _report
+    n.host.link.members = net_members
+
+
+# ---- received frames ----
+
+cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept nogil:
+    cdef Host *h = &n.host
+    cdef const Hello *hello = <const Hello *>(frame + 1)
+    cdef uint8_t out[640]
+    cdef char text[512]
+    cdef Frame f
+    cdef Refuse body
+    cdef size_t size
+    memset(&body, 0, sizeof(body))
+    body.reason = <uint32_t>reason
+    if reason == REFUSE_NOT_FOR_ME and hello.to == 0:
+        snprintf(text, sizeof(text), "node %u has not formed or joined a cluster yet", h.options.node)
+    elif reason == REFUSE_NOT_MEMBER and hello.to == 0:
+        snprintf(text, sizeof(text), "node %u lets no node join without TLS. Give all nodes secret= or tls=. If you trust "
+                 "the whole network, give the members insecure=True", h.options.node)
+    elif reason == REFUSE_NOT_FOR_ME:
+        snprintf(text, sizeof(text), "this is node %u: compare the cluster= settings", h.options.node)
+    elif reason == REFUSE_OTHER_CLUSTER:
+        snprintf(text, sizeof(text), "node %u belongs to another cluster", h.options.node)
+    elif reason == REFUSE_NOT_MEMBER:
+        snprintf(text, sizeof(text), "node %u is no member of this cluster", frame.sender)
+    elif reason == REFUSE_OTHER_INCARNATION:
+        snprintf(text, sizeof(text), "the cluster knows node %u in another incarnation: its data directory was "
+                 "replaced, or two processes use this node id", frame.sender)
+    elif reason == REFUSE_OLD_COPY:
+        snprintf(text, sizeof(text), "node %u has heard a newer process of node %u, or one whose log reached further: "
+                 "this data directory is an old copy, or another process uses a copy of it", h.options.node,
+                 frame.sender)
+    elif reason == REFUSE_OTHER_CONFIG:
+        snprintf(text, sizeof(text), "node %u was given other members: compare the cluster= settings, and auto_init=",
+                 h.options.node)
+    elif reason == REFUSE_NO_VERSION:
+        snprintf(text, sizeof(text), "node %u speaks versions %d to %d of the protocol, and node %u speaks versions %u "
+                 "to %u: they have none in common. Run the same release on both nodes. To upgrade a cluster, use only "
+                 "a release that shares a version with the present one",
+                 h.options.node, <int>WIRE_OLDEST, <int>WIRE_VERSION, frame.sender, hello.oldest, hello.newest)
+    else:
+        snprintf(text, sizeof(text), "the handshake was refused (reason %d)", reason)
+    body.size = <uint32_t>strlen(text)
+    size = sizeof(Frame) + sizeof(Refuse) + body.size
+    frame_head(h, &f, FRAME_REFUSE, size)
+    f.signature = f.inc_hi = f.inc_lo = 0       # a stranger could forge frames with these numbers (rule 32)
+    memcpy(out, &f, sizeof(Frame))
+    memcpy(out + sizeof(Frame), &body, sizeof(Refuse))
+    memcpy(out + sizeof(Frame) + sizeof(Refuse), text, body.size)
+    f.crc = crc32c(0, out + 12, size - 12)
+    memcpy(out, &f, sizeof(Frame))
+    if hello.to == <uint32_t>TO_NOBODY:         # this is no fault, so it is neither logged nor counted
+        net_hello(&n.net, conn, conn.version, out, size)
+        drop(&n.net, conn)
+        return
+    net_refuse(&n.net, conn, reason - REFUSE_NOT_FOR_ME + REASON_NOT_FOR_ME, out, size)
+
+
+cdef int member_of(const Native *n, uint32_t node) noexcept nogil:
+    cdef uint32_t i
+    for i in range(n.net.peer_count):
+        if n.net.peers[i].node == node and node != 0:
+            return <int>i
+    return -1
+
+
+cdef bint answer(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
+    """Answers a valid HELLO with the HELLO of this node. The two frames determine which version both nodes use."""
+    cdef uint8_t hello[HELLO_FRAME]
+    formation_hello(&n.host.formation, frame.sender, hello)
+    return net_hello(&n.net, conn, formation_version(<const Hello *>(frame + 1)), hello, HELLO_FRAME)
+
+
+cdef void prove(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
+    """Sends the members to a node that is refused because it was removed or replaced.
+
+    The refusal alone proves nothing to that node (rule 30).
+    """
+    cdef uint8_t members[MEMBERS_FRAME]
+    cdef size_t size = formation_members(&n.host.formation, members)
+    if size != 0 and conn.state == CONN_HANDSHAKE and formation_kin(&n.host.formation, frame) and answer(n, conn, frame):
+        net_hello(&n.net, conn, conn.version, members, size)
+
+
+cdef void dial_back(Native *n, uint32_t index) noexcept nogil:
+    """Tells the process at the address of a peer soon what this node knows about its log (rule 31)."""
+    cdef Peer *p = &n.net.peers[index]
+    cdef uint8_t hello[HELLO_FRAME]
+    if p.dialled == NULL:
+        p.backoff = BACKOFF_LOW * <int64_t>MILLISECOND
+        p.next_dial = n.net.now
+        return
+    # If the process at the other end of this connection has ended without notice, this frame makes that machine close
+    # the connection. This node then dials again.
+    formation_hello(&n.host.formation, p.node, hello)
+    net_send(&n.net, bit(index), hello, HELLO_FRAME, NULL)
+
+
+cdef void note_old_copy(Net *net, Conn *conn, uint32_t index, uint32_t cause) noexcept nogil:
+    """Sets or ends the obstacle, unless the sender is only a second process beside the member."""
+    cdef Peer *p = &net.peers[index]
+    if p.accepted == NULL and p.dialled != NULL and p.dialled.state == CONN_OPEN and net_same(p.dialled, conn):
+        note_obstacle(net, p.dialled, p.node, cause)
+
+
+cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
+    """Returns whether an unknown node may report newer members.
+
+    A certificate alone must not make a member (rule 40), so cluster= must name the node, too. An only voter believes no
+    such report anyway, but raises an alarm.
+    """
+    cdef uint32_t i
+    for i in range(n.net.configured_count):
+        if n.net.configured[i].node == conn.node:
+            return True
+    return (conn.tls == NULL or conn.tls.node == 0
+            or (n.host.groups[0].replica != NULL and membership_alone(n.host.groups[0].replica)))
+
+
+cdef void asked_to_init(Native *n, Conn *conn, const Hello *hello) noexcept nogil:
+    """Answers a question of `paxos init`. Its sender has passed the same TLS as a member."""
+    cdef uint8_t out[INIT_ANSWER + 128]
+    cdef Frame f
+    cdef size_t size = sizeof(Frame) + sizeof(PeerMessage)
+    memset(out, 0, size)
+    size += init_asked(&n.host, hello.address, <char *>out + size)
+    frame_head(&n.host, &f, FRAME_PEER_MESSAGE, size)
+    f.signature = f.inc_hi = f.inc_lo = 0
+    memcpy(out, &f, sizeof(Frame))
+    f.crc = crc32c(0, out + 12, size - 12)
+    memcpy(out, &f, sizeof(Frame))
+    net_stranger(&n.net, conn, 0)
+    net_hello(&n.net, conn, WIRE_VERSION, out, size)
+
+
+cdef void asked_to_join(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
+    """Handles a HELLO for any member. Python gets it as the message AskToJoin, and answers on this connection.
+
+    The connection belongs to no node. So the sender can send nothing else, and cannot disturb a member with its id.
+    """
+    cdef const Hello *hello = <const Hello *>(frame + 1)
+    cdef Value *message
+    cdef size_t size = strlen(hello.address)
+    if strncmp(hello.address, "init/", 5) == 0 and formation_version(hello) != 0:
+        asked_to_init(n, conn, hello)
+    elif conn.tls == NULL and not n.net.insecure:
+        refuse(n, conn, REFUSE_NOT_MEMBER, frame)
+    elif formation_version(hello) == 0:
+        refuse(n, conn, REFUSE_NO_VERSION, frame)
+    elif n.host.formation.state != STATE_FORMED:
+        refuse(n, conn, REFUSE_NOT_FOR_ME, frame)
+    elif hello.state == STATE_FORMED and not formation_kin(&n.host.formation, frame):
+        refuse(n, conn, REFUSE_OTHER_CLUSTER, frame)
+    elif queues_room(&n.host.queues):
+        net_stranger(&n.net, conn, 0)
+        message = value_new(0, 0, <uint32_t>(13 + size))
+        memcpy(message.data, b"\222\251AskToJoin\331", 12)     # MessagePack: the name, and a text of up to 255 bytes
+        message.data[12] = <uint8_t>size
+        memcpy(message.data + 13, hello.address, size)
+        queues_peer_message(&n.host.queues, 0, frame.sender, message)
+        value_unref(message)
+
+
+cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
+    cdef Host *h = &n.host
+    cdef Net *net = &n.net
+    cdef int reason, taken
+    cdef int index
+    if conn.state == CONN_OPEN and conn.node == 0:      # the sender has asked to join
+        net_refuse(net, conn, REASON_NOT_MEMBER, NULL, 0)
+        return
+    if frame.type == FRAME_HELLO:
+        if conn.state == CONN_HANDSHAKE and (<const Hello *>(frame + 1)).to == 0:
+            asked_to_join(n, conn, frame)
+            return
+        conn.inc_hi = frame.inc_hi
+        conn.inc_lo = frame.inc_lo
+        reason = round_hello(h, frame)
+        if reason == HELLO_NEWER:
+            if conn.state == CONN_HANDSHAKE:
+                if answer(n, conn, frame):
+                    net_stranger(net, conn, frame.sender)
+                return
+            reason = REFUSE_NOT_MEMBER          # the peer should have sent MEMBERS after its first HELLO
+        index = member_of(n, frame.sender)
+        if reason == REFUSE_NONE and (index < 0 or <uint32_t>index == h.formation.self):
+            reason = REFUSE_NOT_MEMBER
+        if reason != REFUSE_NONE:
+            note_obstacle(net, conn, frame.sender, <uint32_t>reason)
+            if reason == REFUSE_OLD_COPY and conn.state == CONN_HANDSHAKE and not answer(n, conn, frame):
+                return
+            if reason == REFUSE_NOT_MEMBER or reason == REFUSE_OTHER_INCARNATION:
+                prove(n, conn, frame)
+            refuse(n, conn, reason, frame)
+            if reason == REFUSE_OLD_COPY and index >= 0:
+                note_old_copy(net, conn, <uint32_t>index, OBSTACLE_OLD_COPY)
+                dial_back(n, <uint32_t>index)
+        elif conn.state == CONN_OPEN and conn.node != frame.sender:
+            net_refuse(net, conn, REASON_SENDER, NULL, 0)
+        elif conn.state == CONN_HANDSHAKE and answer(n, conn, frame):
+            note_old_copy(net, conn, <uint32_t>index, OBSTACLE_NONE)
+            net_opened(net, conn, <uint32_t>index)
+            dial_named(net, <uint32_t>index, (<const Hello *>(frame + 1)).address)
+        return
+    if conn.state == CONN_HANDSHAKE:
+        net_refuse(net, conn, REASON_NO_HELLO, NULL, 0)
+        return
+    if frame.sender != conn.node:
+        net_refuse(net, conn, REASON_SENDER, NULL, 0)
+        return
+    if frame.type == FRAME_REFUSE:
+        net_refuse(net, conn, REASON_DIRECTION, NULL, 0)
+        return
+    if conn.peer == NO_PEER:
+        # The sender is not a known member. From such a sender, this node accepts only a newer list of members, and this
+        # list must contain the sender.
+        if frame.type == FRAME_MEMBERS and may_introduce(n, conn):
+            round_frame(h, frame)
+        index = member_of(n, frame.sender)
+        if index < 0 or frame.type == FRAME_PIECE:
+            net_refuse(net, conn, REASON_NOT_MEMBER, NULL, 0)
+            return
+        net_opened(net, conn, <uint32_t>index)
+        if frame.type == FRAME_MEMBERS:
+            return
+    taken = round_frame(h, frame)
+    if taken == ROUND_NOT_ADMITTED:
+        net_refuse(net, conn, REASON_NOT_ADMITTED, NULL, 0)
+    elif taken == ROUND_NO_GROUP:
+        net.refused[REASON_GROUP] += 1          # this is normal while a group is made or dropped
+    elif taken == ROUND_TOO_LARGE:
+        net_refuse(net, conn, REASON_LENGTH, NULL, 0)
+
+
+cdef void frames_ahead(const Host *h, const Conn *conn) noexcept nogil:
+    """Begins to load the groups of the next three frames in the buffer. These frames are not checked yet."""
+    cdef size_t at = conn.start
+    cdef Frame next
+    cdef int distance
+    for distance in range(3):
+        if at + sizeof(Frame) > conn.end:
+            return
+        memcpy(&next, conn.buffer + at, sizeof(Frame))
+        at += next.length
+        if distance == 0:
+            arrays_ahead(group_of(h, next.group))
+        elif distance == 1:
+            group_ahead(group_of(h, next.group))
+        else:
+            prefetch(group_of(h, next.group), 1)
+
+
+cdef void read_frames(Native *n, Conn *conn) noexcept nogil:
+    cdef uint64_t begun = n.net.bytes_received
+    cdef const Frame *frame
+    while conn.more and n.net.bytes_received - begun < ROUND_BYTES:
+        net_read(&n.net, conn)
+        while True:
+            frame = net_frame(&n.net, conn)
+            if frame == NULL:
+                break
+            if n.host.group_count > 1:
+                frames_ahead(&n.host, conn)
+            receive(n, conn, frame)
+
+
+cdef void read_connection(Native *n, Conn *conn) noexcept nogil:
+    cdef bint unproved = conn.more and conn.peer == NO_PEER and n.net.tls != NULL
+    cdef int64_t begun = gate_clock() if unproved else 0
+    read_frames(n, conn)
+    if unproved and conn.peer == NO_PEER:
+        gate_charge(&n.net, conn, begun)
+
+
+cdef void read_answer(Native *n, Conn *conn, bint only_hello) noexcept nogil:
+    """Reads from a dialled connection: the answer to the HELLO, a refusal, or the end of the connection.
+
+    With `only_hello`, the frames after the answer stay in the connection.
+    """
+    cdef Net *net = &n.net
+    cdef const Frame *frame
+    cdef const Conn *accepted
+    cdef int reason
+    while conn.state == CONN_HANDSHAKE or (conn.state == CONN_OPEN and not only_hello):
+        # Handle all frames in the buffer before the next read. If the next read finds the end of the connection, the
+        # buffer is lost, and it may contain a REFUSE frame.
+        frame = net_frame(net, conn)
+        if frame == NULL:
+            if not conn.more:
+                return
+            net_read(net, conn)
+        elif frame.type == FRAME_REFUSE:
+            net_refused(net, conn, <const Refuse *>(frame + 1))
+        elif frame.sender != conn.node:
+            # This may be the HELLO of this node itself. It comes back if the kernel has connected the socket to itself.
+            # This can happen while a peer on the same machine is down. The socket then occupies the peer's port.
+            net_refuse(net, conn, REASON_DIRECTION, NULL, 0)
+        elif frame.type == FRAME_HELLO and conn.state == CONN_HANDSHAKE:
+            conn.inc_hi = frame.inc_hi
+            conn.inc_lo = frame.inc_lo
+            accepted = net.peers[conn.peer].accepted
+            reason = formation_answered(&n.host.formation, frame)
+            if reason == REFUSE_NONE and accepted != NULL and not net_same(accepted, conn):
+                reason = REFUSE_OTHER_INCARNATION       # the peer is connected to this node, and another process answers
+            if reason == REFUSE_NONE:
+                dial_proved(net, conn)
+                copies_answer(&n.host, frame)
+            else:
+                note_obstacle(net, conn, conn.node, <uint32_t>reason)
+                net_refuse(net, conn, reason - REFUSE_NOT_FOR_ME + REASON_NOT_FOR_ME, NULL, 0)
+        elif frame.type == FRAME_MEMBERS and conn.state == CONN_OPEN:
+            members_told(&n.host, frame, True)
+        else:
+            net_refuse(net, conn, REASON_DIRECTION, NULL, 0)
+    if conn.state == CONN_OPEN:
+        conn.more = conn.more or only_hello
+
+
+cdef void say_hello(Native *n) noexcept nogil:
+    """Sends HELLO on the connections that this node has just dialled."""
+    cdef uint8_t hello[HELLO_FRAME]
+    cdef uint32_t i, new = n.net.to_greet
+    n.net.to_greet = 0
+    for i in range(n.net.peer_count):
+        if new & bit(i):
+            formation_hello(&n.host.formation, n.net.peers[i].node, hello)
+            net_hello(&n.net, n.net.peers[i].dialled, WIRE_VERSION, hello, HELLO_FRAME)
+
+
+cdef void greet(Native *n) noexcept nogil:
+    """Sends HELLO on new connections. Tells the replicas which connections were opened and closed."""
+    cdef uint8_t members[MEMBERS_FRAME]
+    cdef size_t size = 0
+    cdef uint32_t i, up, down
+    say_hello(n)
+    up = n.net.came_up
+    down = n.net.went_down
+    if not up and not down:
+        return
+    n.net.came_up = 0
+    n.net.went_down = 0
+    for i in range(n.net.peer_count):
+        if up & bit(i):
+            n.net.peers[i].greeted = True
+            out_open(&n.net.peers[i].out, n.net.now)
+            if size == 0:
+                size = formation_members(&n.host.formation, members)
+            if size != 0:
+                net_send(&n.net, bit(i), members, size, NULL)
+            out_fill(&n.net.peers[i].out, n.net.now)        # the first probe. A peer may take it only after the members
+        if down & bit(i):
+            round_peer(&n.host, i, False)
+        if up & bit(i):
+            round_peer(&n.host, i, True)
+
+
+cdef bint forgotten(Net *net, Conn *conn) noexcept nogil:
+    """Returns whether the machine of the peer has acknowledged neither sent bytes nor their repetition.
+
+    The kernel of the peer acknowledges bytes, however slow its process is. So a busy or paused peer keeps its connection.
+    Sets the time of the next look, unless all bytes are acknowledged.
+    """
+    cdef TcpState tcp
+    conn.deadline = INT64_MAX
+    if not tcp_waits(conn.fd, &tcp):
+        return False                # if the kernel does not tell, the usual time limit of the connection remains
+    conn.deadline = net.now + LOOK_EVERY * <int64_t>MILLISECOND
+    # A new connection gets its time, so a bad network causes at most one dial in a second.
+    return (conn_held(net, conn) and tcp.repeated and tcp.since_acknowledged > tcp.since_sent
+            and tcp.since_sent >= LOOK_EVERY + 2 * tcp.round_trip)
+
+
+cdef void replace_forgotten(Native *n) noexcept nogil:
+    """Closes the connections on which an election gets no answer, for example because a firewall has forgotten them.
+
+    The kernel would need seconds to give them up. net_send sets the deadline of an open connection when it sends a frame of
+    an election. So the work does not depend on the number of groups that elect.
+    """
+    cdef bint closed = False
+    cdef uint32_t i
+    cdef Conn *conn
+    cdef Group *g
+    for i in range(n.net.peer_count):
+        conn = n.net.peers[i].dialled
+        if conn != NULL and n.net.now >= conn.deadline and conn.state == CONN_OPEN and forgotten(&n.net, conn):
+            drop(&n.net, conn)
+            closed = True
+    if not closed:
+        return
+    greet(n)
+    for i in range(n.host.group_count):
+        g = n.host.groups[i]
+        if g.replica != NULL and g.replica.role == ROLE_PRE_CANDIDATE:
+            election_start(g.replica)       # the question is lost, so ask again when the new connection should be open
+            busy_wake(&n.host, g)
+
+
+cdef void tell_missing(Native *n) noexcept nogil:
+    """Logs what a node without a cluster waits for, after two seconds and then every minute."""
+    cdef const Formation *f = &n.host.formation
+    cdef Net *net = &n.net
+    cdef uint32_t missing = f.members.present & ~(f.formed_ok if f.state == STATE_FORMING else f.empty) & ~bit(f.self)
+    cdef char text[1024]
+    cdef size_t size
+    cdef uint32_t i
+    cdef bint counted = not f.empty & bit(f.self)
+    if f.state == STATE_FORMED:
+        return
+    for i in range(f.members.count):
+        counted |= net.obstacles[i].cause in (REFUSE_OTHER_INCARNATION, REFUSE_OLD_COPY)
+    shared_set(&n.knows_cluster, f.state != STATE_FORMING and (counted or f.met_formed != 0))
+    if f.met_formed:
+        return
+    if net.waits_since == 0:
+        net.waits_since = net.now
+    if (net.now - net.waits_since < 2 * <int64_t>SECOND
+            or (net.told_missing and net.now - net.told_missing < 60 * <int64_t>SECOND)):
+        return
+    net.told_missing = net.now
+    if f.state != STATE_FORMING and (f.lost or counted):
+        queues_log(&n.host.queues, 30, KNOWS_CLUSTER)
+        if not f.lost:
+            return
+    elif f.state != STATE_FORMING and not f.fresh_lo:
+        queues_log(&n.host.queues, 30, KNOWS_NONE)
+    if not missing:
+        return
+    size = <size_t>snprintf(text, sizeof(text), "%s. It waits for node",
+                            <const char *>"this node has lost its log, and needs a node that has the data" if f.lost else
+                            <const char *>"the cluster is not formed yet. At the first start, all nodes must run once")
+    for i in range(f.members.count):
+        if missing & bit(i):
+            size += <size_t>snprintf(text + size, sizeof(text) - size, " %u,", f.members.members[i].node)
+    snprintf(text + size - 1, sizeof(text) - size + 1, ". Start the missing nodes, with the same cluster= on all nodes")
+    queues_log(&n.host.queues, 30, text)
+
+
+# ---- before the node takes part ----
+
+cdef bint _heard_all(const Host *h) noexcept nogil:
+    return (h.formation.members.present & ~bit(h.formation.self) & ~h.greeted_by) == 0
+
+
+cdef bint _all_far(const Native *n) noexcept nogil:
+    """Whether no peer has answered yet, and one has not refused the connection either. No round trip is known so early."""
+    cdef uint32_t i
+    for i in range(0 if n.net.came_up or n.host.greeted_by else n.net.peer_count):
+        if n.net.peers[i].dialled != NULL and not n.net.peers[i].try_next:
+            return True
+    return False
+
+
+cdef uint32_t _strangers(Native *n) noexcept nogil:
+    """Also connects to the nodes that only cluster= names. Returns the bits of these peers.
+
+    The directory may be a copy from a time when this node was the only voter. Then its table names no node that knows
+    more, and the node would take writes alone.
+    """
+    cdef Formation *f = &n.host.formation
+    cdef Membership m = f.members
+    cdef uint32_t i, added = 0
+    if f.state != STATE_FORMED or not membership_alone(n.host.groups[0].replica):
+        return 0
+    for i in range(n.net.configured_count):
+        if m.count == MAX_MEMBERS or membership_index(&m, n.net.configured[i].node) != NOWHERE:
+            continue
+        memset(&m.members[m.count], 0, sizeof(Member))
+        m.members[m.count].node = n.net.configured[i].node
+        memcpy(m.address[m.count], n.net.configured[i].text, sizeof(m.address[0]))
+        added |= bit(m.count)
+        m.count += 1
+    if added:
+        net_members(&n.net, &m)
+    return added
+
+
+cdef void native_ask(Native *n) noexcept nogil:
+    cdef Host *h = &n.host
+    cdef Net *net = &n.net
+    cdef Conn *conn
+    cdef const Frame *frame
+    cdef int64_t asked = clock_now(&h.queues.clock)
+    # With TLS, a HELLO needs up to twice as many round trips.
+    cdef int64_t until = asked + h.options.election_min * (1 if net.tls == NULL else 2)
+    cdef int64_t latest = until + FAR_ANSWER * <int64_t>SECOND
+    cdef int64_t begun
+    cdef uint32_t i, strangers
+    if h.restart_count == 1:
+        return                          # a new log: no copy of it has made promises
+    strangers = _strangers(n)
+    while not h.old_copy_reason[0] and not h.outgrown and (strangers & ~net.came_up or not _heard_all(h)):
+        net_poll(net, 0)
+        h.now = net.now
+        if _all_far(n):
+            # An answer alone proves nothing. The peer must also connect to this node, which takes as long again.
+            until = min(max(until, asked + 3 * (h.now - asked)), latest)
+        if h.now >= until:
+            break
+        say_hello(n)
+        for i in range(net.peer_count):
+            # The frames after the answer wait in the connection. The bit in `came_up` stays set. So greet() completes the
+            # greeting when the node takes part.
+            if net.peers[i].dialled != NULL and net.peers[i].dialled.state == CONN_HANDSHAKE:
+                read_answer(n, net.peers[i].dialled, True)
+        i = net.accepted_count
+        while i:
+            i -= 1
+            if i >= net.accepted_count or net.accepted[i].state != CONN_HANDSHAKE:
+                continue                # the frames after the HELLO wait in the connection
+            conn = net.accepted[i]
+            if not conn.more:
+                continue
+            begun = gate_clock()
+            net_read(net, conn)
+            if net.tls != NULL:
+                gate_charge(net, conn, begun)
+            frame = net_frame(net, conn)
+            if frame != NULL:
+                receive(n, conn, frame)
+                conn.more = conn.state == CONN_OPEN
+        net_tick(net)
+        net_flush(net, h.now)
+        net_sweep(net)
+        usleep(200)
+    if strangers:
+        net_members(net, &h.formation.members)
+
+
+# ---- the loop ----
+
+cdef int wait_time(Native *n) noexcept nogil:
+    """Returns the number of milliseconds until the next deadline, rounded up. Returns 0 if there is work now."""
+    cdef int64_t when = round_deadline(&n.host)
+    if net_more(&n.net):
+        return 0
+    when = min(when, net_deadline(&n.net))
+    if when <= n.host.now:
+        return 0
+    if not queues_sleep(&n.host.queues):
+        return 0
+    return <int>((when - n.host.now + MILLISECOND - 1) // MILLISECOND)
+
+
+cdef void wait(Native *n, int timeout, int64_t spin_until) noexcept nogil:
+    """Waits for work, for at most `timeout` ms. Polls without sleeping until the time `spin_until`."""
+    if timeout == 0 or n.net.now >= spin_until:
+        net_poll(&n.net, timeout)
+        return
+    spin_until = min(spin_until, n.net.now + timeout * <int64_t>MILLISECOND)
+    while not net_poll(&n.net, 0) and n.net.now < spin_until:
+        sched_yield()               # the thread that brings the work may need this core
+
+
+cdef void native_run(Native *n) noexcept nogil:
+    cdef int timeout = 0
+    cdef int64_t spin_until = 0
+    cdef uint32_t i
+    n.host.store.between = long_write_pause
+    n.host.store.context = &n.host
+    n.host.store.spares.between = long_write_pause
+    n.host.store.spares.context = &n.host
+    round_start(&n.host, clock_now(&n.host.queues.clock))
+    while True:
+        wait(n, timeout, spin_until)
+        round_begin(&n.host, n.net.now)
+        for i in range(n.net.peer_count):
+            if n.net.peers[i].dialled != NULL and n.net.peers[i].dialled.more:
+                read_answer(n, n.net.peers[i].dialled, False)
+        greet(n)
+        i = n.net.accepted_count
+        while i:
+            i -= 1
+            if i < n.net.accepted_count:        # the last connection moves to the place of one that ends
+                read_connection(n, n.net.accepted[i])
+        replace_forgotten(n)
+        net_tick(&n.net)
+        greet(n)
+        tell_missing(n)
+        if round_steps(&n.host):
+            return
+        if round_writes(&n.host):
+            round_write(&n.host)
+            spin_until = n.host.now + n.spin
+        round_end(&n.host)
+        net_sweep(&n.net)
+        timeout = wait_time(n)

@@ -1,0 +1,28 @@
+"""The one question of a node that wants to join, before it has an engine."""
+
+from collections.abc import Callable
+from socket import socket
+from typing import TypeVar
+
+from paxos.native.network.credentials import Credentials
+
+_T = TypeVar("_T")
+
+__test__: dict[str, str]
+
+def ask(
+    sock: socket,
+    credentials: Credentials | None,
+    node: int,
+    address: str,
+    signature: bytes,
+    seconds: float,
+    take: Callable[[int, bytes], _T | None],
+    trial: bool = False,
+) -> _T:
+    """Sends a HELLO for any member on a connected socket. Returns the first result of ``take`` that is not None.
+
+    ``signature`` names the cluster whose data the node has, or is empty. ``take`` gets the reason and the text of a refusal, or
+    0 and a message. Raises ConfigError if TLS fails, EOFError if the connection ends, and OSError, also after ``seconds``.
+    The EOFError has a text if only one side uses TLS. A ``trial`` asks for nothing: the other node refuses it, and names itself.
+    """

@@ -1,0 +1,53 @@
+# cython: language_level=3
+"""TLS 1.3 on the sockets of the engine. No function blocks. A context and its sessions belong to one thread at a time."""
+from libc.stdint cimport int64_t, uint8_t, uint32_t
+from paxos.native.network._sockets cimport iovec
+
+cdef struct Secret:
+    uint8_t name[16]                # travels unencrypted, and says which key a node uses
+    uint8_t key[32]
+
+cdef struct TlsContext:             # how this node proves itself, and whom it trusts
+    void *ssl                       # the SSL_CTX
+    uint32_t references
+    char cluster[256]               # "paxos://CLUSTER/node/", as in the certificate of this node; "": it has none
+    int64_t issued                  # when the certificate that expires first became valid, in seconds since the epoch
+    int64_t expires                 # when the first certificate expires: that of this node, or that of an authority
+    uint32_t secret_count
+    Secret secrets[4]               # this node dials with the first secret, and accepts all secrets
+
+cdef struct Tls:                    # the session of one connection
+    void *ssl                       # the SSL
+    TlsContext *context
+    int fd
+    bint ready                      # true after the other side has proved that it belongs to the cluster
+    uint32_t dialled                # id of the node that this node has dialled; 0: it has accepted the connection
+    uint32_t node                   # id in the certificate of the other side; 0: that side has used `secret`
+    const Secret *secret
+    size_t may_receive              # maximum bytes for the next system call; 0 after the only one of a tls_read
+    bint more                       # true if another tls_read may return more
+    bint heard                      # true after the first bytes have arrived, unless they say that there is no TLS
+    bint closed                     # true after the socket has ended
+    bint failed                     # true if the session cannot be used any more
+    char why[320]                   # the reason for that; "": the socket has just ended
+    uint32_t obstacle               # the same as a cause of _obstacle.pxd
+    uint32_t records                # number of records that were sent with the present key
+    uint8_t *out                    # encrypted bytes; out[sent:size] still wait for the socket
+    size_t sent
+    size_t size
+    size_t capacity
+
+# Makes a context from a paxos.native.network.credentials.Credentials. Raises ConfigError.
+cdef TlsContext *context_new(object credentials, uint32_t node) except NULL
+cdef void context_free(TlsContext *c) noexcept nogil            # `c` may be NULL; its sessions stay usable
+cdef Tls *tls_new(TlsContext *c, int fd, uint32_t dialled) noexcept nogil
+cdef void tls_free(Tls *t) noexcept nogil                       # `t` may be NULL
+# Continues the handshake, or decrypts bytes. Returns their number, which may be 0. Returns -1 after the session's end.
+# Takes at most `most` bytes from the socket.
+cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t room, size_t most) noexcept nogil
+# Encrypts the first bytes of `parts`, and returns their number. tls_flush sends them.
+cdef size_t tls_write(Tls *t, const iovec *parts, size_t count) noexcept nogil
+# Sends all encrypted bytes. Returns 0, EAGAIN if some are left, or another errno.
+cdef int tls_flush(Tls *t) noexcept nogil
+# Returns whether a newer context trusts the other side of a session, too.
+cdef bint tls_trusted(const Tls *t, const TlsContext *c) noexcept nogil

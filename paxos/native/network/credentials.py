@@ -1,0 +1,141 @@
+"""Reads the certificates and secrets of all ports from their files, and checks that they can be used."""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, Options
+from paxos.errors import ConfigError
+from paxos.native.network._tls import check_credentials, holders
+
+#: Takes the place of the id of a node, for the credentials of a port for clients.
+CLIENTS: Final = 0
+_LARGEST: Final = 1 << 20  # bytes in a file
+_MOST_SECRETS: Final = 4
+
+
+@dataclass(frozen=True)
+class File:
+    """A file with its content."""
+
+    path: Path
+    data: bytes = field(repr=False)
+
+
+class Expiry(NamedTuple):
+    """The certificate of a port that expires first. The times are seconds since the epoch."""
+
+    expires: int
+    issued: int
+    what: str
+
+    def __str__(self) -> str:
+        verb = "is valid until" if time.time() < self.expires else "expired on"
+        return f"{self.what} {verb} {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(self.expires))}"
+
+
+@dataclass(frozen=True)
+class Credentials:
+    """The secrets and certificates of a port. A node without certificates has none of the three files.
+
+    At a port for clients, the authorities are those of the clients, and may be missing.
+    """
+
+    secrets: tuple[bytes, ...] = field(repr=False)
+    authorities: File | None = None
+    certificate: File | None = None
+    key: File | None = None
+
+    def trusted(self) -> set[bytes]:
+        """Returns the secrets, and the names and keys of the authorities. Raises ConfigError."""
+        return {*self.secrets, *(() if self.authorities is None else holders(self.authorities))}
+
+    def judge(self, node: int) -> Expiry | None:
+        """Returns the first expiry, or None without certificates. Raises ConfigError if they cannot be used now.
+
+        :param node: the id of this node, or ``CLIENTS``.
+        """
+        if self.certificate is None:
+            return None
+        times = check_credentials(self, node)
+        if node != CLIENTS:
+            own = any(expires == times[0] for expires, _ in holders(self.certificate).values())
+            first = self.certificate if own or self.authorities is None else self.authorities
+            return Expiry(*times, f"a certificate in {first.path}")
+        now, found = time.time(), []
+        # Each certificate of the chain is needed. An authority that has expired does no harm beside a valid one.
+        for file, enough in ((self.certificate, all), (self.authorities, any)):
+            if file is not None:
+                every = [Expiry(*one, f"a certificate in {file.path}") for one in holders(file).values()]
+                if not enough(one.expires > now for one in every):
+                    raise ConfigError(f"{min(every)}. Replace it")
+                found += [one for one in every if one.expires > now]
+        if self.authorities is not None and not _any_valid(self.authorities, now):
+            raise ConfigError(
+                f"no authority in {self.authorities.path} is valid yet. Keep the old one beside the new one"
+            )
+        return min(found)
+
+
+def _any_valid(file: File, now: float) -> bool:
+    # One at a time, because `holders` knows only the newest certificate of an authority.
+    blocks = re.findall(rb"(?s)-----BEGIN (?:X509 )?CERTIFICATE-----.*?-----END [^\n]*", file.data)
+    each = (holders(File(file.path, block)) for block in blocks)
+    return any(issued <= now < expires for one in each for expires, issued in one.values())
+
+
+class Sources:
+    """The places of the credentials. They stay the same if the program changes its working directory."""
+
+    def __init__(self, options: Options) -> None:
+        self._folder = None if options.tls is None else Path(options.tls).absolute()
+        secret = options.secret
+        self._secret = secret if secret is None or isinstance(secret, bytes) else Path(secret).absolute()
+
+    def read(self) -> Credentials | None:
+        """Returns the present credentials, or None if the node uses no TLS. Raises ConfigError."""
+        if isinstance(self._secret, Path):
+            secrets = _secrets(_read(self._secret, "secret= names a file that `paxos certs --secret FILE` makes"))
+        else:
+            secrets = () if self._secret is None else (self._secret,)
+        if self._folder is None:
+            return Credentials(secrets) if secrets else None
+        hint = f"tls= names a folder with {AUTHORITIES}, {CERTIFICATE} and {KEY}. `paxos certs` makes FOLDER/node-ID"
+        return Credentials(secrets, *(_read(self._folder / name, hint) for name in (AUTHORITIES, CERTIFICATE, KEY)))
+
+
+def read_for_clients(folder: Path, authorities: Path | None) -> Credentials:
+    """Returns the present credentials of a port for clients. Raises ConfigError."""
+    hint = f"For TLS with clients, name a folder with {CERTIFICATE} and {KEY}. `paxos certs` makes FOLDER/node-ID"
+    trusted = None if authorities is None else _read(authorities, "It must hold the authorities of the clients")
+    return Credentials((), trusted, _read(folder / CERTIFICATE, hint), _read(folder / KEY, hint))
+
+
+def _read(path: Path, hint: str) -> File:
+    try:
+        # Without O_NONBLOCK, a named pipe would block this thread for ever.
+        with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
+            data = file.read(_LARGEST + 1) or b""
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be read: {error.strerror}. {hint}") from error
+    if len(data) > _LARGEST:
+        raise ConfigError(f"{path} has more than {_LARGEST} bytes. {hint}")
+    return File(path, data)
+
+
+def _secrets(file: File) -> tuple[bytes, ...]:
+    lines = file.data.split()
+    digits = 2 * SECRET_BYTES
+    if not 0 < len(lines) <= _MOST_SECRETS or not all(
+        re.fullmatch(b"[0-9a-fA-F]{%d}" % digits, line) for line in lines
+    ):
+        raise ConfigError(
+            f"{file.path} must have 1 to {_MOST_SECRETS} lines of {digits} hexadecimal digits. A password is too easy to "
+            "guess: make a secret with `paxos certs --secret FILE`"
+        )
+    return tuple(bytes.fromhex(line.decode()) for line in lines)

@@ -1,0 +1,49 @@
+# cython: language_level=3
+"""Timestamps: a leader adds the times and the version of the rules to each new batch (rule 37).
+
+A timestamp is a chunk of no node, for a state machine of the library. It is a part of the value. So it stays the same if the
+value is sent again, or if another leader proposes it again.
+"""
+from libc.stdint cimport uint8_t, uint32_t
+from libc.string cimport memcpy, memset
+from paxos.native.protocol._types cimport ChunkHead, Stamp, Value
+
+cdef enum:
+    STAMP_KIND = 0x1001             # the first bytes of the record: format 1, kind 16
+    STAMP_SIZE = 84                 # bytes of the whole chunk
+
+
+cdef inline void stamp_write(Value *batch, const Stamp *stamp) noexcept nogil:
+    """Writes a timestamp into the last STAMP_SIZE bytes of a batch."""
+    cdef uint8_t *at = batch.data + batch.size - STAMP_SIZE
+    cdef uint32_t length = sizeof(Stamp)
+    cdef ChunkHead head
+    memset(&head, 0, sizeof(ChunkHead))
+    head.size = 4 + length
+    head.count = 1
+    head.machine = 0xFFFFFFFCU      # SYSTEM in group/system/records.py
+    memcpy(at, &head, sizeof(ChunkHead))
+    memcpy(at + sizeof(ChunkHead), &length, 4)
+    memcpy(at + sizeof(ChunkHead) + 4, stamp, sizeof(Stamp))
+
+
+cdef inline bint stamp_at(const Value *batch, size_t at) noexcept nogil:
+    """Returns whether the chunk that begins at byte `at` of a batch is its timestamp."""
+    cdef ChunkHead head
+    cdef uint32_t words[2]
+    if at + STAMP_SIZE != batch.size:
+        return False
+    memcpy(&head, batch.data + at, sizeof(ChunkHead))
+    memcpy(words, batch.data + at + sizeof(ChunkHead), 8)
+    return (head.machine == 0xFFFFFFFCU and head.origin == 0 and head.count == 1 and head.size == 4 + sizeof(Stamp)
+            and words[0] == sizeof(Stamp) and words[1] == STAMP_KIND)
+
+
+cdef inline void stamp_read(const Value *batch, Stamp *stamp) noexcept nogil:
+    """Reads the timestamp of a batch that has one."""
+    memcpy(stamp, batch.data + batch.size - sizeof(Stamp), sizeof(Stamp))
+
+
+cdef inline uint32_t proposed_count(const Value *value) noexcept nogil:
+    """Returns the number of values without the timestamp. Only for counters, because a value can imitate a timestamp."""
+    return value.count - (value.size >= STAMP_SIZE and stamp_at(value, value.size - STAMP_SIZE))

@@ -1,0 +1,482 @@
+# cython: language_level=3
+"""Formation: how empty nodes form a cluster, and which nodes may connect to each other (rules 9 and 10).
+
+    EMPTY --all members have said that they are empty--> FORMING --all hold the formation record durably--> FORMED
+
+**Forming a cluster.** The member with the lowest id is the coordinator. It logs the formation record. This record
+contains the signature, alpha, and the members with their incarnations. The coordinator tells other nodes about the
+formation only after the record is durable. So after a crash it continues with the same record. No node votes before the
+cluster is formed. The coordinator begins only while its host gives it a signature, in `fresh_hi` and `fresh_lo`: always
+with the option `auto_init`, and otherwise for the moment of `paxos init` (rule 66).
+
+**Lost logs.** A node reports LOST instead of EMPTY if its damaged log was set aside, or if it has checkpoints but no
+log. Such a node forms no new cluster. Otherwise, nodes that have all lost their logs would replace the old cluster by a
+new, empty one. Only an operator may decide to start a new cluster. A node with the option `join` reports LOST, too: its
+host clears its bit in `empty`.
+
+**Joining.** An empty node may find that the other nodes already have a cluster. The empty node has a new incarnation,
+so it is not a member yet, even if a member has the same node id. It sends JOIN, gets the signature and the members in a
+WELCOME, and logs them. Then it begins to learn chosen values. It repeats its JOIN until the cluster has given it the
+place of the old incarnation (see _membership).
+"""
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcpy, memset
+
+from paxos.native.protocol._membership cimport (
+    membership_first, membership_left, membership_index, membership_read, membership_size, membership_write,
+)
+from paxos.native.protocol._codec cimport common_version, crc32c, out_effect, out_head
+from paxos.native.protocol._types cimport (
+    ALPHA, EFFECT_FORMED, EFFECT_LOG, EFFECT_SEND, Effect, FRAME_FORM, FRAME_FORM_OK, FRAME_FORMED, FRAME_HELLO,
+    FRAME_JOIN, FRAME_MAGIC, FRAME_MEMBERS, FRAME_WELCOME, Form, Frame, Hello, Join, MAX_MEMBERS, Member, Membership,
+    NOWHERE, RECORD_FORMATION, RECORD_FORMED, WIRE_OLDEST, WIRE_VERSION, bit,
+)
+from paxos.native.protocol._starts cimport starts_proved
+
+cdef enum:
+    RETRY = 100000000               # ns after which an unanswered FORM, FORM_OK or JOIN is sent again
+
+if sizeof(Frame) + sizeof(Hello) != HELLO_FRAME:
+    raise ImportError(f"paxos: a HELLO has {sizeof(Frame) + sizeof(Hello)} bytes, HELLO_FRAME says {HELLO_FRAME}")
+
+
+cdef void formation_init(Formation *f, uint32_t node, uint64_t inc_hi, uint64_t inc_lo, uint32_t restart_count,
+                         const Membership *configured, uint64_t fresh_hi, uint64_t fresh_lo, bint lost) noexcept nogil:
+    cdef uint32_t i
+    memset(f, 0, sizeof(Formation))
+    f.node = node
+    f.inc_hi = inc_hi
+    f.inc_lo = inc_lo
+    f.restart_count = restart_count
+    f.members = configured[0]
+    membership_first(&f.members)
+    f.fresh_hi = fresh_hi
+    f.fresh_lo = fresh_lo
+    f.config_crc = fresh_lo == 0        # so no coordinator with `auto_init` takes in a node without it
+    for i in range(f.members.count):
+        f.members.members[i].inc_hi = 0
+        f.members.members[i].inc_lo = 0
+        f.config_crc = crc32c(f.config_crc, &f.members.members[i].node, 4)
+    f.self = membership_index(&f.members, node)
+    f.members.members[f.self].inc_hi = inc_hi
+    f.members.members[f.self].inc_lo = inc_lo
+    f.lost = lost
+    f.empty = bit(f.self) if not lost else 0
+
+
+cdef bint _is_coordinator(const Formation *f) noexcept nogil:
+    return f.self == 0
+
+
+# ---- frames and records ----
+
+cdef size_t _write_form(const Formation *f, const Membership *m, bint whole, uint8_t *at) noexcept nogil:
+    """Writes a Form and the members in `m`. With `whole`, the members are always written as a membership. Returns the
+    size."""
+    cdef Form form
+    form.sig_hi = f.sig_hi
+    form.sig_lo = f.sig_lo
+    form.alpha = ALPHA
+    form.count = 0 if whole or m.version != 0 else m.count
+    memcpy(at, &form, sizeof(Form))
+    if form.count == 0:
+        membership_write(m, at + sizeof(Form))
+        return sizeof(Form) + membership_size(m)
+    memcpy(at + sizeof(Form), m.members, m.count * sizeof(Member))
+    return sizeof(Form) + m.count * sizeof(Member)
+
+
+cdef size_t _finish_frame(const Formation *f, uint8_t type, size_t body, uint8_t *at) noexcept nogil:
+    """Writes the header of a frame whose body is complete. Returns the size of the frame."""
+    cdef Frame *frame = <Frame *>at
+    memset(frame, 0, sizeof(Frame))
+    frame.magic = FRAME_MAGIC
+    frame.length = <uint32_t>(sizeof(Frame) + body)
+    frame.version = WIRE_VERSION
+    frame.type = type
+    frame.sender = f.node
+    frame.signature = f.sig_lo
+    frame.inc_hi = f.inc_hi
+    frame.inc_lo = f.inc_lo
+    frame.crc = crc32c(0, at + 12, frame.length - 12)
+    return frame.length
+
+
+cdef size_t _write_members(const Formation *f, uint8_t type, uint8_t *at) noexcept nogil:
+    """Writes a frame with the present members, because the first members may all have left. The fields about the
+    leadership are 0, because the receiver learns the leadership from the log."""
+    cdef Membership m = f.members
+    m.leadership = 0
+    m.leader_as_of = 0
+    m.lease = 0
+    m.leader = 0
+    return _finish_frame(f, type, _write_form(f, &m, True, at + sizeof(Frame)), at)
+
+
+cdef size_t formation_members(const Formation *f, uint8_t *out) noexcept nogil:
+    if f.state != STATE_FORMED or f.durable < f.record or f.members.version == 0:
+        return 0
+    return _write_members(f, FRAME_MEMBERS, out)
+
+
+cdef bint formation_newer(const Formation *f, const Frame *frame, Membership *m) noexcept nogil:
+    cdef const uint8_t *body = <const uint8_t *>frame + sizeof(Frame)
+    cdef Form form
+    cdef uint32_t self
+    memcpy(&form, body, sizeof(Form))
+    memset(m, 0, sizeof(Membership))
+    if (f.state != STATE_FORMED or form.sig_hi != f.sig_hi or form.sig_lo != f.sig_lo
+            or membership_read(m, body + sizeof(Form), frame.length - sizeof(Frame) - sizeof(Form)) != 0):
+        return False
+    self = membership_index(m, f.node)
+    if f.was_member and (self == NOWHERE or m.members[self].inc_hi != f.inc_hi or m.members[self].inc_lo != f.inc_lo):
+        return m.version > f.members.version or membership_left(&f.members, m, f.node)
+    return membership_index(&f.members, frame.sender) == NOWHERE and m.version > f.members.version
+
+
+cdef void _send(Formation *f, uint8_t type, uint32_t peers) noexcept nogil:
+    """Sends a frame after the formation record is durable (rule 2)."""
+    cdef Effect *e
+    cdef uint8_t *at
+    cdef Join *join
+    if peers == 0:
+        return
+    e = out_effect(&f.out, EFFECT_SEND)
+    at = <uint8_t *>out_head(&f.out, e, MEMBERS_FRAME)
+    e.peers = peers
+    e.after = f.record
+    if type == FRAME_JOIN:
+        join = <Join *>(at + sizeof(Frame))
+        join.inc_hi = f.inc_hi
+        join.inc_lo = f.inc_lo
+        e.head_size = <uint32_t>_finish_frame(f, type, sizeof(Join), at)
+    elif type == FRAME_WELCOME:
+        e.head_size = <uint32_t>_write_members(f, type, at)
+    else:
+        e.head_size = <uint32_t>_finish_frame(f, type, _write_form(f, &f.first, False, at + sizeof(Frame)), at)
+
+
+cdef void _log_record(Formation *f) noexcept nogil:
+    cdef Effect *e = out_effect(&f.out, EFFECT_LOG)
+    f.logged += 1
+    e.code = RECORD_FORMATION
+    e.after = f.logged
+    e.head_size = <uint32_t>_write_form(f, &f.first, False, <uint8_t *>out_head(&f.out, e, MEMBERS_FRAME))
+
+
+cdef void _log_formation(Formation *f) noexcept nogil:
+    f.first = f.members
+    _log_record(f)
+    f.record = f.logged
+    f.state = STATE_FORMING
+
+
+cdef void _log_formed(Formation *f) noexcept nogil:
+    cdef Effect *e = out_effect(&f.out, EFFECT_LOG)
+    f.logged += 1
+    e.code = RECORD_FORMED
+    e.after = f.logged
+    out_head(&f.out, e, 0)
+
+
+cdef void _formed(Formation *f) noexcept nogil:
+    _log_formed(f)
+    f.state = STATE_FORMED
+    out_effect(&f.out, EFFECT_FORMED)
+
+
+cdef uint8_t formation_version(const Hello *hello) noexcept nogil:
+    return <uint8_t>common_version(WIRE_OLDEST, WIRE_VERSION, hello.oldest, hello.newest)
+
+
+cdef void formation_hello(Formation *f, uint32_t node, uint8_t *out) noexcept nogil:
+    cdef Hello *hello = <Hello *>(out + sizeof(Frame))
+    cdef uint32_t i
+    memset(hello, 0, sizeof(Hello))
+    hello.oldest = WIRE_OLDEST
+    hello.newest = WIRE_VERSION
+    hello.to = node
+    hello.restart_count = f.restart_count
+    hello.config = f.config_crc
+    if f.state == STATE_EMPTY and not f.empty & bit(f.self):
+        hello.state = STATE_LOST
+    # This node mentions a formation only after the formation record is durable here.
+    if f.state != STATE_EMPTY and f.durable >= f.record:
+        hello.state = <uint32_t>f.state
+        if f.state == STATE_FORMED:
+            hello.config = f.members.version
+        hello.sig_hi = f.sig_hi
+        hello.sig_lo = f.sig_lo
+    if f.starts.own_count:
+        hello.own = f.starts.own[f.starts.own_count - 1]
+    for i in range(f.starts.count):
+        if f.starts.rows[i].node == node:
+            hello.known = f.starts.rows[i]
+    memcpy(hello.address, f.address, sizeof(f.address))
+    _finish_frame(f, FRAME_HELLO, sizeof(Hello), out)
+
+
+cdef bint formation_kin(const Formation *f, const Frame *frame) noexcept nogil:
+    cdef const Hello *hello = <const Hello *>(frame + 1)
+    return (f.state == STATE_FORMED and hello.state == STATE_FORMED and hello.sig_hi == f.sig_hi
+            and hello.sig_lo == f.sig_lo)
+
+
+cdef int formation_answered(const Formation *f, const Frame *frame) noexcept nogil:
+    cdef const Hello *hello = <const Hello *>(frame + 1)
+    if formation_version(hello) == 0:
+        return REFUSE_NO_VERSION
+    if hello.to != f.node:
+        return REFUSE_NOT_FOR_ME
+    # A node without a cluster may form one with this node, or join the cluster of this node.
+    if (f.state != STATE_EMPTY and hello.state != STATE_EMPTY and hello.state != STATE_LOST
+            and (hello.sig_hi != f.sig_hi or hello.sig_lo != f.sig_lo)):
+        return REFUSE_OTHER_CLUSTER
+    return REFUSE_NONE
+
+
+# ---- steps ----
+
+cdef void formation_try(Formation *f) noexcept nogil:
+    cdef uint32_t i
+    if f.fresh_lo == 0:
+        return                          # nobody has consented (rule 66)
+    if f.state != STATE_EMPTY or not _is_coordinator(f) or f.empty != f.members.present or f.met_formed != 0:
+        return
+    for i in range(f.members.count):
+        # A running copy of an empty directory also says that it is empty. The member itself may belong to a cluster.
+        if i != f.self and not starts_proved(&f.starts, f.members.members[i].node):
+            return
+    f.sig_hi = f.fresh_hi
+    f.sig_lo = f.fresh_lo
+    f.formed_ok = 0
+    _log_formation(f)
+
+
+cdef void formation_start(Formation *f, int64_t now) noexcept nogil:
+    f.next_send = now + RETRY
+    if f.state == STATE_FORMED:
+        out_effect(&f.out, EFFECT_FORMED)
+        return
+    formation_try(f)
+    # If the formation record comes from the log, it is durable already. Then the coordinator continues with it.
+    formation_durable(f, now, 0)
+
+
+cdef int _receive_hello(Formation *f, const Frame *frame, const Hello *hello) noexcept nogil:
+    cdef uint32_t index = membership_index(&f.members, frame.sender)
+    cdef Member *member
+    if formation_version(hello) == 0:
+        return REFUSE_NO_VERSION
+    if hello.to != f.node:
+        return REFUSE_NOT_FOR_ME
+    if f.state == STATE_FORMED and hello.state == STATE_FORMED and not formation_kin(f, frame):
+        return REFUSE_OTHER_CLUSTER
+    if (index == NOWHERE and f.state == STATE_FORMED and hello.state == STATE_FORMED and hello.sig_hi == f.sig_hi
+            and hello.sig_lo == f.sig_lo and hello.config > f.members.version):
+        return HELLO_NEWER
+    if index == NOWHERE and f.state == STATE_EMPTY and hello.state == STATE_FORMED and f.fresh_lo == 0:
+        f.empty &= ~bit(f.self)         # the cluster of this node has grown beyond its cluster=, so it refuses init
+    if index == NOWHERE or index == f.self:
+        return REFUSE_NOT_MEMBER
+    member = &f.members.members[index]
+    if f.state == STATE_EMPTY:
+        if hello.state != STATE_EMPTY:
+            f.empty &= ~bit(index)
+            if hello.state == STATE_FORMED:
+                f.met_formed |= bit(index)
+            return REFUSE_NONE
+        if hello.config != f.config_crc:
+            return REFUSE_OTHER_CONFIG
+        member.inc_hi = frame.inc_hi
+        member.inc_lo = frame.inc_lo
+        f.empty |= bit(index)
+        return REFUSE_NONE
+    # An empty node with another incarnation may connect, because it will ask for a place.
+    if (hello.state != STATE_EMPTY and hello.state != STATE_LOST
+            and (hello.sig_hi != f.sig_hi or hello.sig_lo != f.sig_lo)):
+        return REFUSE_OTHER_CLUSTER
+    if f.state == STATE_FORMING and (frame.inc_hi != member.inc_hi or frame.inc_lo != member.inc_lo):
+        return REFUSE_OTHER_INCARNATION
+    if f.state == STATE_FORMING and hello.state == STATE_FORMED:
+        _formed(f)
+    return REFUSE_NONE
+
+
+cdef bint _is_this_form(const Formation *f, const uint8_t *body) noexcept nogil:
+    cdef Form form
+    memcpy(&form, body, sizeof(Form))
+    return (f.state != STATE_EMPTY and form.sig_hi == f.sig_hi and form.sig_lo == f.sig_lo
+            and form.count == f.members.count)
+
+
+cdef bint _welcomed(Formation *f, const uint8_t *body, size_t size) noexcept nogil:
+    """Copies the signature and the members from a WELCOME. The members must include this node's id, but with another
+    incarnation. Returns False if the frame does not meet these conditions."""
+    cdef Form form
+    cdef Membership members
+    cdef uint32_t self
+    memcpy(&form, body, sizeof(Form))
+    memset(&members, 0, sizeof(Membership))
+    if (form.alpha != ALPHA or (form.sig_hi == 0 and form.sig_lo == 0)
+            or membership_read(&members, body + sizeof(Form), size - sizeof(Form)) != 0):
+        return False
+    self = membership_index(&members, f.node)
+    if self == NOWHERE or (members.members[self].inc_hi == f.inc_hi and members.members[self].inc_lo == f.inc_lo):
+        return False
+    if members.version == 0:
+        membership_first(&members)
+    f.members = members
+    f.self = self
+    f.sig_hi = form.sig_hi
+    f.sig_lo = form.sig_lo
+    return True
+
+
+cdef bint _adopt(Formation *f, const uint8_t *body) noexcept nogil:
+    """Copies the signature and the members from a FORM. The members must be the configured nodes, and must include this
+    incarnation. Returns False if the frame does not meet these conditions."""
+    cdef Form form
+    cdef Membership members
+    cdef uint32_t i
+    memcpy(&form, body, sizeof(Form))
+    if form.count != f.members.count or form.alpha != ALPHA or (form.sig_hi == 0 and form.sig_lo == 0):
+        return False
+    members = f.members
+    memcpy(members.members, body + sizeof(Form), form.count * sizeof(Member))
+    for i in range(form.count):
+        if members.members[i].node != f.members.members[i].node:
+            return False
+    if members.members[f.self].inc_hi != f.inc_hi or members.members[f.self].inc_lo != f.inc_lo:
+        return False
+    membership_first(&members)
+    if members.voters != members.present:
+        return False
+    f.members = members
+    f.sig_hi = form.sig_hi
+    f.sig_lo = form.sig_lo
+    return True
+
+
+cdef int formation_receive(Formation *f, int64_t now, const Frame *frame) noexcept nogil:
+    cdef const uint8_t *body = <const uint8_t *>frame + sizeof(Frame)
+    cdef uint32_t index = membership_index(&f.members, frame.sender)
+    if frame.type == FRAME_HELLO:
+        return _receive_hello(f, frame, <const Hello *>body)
+    if index == NOWHERE or index == f.self:
+        return REFUSE_NONE
+    if frame.type == FRAME_FORM:
+        if index == 0 and f.state == STATE_EMPTY and _adopt(f, body):
+            f.formed_ok = 0
+            _log_formation(f)
+        if _is_this_form(f, body):
+            f.formed_ok |= bit(index)
+            _send(f, FRAME_FORM_OK, f.members.present & ~bit(f.self))
+            _try_to_finish(f)
+    elif frame.type == FRAME_FORM_OK and _is_this_form(f, body):
+        if f.state == STATE_FORMED:
+            _send(f, FRAME_FORMED, bit(index))
+        else:
+            f.formed_ok |= bit(index)
+            _try_to_finish(f)
+    elif frame.type == FRAME_FORMED and f.state == STATE_FORMING and _is_this_form(f, body):
+        _formed(f)
+    elif frame.type == FRAME_JOIN and frame.signature == 0 and f.state == STATE_FORMED and f.durable >= f.record:
+        # If the sender has the incarnation of a member but is empty, it has lost its promises. It must not vote under
+        # this incarnation again, so it gets no WELCOME.
+        if frame.inc_hi != f.members.members[index].inc_hi or frame.inc_lo != f.members.members[index].inc_lo:
+            _send(f, FRAME_WELCOME, bit(index))
+    elif (frame.type == FRAME_WELCOME and f.state == STATE_EMPTY and f.met_formed & bit(index)
+            and _welcomed(f, body, frame.length - sizeof(Frame))):
+        _log_formation(f)
+        _formed(f)
+    return REFUSE_NONE
+
+
+cdef void _try_to_finish(Formation *f) noexcept nogil:
+    """Checks whether the cluster is formed. All members must have reported that they hold the formation record durably.
+    Each node checks this itself, because the coordinator may have failed for good."""
+    if f.state == STATE_FORMING and f.formed_ok == f.members.present:
+        _formed(f)
+        _send(f, FRAME_FORMED, f.members.present & ~bit(f.self))
+
+
+cdef bint formation_admits(const Formation *f, const Frame *frame) noexcept nogil:
+    cdef uint32_t index = membership_index(&f.members, frame.sender)
+    return f.state == STATE_FORMED and index != NOWHERE and index != f.self and frame.signature == f.sig_lo
+
+
+cdef void formation_rewrite(Formation *f) noexcept nogil:
+    _log_record(f)
+    _log_formed(f)
+
+
+cdef bint formation_outside(const Formation *f) noexcept nogil:
+    return f.state == STATE_FORMED and not f.was_member and f.self != NOWHERE and (
+        f.members.members[f.self].inc_hi != f.inc_hi or f.members.members[f.self].inc_lo != f.inc_lo)
+
+
+cdef void formation_durable(Formation *f, int64_t now, uint64_t logged) noexcept nogil:
+    f.durable = max(f.durable, logged)
+    if f.state == STATE_FORMING and f.durable >= f.record and not f.formed_ok & bit(f.self):
+        f.formed_ok |= bit(f.self)
+        f.next_send = now + RETRY
+        if _is_coordinator(f):
+            _send(f, FRAME_FORM, f.members.present & ~f.formed_ok)
+        _try_to_finish(f)
+
+
+cdef void formation_tick(Formation *f, int64_t now) noexcept nogil:
+    if now < f.next_send or f.durable < f.record:
+        return
+    if formation_outside(f) or (f.state == STATE_EMPTY and f.met_formed):
+        f.next_send = now + RETRY
+        _send(f, FRAME_JOIN, f.met_formed if f.state == STATE_EMPTY else f.members.present & ~bit(f.self))
+    if f.state != STATE_FORMING:
+        return
+    f.next_send = now + RETRY
+    if _is_coordinator(f):
+        _send(f, FRAME_FORM, f.members.present & ~f.formed_ok)
+    else:
+        _send(f, FRAME_FORM_OK, f.members.present & ~bit(f.self))
+
+
+cdef int formation_restore(Formation *f, uint8_t type, const uint8_t *body, uint32_t size) noexcept nogil:
+    cdef Form form
+    cdef Membership members
+    cdef uint32_t self
+    if type == RECORD_FORMED:
+        if f.state == STATE_EMPTY or size != 0:
+            return -1
+        f.state = STATE_FORMED
+        return 0
+    if type != RECORD_FORMATION or size < sizeof(Form):
+        return -1
+    memcpy(&form, body, sizeof(Form))
+    if form.alpha != ALPHA:
+        return -1
+    # After the formation, the node uses the membership in the log and ignores the configured list (rule 9).
+    memset(&members, 0, sizeof(Membership))
+    if form.count == 0:
+        if membership_read(&members, body + sizeof(Form), size - sizeof(Form)) != 0:
+            return -1
+    elif form.count > MAX_MEMBERS or size != sizeof(Form) + form.count * sizeof(Member):
+        return -1
+    else:
+        members.count = form.count
+        memcpy(members.members, body + sizeof(Form), form.count * sizeof(Member))
+        membership_first(&members)
+    self = membership_index(&members, f.node)
+    if self == NOWHERE:
+        return -1
+    f.members = members
+    # If the state is already FORMED, this record is a copy that formation_rewrite has logged. The state stays FORMED,
+    # because a crash may have cut off the FORMED record that follows the copy.
+    if f.state == STATE_FORMED:
+        return 0 if form.sig_hi == f.sig_hi and form.sig_lo == f.sig_lo else -1
+    f.first = f.members
+    f.self = self
+    f.sig_hi = form.sig_hi
+    f.sig_lo = form.sig_lo
+    f.state = STATE_FORMING
+    return 0

@@ -1,0 +1,894 @@
+# cython: language_level=3
+"""Proposer: the proposals of a leader (phase 2 of Paxos), and how a proposal reaches the leader.
+
+**A leader** sends ACCEPT for a value to the voters of the instance, and then logs its own acceptance. The value is
+chosen when a quorum has durably accepted it (rule 5). After its election a leader proposes in this order
+(_propose_waiting):
+
+1. The values that promises have reported. Instances between them that have no reported value get a no-op (rule 4).
+2. The value that announces this node as the new leader.
+3. New values. The leader packs as many waiting chunks into the next instance as a batch may hold.
+
+**A chunk** holds the values of one call of propose or propose_many. It is queued, forwarded, refused and chosen as a
+whole. A node keeps its own chunks in `pending` until their outcome is known:
+
+    QUEUED ---- this node is the leader ----> PROPOSED ----+
+     |  ^                                                  +--> chosen, or the outcome is unknown
+     |  +------ the leader refuses it ------- FORWARDED ---+
+     +--------- another node is the leader ----^
+
+A QUEUED chunk was certainly not executed. A FORWARDED or PROPOSED chunk may be executed, because it has left this node
+or is in its log (rule 18). A FORWARD names the ballot of the leader that it is meant for. This leader takes each chunk
+at most once (rule 6). It also remembers the chunks that it has refused, so it ignores late copies of them.
+"""
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdlib cimport free
+from libc.string cimport memcpy, memset
+
+from paxos.native.protocol._membership_changes cimport changes_due, changes_forget, changes_tick
+from paxos.native.protocol._codec cimport out_effect, value_head
+from paxos.native.protocol._leadership cimport leadership_begin, leadership_tell, leadership_tick, leadership_value
+from paxos.native.protocol._links cimport LinkState, link_sending
+from paxos.native.protocol._membership cimport (
+    membership_covers, membership_index, membership_settled, membership_value, remote_leader,
+)
+from paxos.native.protocol._replica cimport (
+    CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_LEADER, Replica, Slot,
+    accept_here, answer_time, frame_begin, frame_end, link_to, moving, others, patience, pending_at, pending_take,
+    set_leader, slack, slack_of_voters, slot_of, slot_take,
+)
+from paxos.native.protocol._batch_timestamps cimport STAMP_SIZE, stamp_write
+from paxos.native.protocol._types cimport (
+    ALPHA, Accept, Accepted, Ballot, CHUNK_WINDOW, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
+    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, Membership, NOWHERE, RING,
+    SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP, Value,
+    ballot_compare, bit, incarnation_tag_of, is_quorum, is_quorum_of_all, value_new, value_ref, value_unref, voters_at,
+    xalloc, xzalloc,
+)
+
+cdef enum:
+    FORWARD_BYTES = 1048576         # one FORWARD contains at most this many bytes, or a single larger chunk
+    EXPIRE_EVERY = 10000000         # least ns between two checks of the deadlines of chunks
+    SECOND = 1000000000
+    DOUBLINGS = 3                   # the pause between two copies of a frame doubles this many times
+    FORWARD_WAIT = 30               # s after which a chunk is forwarded again, although the leader has more to send
+    SLOWER = 4                      # the other groups have this many times fewer heartbeats than the first
+    NOTICE_DELAY = 1000000          # ns after which a HEARTBEAT sends a new watermark if no Accept has sent it. See also
+                                    # Replica.notice_wait
+
+
+# ---- the queue of a leader ----
+
+cdef void _enqueue(Replica *r, Value *bytes) noexcept nogil:
+    cdef Chunk *c = <Chunk *>xalloc(sizeof(Chunk))
+    c.bytes = value_ref(bytes)
+    c.next = NULL
+    if r.queue_tail == NULL:
+        r.queue_head = c
+    else:
+        r.queue_tail.next = c
+    r.queue_tail = c
+    r.queue_bytes += bytes.size
+
+
+cdef Chunk *_dequeue(Replica *r) noexcept nogil:
+    cdef Chunk *c = r.queue_head
+    r.queue_head = c.next
+    if r.queue_head == NULL:
+        r.queue_tail = NULL
+    r.queue_bytes -= c.bytes.size
+    return c
+
+
+cdef void _drop(Chunk *c) noexcept nogil:
+    value_unref(c.bytes)
+    free(c)
+
+
+cdef inline bint _own(const Replica *r, const ChunkHead *head) noexcept nogil:
+    """Whether this process has made the chunk."""
+    return head.origin == r.options.node and head.restart_count == r.restart_count
+
+
+cdef bint _stale(Replica *r, const ChunkHead *head) noexcept nogil:
+    """Whether the caller was already told that this chunk is not executed. Then the chunk must not be proposed
+    (rule 18)."""
+    cdef Pending *p
+    if not _own(r, head):
+        return False
+    p = pending_at(r, head.seq)
+    return p == NULL or p.state != CHUNK_QUEUED
+
+
+cdef bint proposer_crowded(const Replica *r) noexcept nogil:
+    return r.role == ROLE_LEADER and r.full != 0 and not is_quorum_of_all(&r.members, r.chosen, ~r.full)
+
+
+# ---- flow control ----
+
+cdef int64_t proposer_distance(const Replica *r) noexcept nogil:
+    # A slack is three round trips. The voters count twice, because a proposal may first wait for a free instance.
+    if r.options.group == 0 and r.pending_first == r.pending_end:
+        return 0                    # no proposal waits, and the engine asks the first group again in each round
+    return (slack(r, remote_leader(r)) + 2 * slack_of_voters(r)) // 3
+
+
+cdef int64_t _room(const Replica *r, uint32_t index) noexcept nogil:
+    """Returns how many more bytes should be queued for a member. One window of them keeps the link busy."""
+    cdef const LinkState *link = link_to(r, index)
+    return link.window - link.waiting[0] if link.window else INT64_MAX
+
+
+cdef int64_t _portion(const Replica *r, uint32_t index) noexcept nogil:
+    """Returns the best size of a frame for a member. A node acts only on whole frames, so a thin link needs several at once."""
+    cdef const LinkState *link = link_to(r, index)
+    return 2 * link.window // min(r.options.window, 8) if link.thin else INT64_MAX
+
+
+cdef int64_t _of_quorum(const Replica *r, int64_t (*limit)(const Replica *, uint32_t) noexcept nogil) noexcept nogil:
+    """Returns the highest limit that a quorum reaches. So the slowest nodes never set the pace."""
+    cdef int64_t limits[32]
+    cdef int64_t best = 0
+    cdef uint32_t i, k, mask
+    for i in range(r.members.count):
+        limits[i] = INT64_MAX if i == r.self else 0 if r.down & bit(i) and link_to(r, i).window else limit(r, i)
+    for i in range(r.members.count):
+        if limits[i] <= best:
+            continue
+        mask = 0
+        for k in range(r.members.count):
+            if limits[k] >= limits[i]:
+                mask |= bit(k)
+        if is_quorum(&r.members, r.next_instance, mask):
+            best = limits[i]
+    return best
+
+
+cdef uint32_t _left_behind(const Replica *r) noexcept nogil:
+    """Returns the members that are too far behind to vote, and whose links are full. They fetch the values later."""
+    cdef uint32_t i, mask = 0
+    cdef int64_t spare
+    cdef const LinkState *link
+    for i in range(r.members.count):
+        link = link_to(r, i)
+        # A member that has almost caught up keeps early values. It can vote again only if none of them is left out.
+        spare = link.window if r.known[i] + RING > r.chosen else 0
+        if r.known[i] + ALPHA + r.options.window < r.chosen and link.waiting[0] + link.waiting[1] > spare and link.thin:
+            mask |= bit(i)
+    return mask
+
+
+cdef bint _still_forwarding(const Replica *r, uint32_t old) noexcept nogil:
+    """Whether chunks from before the last election are on their way to the old leader. It cannot have refused them yet."""
+    return moving(r, old) and link_sending(link_to(r, old), r.promised_at + r.options.election_min)
+
+
+# ---- proposing ----
+
+cdef void _send_accept(Replica *r, Slot *s, uint32_t to) noexcept nogil:
+    cdef Accept *body
+    to &= ~_left_behind(r)
+    if to == 0:
+        return
+    # An Accept depends only on the promise of this node's ballot. So it may be sent before this node's own acceptance
+    # is durable (rule 1).
+    body = <Accept *>frame_begin(r, FRAME_ACCEPT, to, r.promise_record, sizeof(Accept))
+    body.ballot = r.ballot
+    body.instance = s.instance
+    body.own_from = r.own_from
+    value_head(&body.value, s.value)
+    frame_end(r, s.value)
+    s.sent = r.now
+    r.noticed = r.chosen
+    r.notice_due = 0
+    r.awaiting = 0
+
+
+cdef inline uint32_t _acceptors(const Replica *r, uint64_t instance) noexcept nogil:
+    return voters_at(&r.members, instance) & ~bit(r.self)
+
+
+cdef void _propose(Replica *r, Value *value) noexcept nogil:
+    """Proposes a value at the next instance. Takes over the caller's reference to the value."""
+    cdef Slot *s = slot_take(r, r.next_instance)
+    # The effect with the Accept comes first, so the host sends the Accept before it writes the log.
+    value_unref(s.value)
+    s.value = value
+    _send_accept(r, s, _acceptors(r, r.next_instance))
+    accept_here(r, s, &r.ballot, value)
+    s.own = True
+    s.rounds = 1
+    s.sent = r.now
+    value_unref(s.report_value)
+    s.report_value = NULL
+    s.report_ballot.round = 0
+    if _acceptors(r, r.next_instance) == others(r):
+        r.accept_at = r.now
+    r.next_instance += 1
+
+
+cdef void _propose_reported(Replica *r) noexcept nogil:
+    """Proposes the value that promises have reported for the next instance: the one with the highest ballot. If no
+    value was reported, proposes a no-op (rule 4). This node's own acceptance counts as a report."""
+    cdef Slot *s = slot_of(r, r.next_instance)
+    cdef Value *value = NULL
+    if s != NULL:
+        if s.ballot.round != 0:
+            value = s.value
+        if s.report_value != NULL and (value == NULL or ballot_compare(&s.report_ballot, &s.ballot) > 0):
+            value = s.report_value
+    _propose(r, value_ref(value) if value != NULL else value_new(VALUE_NOOP, 0, 0))
+
+
+cdef Chunk *_first_waiting(Replica *r) noexcept nogil:
+    """Returns the first chunk of the queue, or NULL. Drops stale chunks."""
+    while r.queue_head != NULL and _stale(r, <const ChunkHead *>r.queue_head.bytes.data):
+        _drop(_dequeue(r))
+    return r.queue_head
+
+
+cdef void _propose_batch(Replica *r, uint64_t most) noexcept nogil:
+    """Packs waiting chunks of up to `most` bytes into one value, and proposes this value."""
+    cdef Chunk *c = _first_waiting(r)
+    cdef Chunk *picked = NULL
+    cdef Chunk **next = &picked
+    cdef const ChunkHead *head
+    cdef Pending *p
+    cdef Value *value
+    cdef uint64_t size = 0, count = 0, at = 0
+    while c != NULL and (picked == NULL or (size + c.bytes.size <= most
+                                            and count + c.bytes.count <= r.options.batch_values)):
+        size += c.bytes.size
+        count += c.bytes.count
+        next[0] = _dequeue(r)
+        next = &c.next
+        c = _first_waiting(r)
+    next[0] = NULL
+    if picked == NULL:
+        return
+    if r.stamp.kind != 0:
+        value = value_new(VALUE_BATCH, <uint32_t>count + 1, <uint32_t>size + STAMP_SIZE)
+        stamp_write(value, &r.stamp)
+    elif picked.next == NULL:
+        value = value_ref(picked.bytes)         # a single chunk is already a valid batch, so it is not copied
+    else:
+        value = value_new(VALUE_BATCH, <uint32_t>count, <uint32_t>size)
+    while picked != NULL:
+        c = picked
+        picked = c.next
+        if value != c.bytes:
+            memcpy(value.data + at, c.bytes.data, c.bytes.size)
+            at += c.bytes.size
+        head = <const ChunkHead *>c.bytes.data
+        if _own(r, head):
+            p = pending_at(r, head.seq)
+            p.state = CHUNK_PROPOSED
+            p.ballot = r.ballot
+        _drop(c)
+    _propose(r, value)
+
+
+cdef void _propose_batches(Replica *r, uint64_t end) noexcept nogil:
+    """Proposes what the links have room for. The rest stays in the queue, where it is certainly not executed."""
+    if r.next_instance == r.chosen and r.queue_head.next == NULL:
+        _propose_batch(r, 0)        # a lone call need not look at the links
+        return
+    cdef int64_t room = _of_quorum(r, _room)
+    cdef uint64_t most = min(<int64_t>r.options.batch_bytes, _of_quorum(r, _portion))
+    cdef uint64_t queued = r.queue_bytes
+    # One instance is always allowed, so other groups cannot keep this one from the links.
+    while (r.queue_head != NULL and r.next_instance < end
+           and (<int64_t>(queued - r.queue_bytes) < room or r.next_instance == r.chosen)):
+        _propose_batch(r, most)
+
+
+cdef void proposer_elected(Replica *r) noexcept nogil:
+    cdef uint64_t i
+    cdef Slot *s
+    cdef Pending *p
+    r.role = ROLE_LEADER
+    r.elected_at = r.now
+    r.own_from = r.chosen
+    r.next_instance = r.chosen
+    r.takeover_end = r.chosen
+    r.change_at = 0
+    r.joiner = 0
+    r.extending = False
+    leadership_begin(r)
+    for i in range(r.chosen, r.chosen + r.slot_room):
+        s = slot_of(r, i)
+        if s != NULL:
+            s.own = False
+            s.chosen = False
+            if s.ballot.round != 0 or s.report_value != NULL:
+                r.takeover_end = i + 1
+    for i in range(r.members.count):
+        if r.origins[i].bits != NULL:
+            memset(r.origins[i].bits, 0, CHUNK_WINDOW // 8)
+        r.origins[i].high = 0
+        r.heard[i] = r.now                      # each member gets one election timeout to answer
+    r.heartbeat_due = r.now
+    set_leader(r, r.options.node, &r.ballot, False)
+    for i in range(r.pending_first, r.pending_end):
+        p = pending_at(r, i)
+        if p != NULL and p.state == CHUNK_QUEUED:
+            _enqueue(r, p.bytes)
+    r.pending_scan = r.pending_end
+
+
+cdef void _propose_change(Replica *r) noexcept nogil:
+    cdef Membership next
+    if changes_due(r, &next):
+        _propose(r, membership_value(&next))
+        r.change_at = r.next_instance
+
+
+cdef void _propose_waiting(Replica *r) noexcept nogil:
+    """Proposes all values that may be proposed now, in the order listed at the top of this file. The last proposal
+    stays below chosen + alpha (rule 7)."""
+    cdef uint64_t end = min(r.chosen + r.alpha, membership_covers(r))
+    while r.next_instance <= r.takeover_end and r.next_instance < end:
+        if r.next_instance < r.takeover_end:
+            _propose_reported(r)
+        else:
+            _propose(r, leadership_value(r, True, 0))
+    if r.next_instance <= r.takeover_end or r.hand_to != 0:
+        return
+    if r.next_instance == r.members.in_force and r.next_instance < end:
+        # Tells the removed members that all instances below the change are chosen. This is the last message that they
+        # get.
+        proposer_heartbeat(r, others(r) & ~r.members.voters, False)
+    # A membership change is proposed before other new values. Otherwise the change could wait forever, because the
+    # other values might always fill the window.
+    end = min(end, r.chosen + r.options.window)
+    if (r.wanted != NULL or r.joiner) and r.next_instance < end:
+        _propose_change(r)
+    if r.lease_wanted and r.leader_settled and r.next_instance < end:
+        _propose(r, leadership_value(r, False, r.lease_wanted - 1))
+        r.lease_wanted = 0
+    if r.queue_head != NULL and not r.throttled and r.next_instance < end:
+        _propose_batches(r, end)
+    # The newest change of the voters is complete only after a later instance is chosen. If there are no new values, the
+    # leader proposes no-ops up to that instance (rule 7).
+    while r.next_instance < membership_settled(r) and r.next_instance < end:
+        _propose(r, value_new(VALUE_NOOP, 0, 0))
+
+
+cdef void _count(Replica *r, Slot *s, uint32_t index) noexcept nogil:
+    s.acks |= bit(index)
+    if not s.chosen and is_quorum(&r.members, s.instance, s.acks):
+        s.chosen = True
+
+
+cdef void proposer_accepted(Replica *r, uint32_t index, const Accepted *body) noexcept nogil:
+    cdef uint64_t i
+    cdef Slot *s
+    if r.role != ROLE_LEADER or ballot_compare(&body.ballot, &r.ballot) != 0:
+        return
+    i = body.first if body.first > r.chosen else r.chosen
+    while i <= body.last and i < r.next_instance:
+        s = slot_of(r, i)
+        if s != NULL and s.own:
+            _count(r, s, index)
+        i += 1
+
+
+cdef void proposer_durable(Replica *r) noexcept nogil:
+    cdef uint64_t i
+    cdef Slot *s
+    if r.role != ROLE_LEADER:
+        return
+    for i in range(r.chosen, r.next_instance):
+        s = slot_of(r, i)
+        if s != NULL and s.own and s.record <= r.durable:
+            _count(r, s, r.self)
+
+
+cdef inline int64_t _pause(const Replica *r, uint32_t index, const Value *value, uint32_t doublings) noexcept nogil:
+    """Returns the time before the next copy of an Accept. The part for the distance does not double, because the earlier copies
+    may all have gone to a near member."""
+    cdef int64_t distance = 2 * slack(r, index)
+    return distance + ((answer_time(r, index) - distance + patience(value.size)) << doublings)
+
+
+cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
+    """Returns the members in `missing` that have had the Accept for a while. A member may ignore a frame, for example while
+    its disk is full. The pause doubles with each copy."""
+    cdef uint32_t i, under_way = 0
+    cdef uint32_t doublings = min(s.rounds - 1, <uint32_t>DOUBLINGS)
+    for i in range(r.members.count):
+        if missing & bit(i) and link_sending(link_to(r, i), s.sent):
+            under_way |= bit(i)
+    if s.under_way & ~under_way:
+        s.arrived = r.now
+    s.under_way = under_way
+    # A member without a connection gets its copy with the next one.
+    missing &= ~under_way & ~(r.down if under_way else 0)
+    # All members share the timer. If the nearest one got its copies sooner, the others would never be due.
+    for i in range(r.members.count):
+        if missing & bit(i) and r.now - max(s.sent, s.arrived) < _pause(r, i, s.value, doublings):
+            return 0
+    return missing
+
+
+cdef void proposer_resend(Replica *r, uint32_t to, bint lost) noexcept nogil:
+    cdef uint64_t i
+    cdef uint32_t missing
+    cdef Slot *s
+    for i in range(r.chosen, r.next_instance):
+        s = slot_of(r, i)
+        if s == NULL or not s.own or s.chosen:
+            continue
+        missing = to & _acceptors(r, i) & ~s.acks
+        if not lost:
+            missing = _overdue(r, s, missing)
+        if missing != 0:
+            _send_accept(r, s, missing)
+            s.rounds += 1
+
+
+cdef int64_t idle_heartbeat(const Options *options) noexcept nogil:
+    return max(options.heartbeat, min(2 * options.heartbeat, options.election_min // 3))
+
+
+cdef inline bint _rests(const Replica *r) noexcept nogil:
+    """Whether this is the first group, and it may save traffic. A lease may be too short for rarer heartbeats."""
+    return (r.options.group == 0 and r.now - r.accept_at >= SECOND and r.leader_settled and r.next_instance == r.chosen
+            and not (r.members.lease or r.hand_to or r.prefer or r.joiner) and r.options.election_min >= 3 * r.options.heartbeat)
+
+
+cdef inline int64_t _every(const Replica *r) noexcept nogil:
+    """Returns the time between two heartbeats. The host notices failed nodes for all groups but the first, so the leaders
+    of these groups need fewer heartbeats. But a member that has not answered for `election_min` counts as silent."""
+    if r.options.group == 0:
+        return idle_heartbeat(&r.options) if _rests(r) else r.options.heartbeat
+    return min(r.options.heartbeat * SLOWER, r.options.election_min * 2 // 3)
+
+
+cdef bint _spared(const Replica *r) noexcept nogil:
+    """Returns whether the Accepts since the last heartbeat, and their answers, have done its work.
+
+    This saves most heartbeats of a group that always has new values. The first group, and groups with leases, always need
+    their heartbeats. All others need one in a second, because only its answers tell some things, such as priorities.
+    """
+    cdef uint32_t i
+    if (r.options.group == 0 or r.members.lease or not r.leader_settled or r.now - r.accept_at >= _every(r)
+            or r.now - <int64_t>r.round >= SECOND or r.hand_to or r.prefer or r.joiner or r.wanted != NULL):
+        return False
+    for i in range(r.members.count):
+        if not others(r) & ~r.down & bit(i):
+            continue
+        # A member that has not caught up cannot vote yet (rule 23). So it does not follow a leader that sends only Accepts.
+        if (r.now - r.heard[i] >= _every(r) or r.known[i] < r.members.in_force
+                or r.known[i] + r.alpha < r.next_instance):
+            return False
+    return True
+
+
+cdef void proposer_heartbeat(Replica *r, uint32_t to, bint wants_reply) noexcept nogil:
+    cdef Heartbeat *body
+    if wants_reply:
+        r.round = max(<uint64_t>r.now, r.round + 1)
+    if to == 0:
+        return
+    body = <Heartbeat *>frame_begin(r, FRAME_HEARTBEAT, to, r.promise_record, sizeof(Heartbeat))
+    body.ballot = r.ballot
+    body.own_from = r.own_from
+    body.settled = r.takeover_end + 1 if r.leader_settled else 0
+    body.every = <uint64_t>_every(r)
+    if wants_reply:
+        body.sent_at = r.round
+    frame_end(r, NULL)
+
+
+cdef void _refuse(Replica *r, uint32_t index, uint32_t restart_count, uint32_t incarnation_tag, uint32_t reason,
+                  const uint64_t *seqs, uint32_t count) noexcept nogil:
+    """Tells a member that `count` of its chunks were certainly not proposed."""
+    cdef ForwardRefused *body = <ForwardRefused *>frame_begin(
+        r, FRAME_FORWARD_REFUSED, bit(index), 0, sizeof(ForwardRefused) + count * <size_t>8)
+    body.ballot = r.ballot
+    body.restart_count = restart_count
+    body.incarnation_tag = incarnation_tag
+    body.reason = reason
+    body.count = count
+    memcpy(<uint8_t *>body + sizeof(ForwardRefused), seqs, count * <size_t>8)
+    frame_end(r, NULL)
+
+
+cdef void proposer_step_down(Replica *r) noexcept nogil:
+    """Empties the leader's queue. Chunks of this node stay QUEUED, and the next leader gets them. Chunks of other nodes
+    are refused, because they were certainly not proposed."""
+    cdef uint64_t i
+    cdef Slot *s
+    cdef Chunk *c
+    cdef const ChunkHead *head
+    cdef uint32_t index
+    for i in range(r.chosen, r.chosen + r.slot_room):
+        s = slot_of(r, i)
+        if s != NULL:
+            s.own = False
+            s.chosen = False
+            s.acks = 0
+    while r.queue_head != NULL:
+        c = _dequeue(r)
+        head = <const ChunkHead *>c.bytes.data
+        index = membership_index(&r.members, head.origin)
+        if index != r.self and index != NOWHERE:
+            _refuse(r, index, head.restart_count, head.incarnation_tag, SETTLE_NOT_AVAILABLE, &head.seq, 1)
+        _drop(c)
+    r.pending_scan = r.pending_first
+    r.extending = False
+    changes_forget(r)
+
+
+# ---- chunks of this node ----
+
+cdef void proposer_submit(Replica *r, uint64_t seq, Value *chunk, int64_t deadline) noexcept nogil:
+    cdef Pending *p = pending_take(r, seq)
+    p.seq = seq
+    p.state = CHUNK_QUEUED
+    p.deadline = deadline
+    memset(&p.ballot, 0, sizeof(Ballot))
+    p.bytes = chunk
+    p.chosen = 0
+    r.pending_end = seq + 1
+    if r.role == ROLE_LEADER:
+        _enqueue(r, chunk)
+        if r.pending_scan == seq:
+            r.pending_scan = seq + 1
+    deadline = max(deadline, r.now + EXPIRE_EVERY)
+    if r.expire_due == 0 or deadline < r.expire_due:
+        r.expire_due = deadline
+
+
+cdef void _settle(Replica *r, Pending *p, uint32_t code) noexcept nogil:
+    cdef Effect *e = out_effect(&r.out, EFFECT_SETTLED)
+    e.instance = p.seq
+    e.code = code
+    value_unref(p.bytes)
+    p.bytes = NULL
+    p.state = CHUNK_FREE
+
+
+cdef inline Pending *_to_forward(Replica *r, uint64_t seq, int state) noexcept nogil:
+    """Returns a chunk if it is in state `state` and may be sent to the present leader, else NULL."""
+    cdef Pending *p = pending_at(r, seq)
+    if p == NULL or p.state != state:
+        return NULL
+    # A FORWARDED chunk is sent again only to the leader that got it before. If a QUEUED chunk has the ballot of this
+    # leader, the leader has refused it. The leader would ignore a second copy.
+    return p if (ballot_compare(&p.ballot, &r.leader_ballot) == 0) == (state == CHUNK_FORWARDED) else NULL
+
+
+cdef uint64_t _forward(Replica *r, uint64_t first, uint64_t end, int state, int64_t room) noexcept nogil:
+    """Forwards the chunks `first` to `end` - 1 that are in state `state`, until `room` bytes are used up. Returns the number
+    of the next chunk."""
+    cdef uint64_t i = first, seq, size
+    cdef uint64_t most = min(<int64_t>FORWARD_BYTES, _portion(r, remote_leader(r)))
+    cdef uint32_t count, to = bit(remote_leader(r))
+    cdef Pending *p
+    cdef Forward *body
+    cdef uint8_t *at
+    while True:
+        first = i
+        size = 0
+        count = 0
+        while i < end and room > 0:
+            p = _to_forward(r, i, state)
+            if p != NULL:
+                if count != 0 and size + p.bytes.size > most:
+                    break
+                size += p.bytes.size
+                count += 1
+            i += 1
+        if count == 0:
+            return i
+        room -= <int64_t>size
+        body = <Forward *>frame_begin(r, FRAME_FORWARD, to, 0, sizeof(Forward) + size)
+        body.ballot = r.leader_ballot
+        body.restart_count = r.restart_count
+        body.count = count
+        at = <uint8_t *>body + sizeof(Forward)
+        for seq in range(first, i):
+            p = _to_forward(r, seq, state)
+            if p != NULL:
+                memcpy(at, p.bytes.data, p.bytes.size)
+                at += p.bytes.size
+                p.state = CHUNK_FORWARDED
+                p.ballot = r.leader_ballot
+        frame_end(r, NULL)
+
+
+cdef uint64_t _oldest_forwarded(Replica *r) noexcept nogil:
+    cdef uint64_t seq = r.pending_first
+    while seq < r.pending_end and _to_forward(r, seq, CHUNK_FORWARDED) == NULL:
+        seq += 1
+    return seq
+
+
+cdef void _plan_forward(Replica *r) noexcept nogil:
+    """Sets the timer for the oldest forwarded chunk. The pause doubles with each copy of this chunk."""
+    cdef uint64_t oldest = _oldest_forwarded(r)
+    cdef int64_t pause = r.options.resend * 3 + answer_time(r, remote_leader(r)) + slack_of_voters(r)
+    r.forward_due = 0
+    if oldest == r.pending_end:
+        return
+    if oldest != r.forward_first:
+        r.forward_first, r.forward_since, r.forward_copies = oldest, r.now, 0
+    r.forward_at, r.forward_end = r.now, r.pending_scan
+    r.forward_due = r.now + ((pause + patience(pending_at(r, oldest).bytes.size)) << r.forward_copies)
+
+
+cdef bint _came_back(Replica *r, uint64_t seq) noexcept nogil:
+    """Whether the leader has proposed a chunk of this node for the next instance."""
+    cdef const Slot *s = slot_of(r, r.chosen)
+    cdef ChunkHead head
+    cdef size_t at = 0
+    if s == NULL or ballot_compare(&s.ballot, &r.leader_ballot) != 0 or s.value.kind != VALUE_BATCH:
+        return False
+    while at < s.value.size:
+        memcpy(&head, s.value.data + at, sizeof(ChunkHead))
+        if _own(r, &head) and head.seq == seq:
+            return True
+        at += sizeof(ChunkHead) + head.size
+    return False
+
+
+cdef bint _forward_lost(Replica *r) noexcept nogil:
+    """Whether the leader may have ignored the oldest forwarded chunk. It answers only by choosing the chunk."""
+    cdef const LinkState *link = link_to(r, remote_leader(r))
+    cdef uint64_t oldest = _oldest_forwarded(r)
+    cdef const Pending *next = &r.pending[(oldest + 1) & (r.pending_room - 1)]
+    if next.seq == oldest + 1 and next.chosen != 0:
+        return True                 # a leader proposes chunks in the order of their arrival
+    if oldest != r.forward_first or link_sending(link, r.forward_since):
+        return False
+    if link.round_trip != 0 and _came_back(r, oldest):
+        return False                # the links to the other voters are slower
+    # The chunk may be among the data that the leader is sending.
+    return link.backlog_at < r.forward_at or r.now - r.forward_since >= FORWARD_WAIT * <int64_t>SECOND << r.forward_copies
+
+
+cdef void _check_forwarded(Replica *r) noexcept nogil:
+    if _forward_lost(r):
+        _forward(r, r.pending_first, r.forward_end, CHUNK_FORWARDED, INT64_MAX)
+        r.forward_since = r.now
+        r.forward_copies = min(r.forward_copies + 1, <uint32_t>DOUBLINGS)
+    _plan_forward(r)
+
+
+cdef void proposer_forward_again(Replica *r) noexcept nogil:
+    if remote_leader(r) != NOWHERE:
+        _forward(r, r.pending_first, r.pending_end, CHUNK_FORWARDED, INT64_MAX)
+        r.forward_first = 0
+        _plan_forward(r)
+
+
+cdef void _notice(Replica *r) noexcept nogil:
+    """Sends a new watermark, unless the next Accept comes first. Members that wait for a value get it at once."""
+    if r.noticed < r.chosen and r.notice_due == 0:
+        r.notice_due = r.now + NOTICE_DELAY + r.notice_wait
+    if r.notice_due == 0 or r.now < r.notice_due:
+        return
+    if r.awaiting and r.notice_wait:
+        proposer_heartbeat(r, r.awaiting, False)
+        r.notice_due = r.now + NOTICE_DELAY + r.notice_wait
+    else:
+        proposer_heartbeat(r, others(r), False)
+        r.noticed = r.chosen
+        r.notice_due = 0
+    r.awaiting = 0
+
+
+cdef bint _brief_successor(Replica *r) noexcept nogil:
+    """Sends the last notice to the next leader. Returns False while it would overtake an Accept. Without both, that node
+    would fetch the values during its election."""
+    cdef const LinkState *link = link_to(r, r.hand_to - 1)
+    if link.waiting[0] != 0 and link_sending(link, r.accept_at):
+        return False
+    if link.round_trip != 0:
+        proposer_heartbeat(r, bit(r.hand_to - 1), False)
+    return True
+
+
+cdef void proposer_pump(Replica *r) noexcept nogil:
+    cdef int64_t room
+    while r.pending_first < r.pending_end and pending_at(r, r.pending_first) == NULL:
+        r.pending_first += 1
+    if r.pending_scan < r.pending_first:
+        r.pending_scan = r.pending_first
+    if r.role == ROLE_LEADER:
+        _propose_waiting(r)
+        if r.hand_to != 0 and not r.handed and r.chosen == r.next_instance and _brief_successor(r):
+            leadership_tell(r)
+        _notice(r)
+    elif remote_leader(r) != NOWHERE and r.pending_scan < r.pending_end:
+        # Chunks are forwarded only while this node is connected to the leader, and the link has room. Until then they
+        # are certainly not executed.
+        room = _room(r, remote_leader(r))
+        if r.pending_scan == r.pending_first:
+            room = max(room, 1)     # other groups must not keep this one from the link
+        if r.pending_scan <= r.forward_first:
+            r.forward_since = r.now     # another leader has refused the oldest chunk, so its way begins again
+        r.pending_scan = _forward(r, r.pending_scan, r.pending_end, CHUNK_QUEUED, room)
+        if r.forward_due == 0:
+            _plan_forward(r)
+
+
+cdef void _expire(Replica *r) noexcept nogil:
+    cdef uint64_t i
+    cdef Pending *p
+    r.expire_due = 0
+    for i in range(r.pending_first, r.pending_end):
+        p = pending_at(r, i)
+        if p == NULL:
+            continue
+        if r.now >= p.deadline:
+            _settle(r, p, SETTLE_NOT_AVAILABLE if p.state == CHUNK_QUEUED else SETTLE_UNKNOWN)
+        elif r.expire_due == 0 or p.deadline < r.expire_due:
+            r.expire_due = p.deadline
+    if r.expire_due != 0:
+        r.expire_due = max(r.expire_due, r.now + EXPIRE_EVERY)
+
+
+cdef void proposer_settle_old(Replica *r, bint wait) noexcept nogil:
+    """Reports an outcome for chunks that were forwarded or proposed under an older ballot. Called after the take-over
+    of the present leader is complete.
+
+    The new leader has again proposed all values that it found during its election. A chunk that still has no outcome
+    was not among these values. It will probably never be chosen, but an acceptor that did not take part in the election
+    may still hold it. So the outcome of the chunk is unknown. Its caller is told now and need not wait for the
+    deadline.
+
+    During a hand-over, the old leader completes the chunks that it has proposed, and refuses all others. If `wait` is
+    true and the old leader is connected, this node waits one election timeout for these refusals.
+    """
+    cdef uint64_t i
+    cdef uint32_t old
+    cdef Pending *p
+    r.settle_due = 0
+    for i in range(r.pending_first, r.pending_end):
+        p = pending_at(r, i)
+        if p == NULL or p.state == CHUNK_QUEUED or ballot_compare(&p.ballot, &r.leader_ballot) >= 0:
+            continue
+        old = membership_index(&r.members, p.ballot.node)
+        if p.state == CHUNK_FORWARDED and old != NOWHERE and not r.down & bit(old) and (wait or _still_forwarding(r, old)):
+            r.settle_due = r.now + r.options.election_min + slack_of_voters(r)
+        else:
+            _settle(r, p, SETTLE_UNKNOWN)
+
+
+cdef void proposer_tick(Replica *r) noexcept nogil:
+    if r.expire_due != 0 and r.now >= r.expire_due:
+        _expire(r)
+    if r.settle_due != 0 and r.now >= r.settle_due:
+        proposer_settle_old(r, False)
+    if r.forward_due != 0 and r.now >= r.forward_due:
+        r.forward_due = 0
+        if remote_leader(r) != NOWHERE:
+            _check_forwarded(r)
+    if r.role == ROLE_LEADER and r.now >= r.heartbeat_due:
+        proposer_resend(r, others(r), False)
+        if _spared(r):
+            r.heartbeat_due = r.accept_at + _every(r)
+        else:
+            # At rest, each second heartbeat gets replies. So no member is silent for `election_min`.
+            proposer_heartbeat(r, others(r), not _rests(r) or r.now - <int64_t>r.round > _every(r) * 5 // 4)
+            r.noticed = r.chosen
+            r.notice_due = 0
+            r.heartbeat_due = r.now + _every(r)
+        leadership_tick(r)
+        changes_tick(r)
+
+
+cdef int64_t proposer_deadline(Replica *r) noexcept nogil:
+    cdef int64_t due = 0x7FFFFFFFFFFFFFFF
+    if r.expire_due != 0:
+        due = r.expire_due
+    if r.forward_due != 0 and r.forward_due < due:
+        due = r.forward_due
+    if r.settle_due != 0 and r.settle_due < due:
+        due = r.settle_due
+    if r.role == ROLE_LEADER:
+        if r.heartbeat_due < due:
+            due = r.heartbeat_due
+        if r.notice_due != 0 and r.notice_due < due:
+            due = r.notice_due
+        if r.hand_to != 0 and r.hand_until < due:
+            due = r.hand_until
+    return due
+
+
+# ---- chunks of other nodes ----
+
+cdef bint _take(Replica *r, Origin *o, uint64_t seq) noexcept nogil:
+    """Marks a chunk as received by this leader (rule 6). Returns False if the leader has received the chunk before, or
+    if the chunk is so old that the leader cannot tell."""
+    cdef uint64_t i, gap
+    if o.bits == NULL:
+        o.bits = <uint64_t *>xzalloc(CHUNK_WINDOW // 8)
+    if seq > o.high:
+        gap = seq - o.high
+        if gap >= CHUNK_WINDOW:
+            memset(o.bits, 0, CHUNK_WINDOW // 8)
+        else:
+            for i in range(o.high + 1, seq + 1):
+                o.bits[(i % CHUNK_WINDOW) // 64] &= ~(<uint64_t>1 << (i % 64))
+        o.high = seq
+    elif o.high - seq >= CHUNK_WINDOW:
+        return False
+    i = <uint64_t>1 << (seq % 64)
+    if o.bits[(seq % CHUNK_WINDOW) // 64] & i:
+        return False
+    o.bits[(seq % CHUNK_WINDOW) // 64] |= i
+    return True
+
+
+cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noexcept nogil:
+    cdef const uint8_t *data = <const uint8_t *>frame + sizeof(Frame)
+    cdef Forward body
+    cdef ChunkHead head
+    cdef size_t at = sizeof(Forward), end = frame.length - sizeof(Frame)
+    cdef Origin *o = &r.origins[index]
+    cdef uint64_t *refused
+    cdef uint32_t count = 0, reason = SETTLE_NOT_AVAILABLE
+    cdef Value *bytes
+    if r.role == ROLE_LEADER:
+        reason = SETTLE_FULL if proposer_crowded(r) else SETTLE_OVERLOADED
+    memcpy(&body, data, sizeof(Forward))
+    # A frame for another ballot gets no answer, because this node cannot tell whether it took the chunks under that
+    # ballot.
+    if ballot_compare(&body.ballot, &r.ballot) != 0 or r.ballot.round == 0 or body.restart_count < o.restart_count:
+        return
+    if body.restart_count > o.restart_count:
+        o.restart_count = body.restart_count
+        o.high = 0
+        if o.bits != NULL:
+            memset(o.bits, 0, CHUNK_WINDOW // 8)
+    refused = <uint64_t *>xalloc(body.count * <size_t>8)
+    while at < end:
+        memcpy(&head, data + at, sizeof(ChunkHead))
+        if (head.origin != frame.sender or head.restart_count != body.restart_count
+                or head.incarnation_tag != incarnation_tag_of(frame.inc_lo)):
+            r.counters.refused_frames += 1
+            break
+        if _take(r, o, head.seq):
+            # An empty queue takes a chunk of any size. The sender may have higher limits than this leader.
+            if (r.role == ROLE_LEADER and reason != SETTLE_FULL
+                    and (r.queue_bytes == 0 or r.queue_bytes + head.size <= r.options.queue_bytes)):
+                bytes = value_new(VALUE_BATCH, head.count, <uint32_t>sizeof(ChunkHead) + head.size)
+                memcpy(bytes.data, data + at, sizeof(ChunkHead) + head.size)
+                _enqueue(r, bytes)
+                value_unref(bytes)
+            else:
+                refused[count] = head.seq
+                count += 1
+        at += sizeof(ChunkHead) + head.size
+    if count != 0:
+        _refuse(r, index, body.restart_count, incarnation_tag_of(frame.inc_lo), reason, refused, count)
+    free(refused)
+
+
+cdef void proposer_forward_refused(Replica *r, const Frame *frame) noexcept nogil:
+    cdef const uint8_t *data = <const uint8_t *>frame + sizeof(Frame)
+    cdef ForwardRefused body
+    cdef uint64_t seq
+    cdef uint32_t i
+    cdef Pending *p
+    memcpy(&body, data, sizeof(ForwardRefused))
+    if body.restart_count != r.restart_count or body.incarnation_tag != incarnation_tag_of(r.inc_lo):
+        return
+    for i in range(body.count):
+        memcpy(&seq, data + sizeof(ForwardRefused) + i * <size_t>8, 8)
+        p = pending_at(r, seq)
+        if p == NULL or p.state != CHUNK_FORWARDED or ballot_compare(&p.ballot, &body.ballot) != 0:
+            continue
+        if body.reason != SETTLE_NOT_AVAILABLE:
+            _settle(r, p, body.reason)
+        else:
+            # The chunk was certainly not proposed, so the next leader may get it.
+            p.state = CHUNK_QUEUED
+            if seq < r.pending_scan:
+                r.pending_scan = seq
+            if r.role == ROLE_LEADER:
+                _enqueue(r, p.bytes)

@@ -1,0 +1,308 @@
+# cython: language_level=3
+"""The state of one replica. A replica is one group on one node.
+
+_core calls the roles (_acceptor, _proposer, _learner and _election), and the roles read and change this state. The
+*place* of a member, also called its index, is its row in the table of members. "Bits of members" are a mask in which
+bit i stands for the member at place i.
+"""
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from paxos.native.protocol._links cimport LinkState, link_slack
+from paxos.native.protocol._types cimport Ballot, Learn, Membership, NOWHERE, Outbox, Prepare, RING, ReadIndex, Stamp, Value
+
+cdef enum Role:
+    ROLE_FOLLOWER = 0
+    ROLE_PRE_CANDIDATE = 1                 # asks the other voters whether they would agree to an election
+    ROLE_PREPARING = 2              # candidate: has raised its ballot and asks the other voters for promises
+    ROLE_LEADER = 3
+
+cdef enum ChunkState:
+    CHUNK_FREE = 0
+    CHUNK_QUEUED = 1                # waits on this node; certainly not proposed so far
+    CHUNK_FORWARDED = 2             # was sent to the leader of `Pending.ballot`
+    CHUNK_PROPOSED = 3              # was proposed by this node under `Pending.ballot`
+
+cdef struct Options:                # all times are in ns
+    uint32_t group
+    uint32_t node
+    uint32_t window                 # new values are proposed at most this many instances above the watermark
+    uint32_t batch_bytes            # largest batch in bytes
+    uint32_t batch_values           # largest number of values in a batch
+    int64_t heartbeat               # time between two heartbeats
+    int64_t election_min            # shortest election timeout
+    int64_t election_max            # longest election timeout
+    int64_t resend                  # least time after which an unanswered message is sent again
+    uint64_t queue_bytes            # size limit for the queue of a leader
+    uint32_t max_frame
+    uint32_t priority               # the leader hands over to nodes with a higher priority; 0: this node never leads
+    uint32_t follow_count           # number of ids in `follow`
+    uint32_t follow[8]              # a node without a vote fetches values from these nodes first, if they answer
+
+cdef struct Slot:                   # what this node knows about one instance above the chosen watermark
+    uint64_t instance
+    Ballot ballot                   # ballot under which `value` was accepted; round 0: no value was accepted
+    Value *value
+    uint64_t record                 # number of the log record with the accepted value (see Replica.logged)
+    bint used                       # false: the slot is free
+    bint chosen                     # true if this leader knows that a quorum has accepted `value`
+    bint own                        # true if this node proposed `value` under its current ballot
+    uint32_t acks                   # if `own`: bits of the members that have durably accepted `value`
+    uint32_t rounds                 # if `own`: number of times that the Accept was sent
+    int64_t sent                    # if `own`: time when the Accept was last sent
+    uint32_t under_way              # if `own`: bits of the members to which the Accept was on its way at the last look
+    int64_t arrived                 # if `own`: time when it was last seen to have reached one of them
+    Ballot report_ballot            # ballot of `report_value`
+    Value *report_value             # the value with the highest ballot among all values that promises have reported
+    uint32_t reported               # bits of the members that have reported a value in the current attempt
+
+cdef struct Chunk:                  # a chunk in the queue of a leader; any node may have sent the chunk
+    Value *bytes                    # the ChunkHead and the values
+    Chunk *next                     # next chunk in the queue
+
+cdef struct Pending:                # a chunk of this node. It stays until the host has handed on its instance
+    uint64_t seq
+    int state                       # see ChunkState
+    int64_t deadline                # time when this node stops waiting for the outcome
+    Ballot ballot                   # ballot under which the chunk was last forwarded or proposed
+    Value *bytes                    # the ChunkHead and the values
+    uint64_t chosen                 # instance that holds the chunk, plus 1; 0: the chunk is not known to be chosen
+
+cdef struct Origin:                 # remembers which chunks of one node this leader has received (rule 6)
+    uint32_t restart_count
+    uint64_t high                   # highest sequence number received
+    uint64_t *bits                  # one bit for each of the last CHUNK_WINDOW sequence numbers; 1: received
+
+cdef struct Asked:                  # a request of a member for a read index, as stored by the leader
+    ReadIndex read                  # token 0: no read
+    bint answered                   # true after the answer was sent; if the member asks again, the answer is repeated
+    uint32_t member                 # place of the member
+    uint64_t round                  # number of the heartbeat round that confirms the read; 0: not sent yet
+    uint64_t index                  # chosen watermark of the leader when that round was sent
+
+cdef struct Counters:
+    uint64_t chosen_values
+    uint64_t rounds                 # sum over all proposed values: how often the Accept with the value was sent
+    uint64_t proposed_values        # number of chosen values that this node has proposed as leader
+    uint64_t elections
+    uint64_t refused_frames
+    uint64_t read_rounds            # number of heartbeat rounds that were sent for reads
+
+cdef struct Replica:
+    Options options
+    uint64_t alpha                  # a membership change chosen at instance c is in force from c + alpha on
+    const LinkState *links          # the links of the node; see link_to
+    const uint32_t *link_indexes    # per member: its index in `links`; NULL: its place
+    uint32_t self                   # place of this node; NOWHERE: it has no place
+    uint32_t restart_count
+    uint64_t signature
+    uint64_t inc_hi
+    uint64_t inc_lo
+    bint outsider                   # true while this incarnation is not a member
+    bint was_member                 # true if this incarnation is or was a member
+    uint32_t owed                   # bit of the member whose Prepare this node must still answer (rule 10)
+    uint32_t late                   # bit of the leader whose Accept this node cannot vote on yet (rule 23); 0: none
+    uint64_t late_at                # instance of the Accept that this node cannot vote on yet
+    bint may_lead                   # false: this node must not lead (its Python code hangs or a state machine stopped)
+    Outbox out                      # effects of the current step
+    uint64_t random                 # state of the random number generator
+    int64_t now                     # time of the current step
+    uint64_t logged                 # number of the newest log record; records are numbered from 1 at each start
+    uint64_t durable                # all records up to this number are durable
+    # acceptor
+    Ballot promised                 # highest ballot that this node has promised
+    uint64_t promise_record         # number of the log record with the promise of the ballot `promised`
+    # learner
+    uint64_t chosen                 # chosen watermark n: this node knows the values of instances 0 to n - 1
+    uint32_t chain                  # chain checksum of all values below the watermark
+    uint64_t first_instance             # first instance that the log still holds
+    bint before_base                # during recovery: true until the newest RECORD_BASE was read
+    uint64_t heard_chosen           # highest watermark that this node has received from another member
+    uint32_t heard_from             # place of the member that sent `heard_chosen`
+    bint learning                   # true while this node waits for the answer to a Learn
+    uint64_t learn_end              # first instance after those that the last Learn asks for
+    int64_t learn_deadline          # if the Learn is not answered by this time, this node asks another member
+    uint32_t learn_peer             # place of the member that got this node's last Learn
+    int64_t accept_until            # until this time, this node waits for the Accept with the next value, and its notice
+    uint32_t accept_from            # id of the node that sends this Accept
+    uint64_t gap_end                # `heard_chosen` when this node found that it misses instances ...
+    int64_t gap_at                  # ... and the time of that
+    int64_t answer_at               # time by which the member should have queued its answer to the last Learn
+    uint64_t leader_chosen          # watermark in the last heartbeat of the present leader
+    uint32_t shunned                # bits of the members that did not answer a recent Learn
+    int64_t shunned_until           # time when this node may ask the members in `shunned` again
+    uint32_t expecting              # bits of the members whose Learn this node cannot answer yet
+    bint diverged                   # true after a member sent a different chain checksum for the same watermark
+    Slot *slots                     # instance i has slot i % slot_room
+    uint64_t slot_room              # number of slots: a power of two, at most RING
+    # election
+    int role                        # see Role
+    uint32_t leader                 # id of the leader; 0: not known
+    Ballot leader_ballot
+    bint leader_settled             # true if the leader is established: it has chosen an instance under its own ballot
+    uint64_t leader_settled_at      # the leader's take-over is complete when the watermark reaches this instance
+    int64_t leader_every            # time between two heartbeats of the leader, as the leader says; 0: not known
+    int64_t election_deadline       # time when this node starts an election if it has heard no leader until then
+    int64_t heard_leader            # time when the leader was heard last, or when the search for a leader began
+    Ballot asked                    # ballot in this node's last Prevote
+    uint32_t granted                # bits of the members that agreed to the last Prevote
+    uint32_t promises               # bits of the members whose promise for the current attempt is complete
+    uint32_t forced                 # number of recent elections that this node started although a quorum refused
+    int64_t forced_at               # time when this node last started an election although a quorum refused
+    uint32_t attempt                # number of the newest request for promises (Prepare)
+    uint64_t prepare_from           # first instance in the newest request for promises
+    int64_t prepare_due             # time when Prepare is sent again
+    int64_t reports_at              # time by which the members should have queued their reports; 0: it has not come
+    int64_t promised_at             # time when this node last answered a Prepare
+    int64_t report_until            # until this time, this node waits for a large PROMISE_VALUE
+    uint64_t highest_round          # highest round of all ballots that this node has seen
+    # proposer
+    Ballot ballot                   # this node's own ballot, as candidate or leader
+    int64_t elected_at              # time when this node last won an election
+    uint64_t own_from               # all instances from this one up to the watermark were chosen under `ballot`
+    uint64_t takeover_end           # instance of the take-over value; instances below it may repeat older values
+    uint64_t next_instance          # instance of the next proposal
+    bint throttled                  # true while new values wait for a checkpoint, or for room on the disks of others
+    Stamp stamp                     # the host sets this timestamp for new batches; `kind` 0: they get none
+    bint disk_full                  # true while the disk of this node is full
+    uint32_t full                   # if this node is the leader: bits of the members whose disks are full
+    uint32_t joiner                 # place that a new incarnation asks for, plus 1; 0: none
+    uint64_t joiner_hi              # high half of the incarnation that asks for this place
+    uint64_t joiner_lo
+    int64_t joiner_until            # time when the request of the new incarnation expires
+    uint64_t change_at              # instance of the last membership change proposed under this ballot, plus 1
+    uint32_t admitted               # id of the only learner that may become a voter (rule 38); 0: each learner may
+    bint extending                  # true while this leader asks new voters to promise its ballot (rule 8)
+    Membership *wanted              # next membership to propose, or NULL
+    uint64_t noticed                # newest watermark that this leader has sent to the other members
+    int64_t notice_due              # time when a heartbeat must send the newest watermark; 0: it was already sent
+    int64_t notice_wait             # the heartbeat for members that do not wait for a value may come this many ns later
+    uint32_t awaiting               # bits of the members that wait for a value, and have no notice of it yet
+    uint32_t down                   # bits of the members that the host cannot reach
+    int64_t heartbeat_due           # time of the next heartbeat
+    int64_t accept_at               # time when this leader last sent an Accept to all other members
+    Chunk *queue_head               # first chunk in the queue of this leader
+    Chunk *queue_tail
+    uint64_t queue_bytes
+    Pending *pending                # chunks of this node: the chunk with number n is pending[n % pending_room]
+    uint64_t pending_room           # a power of two, at most CHUNK_WINDOW
+    uint64_t delivered              # the host has handed on all chosen instances below this one
+    uint64_t pending_first          # sequence number of the oldest chunk without an outcome
+    uint64_t pending_end            # sequence number of the next new chunk
+    uint64_t pending_scan           # the chunks from this sequence number on must still be forwarded or queued
+    int64_t expire_due              # time of the next check for expired chunks; 0: no chunk waits
+    int64_t forward_due             # time when unanswered chunks are forwarded again; 0: not planned
+    int64_t forward_at              # time when that was planned ...
+    uint64_t forward_first          # ... the oldest forwarded chunk at that time ...
+    uint64_t forward_end            # ... and the first one that was not forwarded yet
+    int64_t forward_since           # time since which `forward_first` is the oldest chunk, or of its last copy
+    uint32_t forward_copies         # number of these copies
+    bint settle_old                 # true if proposer_settle_old has not yet run for the present leader
+    int64_t settle_due              # time when this node stops waiting for refusals from an old leader; 0: not waiting
+    # reads
+    uint64_t round                  # number of the newest heartbeat round that needs answers: a unique time in ns
+    uint64_t read_token             # token of the newest read that waits on this node; 0: none
+    Asked *earlier_reads            # requests whose rounds are under way, and whose members have asked again; or NULL
+    uint32_t earlier_count
+    int64_t read_due                # time when this node asks the leader for the read index, or asks again
+    # leadership: used while this node is the leader
+    bint released                   # true after this leader has given up the lease of its ballot for good
+    uint32_t hand_to                # place of the member that should take over, plus 1; 0: none
+    bint handed                     # true after a Transfer was sent to the member in `hand_to`
+    bint told                       # true after a Transfer was sent to any member under this ballot
+    int64_t hand_until              # time when this leader stops waiting for the member in `hand_to` to take over
+    bint leaving                    # true after this leader has tried to hand over because it will lose its vote
+    uint32_t prefer                 # place of a member that has a higher priority and can take over, plus 1; 0: none
+    int64_t prefer_since            # time when the member in `prefer` became able to take over
+    uint32_t preferred              # number of recent hand-overs to members with a higher priority
+    int64_t preferred_at            # time of the last hand-over to a member with a higher priority
+    uint64_t lease_wanted           # new length of leases to propose, plus 1; 0: none
+    # leadership: used while another node is the leader
+    Ballot grant                    # ballot of the leader that holds a lease from this node
+    int64_t grant_until             # time when the lease under `grant` ends
+    uint64_t grant_lease            # length of the lease under `grant`
+    int64_t granting                # time of the step that granted the lease; 0 as soon as `grant_until` is set
+    Ballot released_by              # ballot of the leader that gave up its lease to let this node lead; round 0: none
+    uint64_t lease_logged           # length of leases that this node last wrote to its log
+    uint64_t lease_record           # the log record with `lease_logged`; leases are granted only after it is durable
+    # sleep
+    bint asleep                     # true while nothing is under way, and all timeouts wait: see _sleep
+    int64_t slept_at                # time when the sleep began
+    int64_t quiet_since             # time since which this leader has had nothing to do
+    uint64_t quiet_at               # chosen watermark at that time
+    Counters counters
+    # Fields that few steps need, and one entry per member. They come last, so that the fields above share few cache lines.
+    Prepare owed_prepare            # the Prepare that this node must still answer
+    uint64_t known[32]              # per member: the watermark in its last frame
+    uint64_t first_instances[32]               # per member: the first instance in its log, as reported by its last LOG_TRUNCATED
+    Learn expected[32]              # per member: the Learn that this node will answer when it knows the instances
+    uint32_t promise_wanted[32]     # per member: number of values that its promise reports, plus 1; 0: no promise yet
+    uint32_t promise_got[32]        # per member: number of reported values that have arrived
+    int64_t heard[32]               # per member: time of its last frame
+    Origin origins[32]              # per member: which of its chunks this leader has received
+    uint64_t answered[32]           # per member: newest round that the member has answered as a voter under `ballot`
+    Asked asked_reads[32]           # per member, including this node: its newest request for a read index
+    int64_t granted_until[32]       # per member: end of the lease that the member has granted to this leader
+    uint32_t priority[32]           # per member: priority in its last answer; 0: the member cannot take over
+    Membership members              # the last field, because of its addresses: the other fields then share few pages
+
+
+cdef inline Slot *slot_of(Replica *r, uint64_t instance) noexcept nogil:
+    """Returns the slot of an instance, or NULL if the instance has no slot."""
+    cdef Slot *s = &r.slots[instance & (r.slot_room - 1)]
+    return s if s.used and s.instance == instance else NULL
+
+cdef inline Pending *pending_at(Replica *r, uint64_t seq) noexcept nogil:
+    """Returns a chunk of this node, or NULL if the chunk already has an outcome."""
+    cdef Pending *p = &r.pending[seq & (r.pending_room - 1)]
+    return p if p.state != CHUNK_FREE and p.seq == seq else NULL
+
+cdef inline bint in_ring(const Replica *r, uint64_t instance) noexcept nogil:
+    return instance >= r.chosen and instance - r.chosen < RING
+
+cdef inline int64_t patience(uint64_t size) noexcept nogil:
+    """Returns the extra time in ns that a message of `size` bytes may need on a disk. The assumed speed is 20
+    MB/s. For messages below 64 KiB, the result is 0."""
+    return <int64_t>(size >> 16) * 3276800
+
+cdef inline const LinkState *link_to(const Replica *r, uint32_t index) noexcept nogil:
+    return &r.links[index if r.link_indexes == NULL or index == NOWHERE else r.link_indexes[index]]
+
+cdef inline int64_t slack(const Replica *r, uint32_t index) noexcept nogil:
+    """Returns the ns that the distance of a member adds to a timeout."""
+    return link_slack(link_to(r, index))
+
+cdef enum:
+    ROOM = 16                       # first number of slots and of pending chunks of the first group
+    LITTLE_ROOM = 4                 # the same for all other groups: most of them never need more
+
+# Returns the slot of an instance. If the instance has no slot yet, it gets an empty one. Then pointers to other slots
+# may become invalid.
+cdef Slot *slot_take(Replica *r, uint64_t instance) noexcept nogil
+cdef void slot_free(Slot *s) noexcept nogil
+# Returns the entry for the next chunk of this node.
+cdef Pending *pending_take(Replica *r, uint64_t seq) noexcept nogil
+cdef int64_t draw(Replica *r, int64_t low, int64_t high) noexcept nogil
+# Returns the bits of all members except this node.
+cdef uint32_t others(const Replica *r) noexcept nogil
+# Returns the ns that a member may need for an answer, with its log writes and the queues in both directions.
+cdef int64_t answer_time(const Replica *r, uint32_t index) noexcept nogil
+# Returns the largest slack of the voters that this node can reach. Any of them may be needed for a quorum.
+cdef int64_t slack_of_voters(const Replica *r) noexcept nogil
+# Whether a member that was last heard at the time `heard` must count as alive. Distance lengthens `timeout`. So does data
+# that holds up the frames of the member, for a limited time.
+cdef bint heard_within(const Replica *r, uint32_t index, int64_t heard, int64_t timeout) noexcept nogil
+# Whether data has moved on the link to a member within the longest election timeout.
+cdef bint moving(const Replica *r, uint32_t index) noexcept nogil
+# Whether frames that a member had put into a lane by the time `queued_by` may still be on their way to this node.
+cdef bint arriving(const Replica *r, uint32_t index, int lane, int64_t queued_by) noexcept nogil
+# frame_begin adds a frame to the effects and returns its body, which is all zeros. `after` is the number of the log
+# record that the frame depends on (rule 2), or 0. The caller fills in the body and calls frame_end. frame_end adds the
+# value, if there is one, and writes length and crc.
+cdef void *frame_begin(Replica *r, uint8_t type, uint32_t peers, uint64_t after, size_t body) noexcept nogil
+cdef void frame_end(Replica *r, Value *value) noexcept nogil
+# Adds a log record to the effects and returns its body for the caller to fill in. Afterwards r.logged is the number of
+# the record.
+cdef void *record_add(Replica *r, uint8_t type, uint64_t instance, size_t body, Value *value) noexcept nogil
+cdef void send_reject(Replica *r, uint32_t index, const Ballot *ballot) noexcept nogil
+cdef void set_leader(Replica *r, uint32_t node, const Ballot *ballot, bint settled) noexcept nogil
+cdef void promise_here(Replica *r, const Ballot *ballot) noexcept nogil
+cdef void accept_here(Replica *r, Slot *s, const Ballot *ballot, Value *value) noexcept nogil

@@ -1,0 +1,425 @@
+"""The objects of an archive: their names, their bytes, and their encryption; see docs/internals/backup-format.md.
+
+A *pack* has the values of all groups from about one second. The packs of one process form *volumes*. The head of a pack says
+what it has, and some heads say so for their whole volume. So a reader finds the values of one group with few requests.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator
+from itertools import groupby
+from operator import itemgetter
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
+import zstandard
+
+from paxos.config import ArchiveUrl
+from paxos.errors import ConfigError, DamagedBackup, StorageError
+from paxos.group.backups.backup_format import FRAME, VERSION, BackupReader, Framer
+from paxos.group.system.deploy.schemas import Schemas
+from paxos.group.system.group_table import GroupRow
+from paxos.group.system.skip_list import ValueId
+from paxos.native.log.disk_formats import unknown_version
+from paxos.node.archive.stores import Store, in_parallel, open_store
+
+T = TypeVar("T")
+
+MAGIC: Final = b"PXARCHIV"
+#: The packs in a full volume. Each ``SUMMED``-th of them has the index of the volume so far.
+PACKS, SUMMED = 512, 32
+#: No object has more bytes, compressed or not.
+LARGEST: Final = 1 << 29
+#: The first request for a head asks for so many bytes.
+USUAL_HEAD: Final = 1 << 16
+#: The floor of a dropped group that has left the window.
+GONE: Final = 1 << 62
+_NONCE: Final = 12  # bytes
+_CONTENT: Final = 24  # so many digits name the content of an identity or of schemas. The time of the copy follows
+_HEAD_AT: Final = len(MAGIC) + 2
+
+
+class Date(NamedTuple):
+    """A time in ms by two clocks. An object is old only if both say so (rule 76)."""
+
+    steady: int = 0
+    """The time for which nodes have run with this archive. It never advances faster than real time."""
+    wall: int = 0
+
+    def since(self, earlier: Date) -> float:
+        """Returns the seconds that have passed at least."""
+        return min(self.steady - earlier.steady, self.wall - earlier.wall) / 1000
+
+
+class Run(NamedTuple):
+    """The instances ``first`` to ``end - 1`` of a group, with the chain checksums before and after them."""
+
+    group: int
+    first: int
+    end: int
+    first_chain: int
+    chain: int
+    earliest: int
+    latest: int
+    """The lowest and the last time of their timestamps, in ns. 0: they have none. ``reset_time`` makes times go back."""
+    data: bytes
+
+
+class Span(msgspec.Struct, array_like=True, gc=False):
+    """Describes runs that follow each other in one volume."""
+
+    first: int
+    end: int
+    chain: int
+    earliest: int
+    latest: int
+    size: int
+    packs: bytes
+    """A number whose bit n is set if pack n has one of the runs."""
+
+    def extend(self, later: Span) -> None:
+        self.end, self.chain, self.size = later.end, later.chain, self.size + later.size
+        if later.latest:
+            self.earliest, self.latest = min(self.earliest or later.earliest, later.earliest), later.latest
+        self.packs = _bitmap(int.from_bytes(self.packs) | int.from_bytes(later.packs))
+
+    def numbers(self) -> list[int]:
+        """Returns the numbers of its packs."""
+        bits = int.from_bytes(self.packs)
+        return [number for number in range(bits.bit_length()) if bits >> number & 1]
+
+
+def _bitmap(bits: int) -> bytes:
+    return bits.to_bytes((bits.bit_length() + 7) // 8)
+
+
+class Index(msgspec.Struct, omit_defaults=True):
+    """The head of a pack or a checkpoint. The keys are ids of groups."""
+
+    signature: str = ""
+    steady: int = 0
+    spans: dict[int, list[Span]] = {}
+    copy: bool = False
+    """Whether the cluster is a copy of another one. Only heads with the first group say so."""
+    rows: dict[int, GroupRow] = {}
+    skips: dict[int, list[tuple[ValueId, int]]] = {}
+    """The skipped values, each with the instance of its decision."""
+    reached: dict[int, int] = {}
+    """Chosen watermarks of groups that the uploader does not hold. ``GONE``: the group is dropped."""
+
+    def add(self, later: Index) -> None:
+        """Adds the index of a later pack."""
+        self.signature, self.steady = later.signature, later.steady
+        self.copy |= later.copy
+        self.rows |= later.rows
+        self.skips |= later.skips
+        self.reached |= later.reached
+        for group, spans in later.spans.items():
+            known = self.spans.setdefault(group, [])
+            for span in spans:
+                if known and known[-1].end == span.first:
+                    known[-1].extend(span)
+                else:
+                    known.append(msgspec.structs.replace(span))
+
+
+class Volume:
+    """Gives the packs of a volume their names and heads."""
+
+    def __init__(self, unique: int, begun: Date) -> None:
+        self._name = f"{begun.wall:012x}-{unique:016x}"
+        self._index = Index()
+        self.begun = begun
+        self.packs = self.size = 0
+
+    def add(self, runs: Iterable[Run], head: Index) -> tuple[str, Index]:
+        """Returns the name and the head of the next pack. ``head`` has all but the spans."""
+        self.packs += 1
+        for run in runs:
+            size, packs = len(run.data), _bitmap(1 << self.packs)
+            span = Span(run.first, run.end, run.chain, run.earliest, run.latest, size, packs)
+            head.spans.setdefault(run.group, []).append(span)
+            self.size += size
+        head.rows = {id_: row for id_, row in head.rows.items() if row != self._index.rows.get(id_)}
+        head.reached = {id_: end for id_, end in head.reached.items() if end > self._index.reached.get(id_, 0)}
+        self._index.add(head)
+        return pack_name(self._name, self.packs), head if self.packs % SUMMED else self._index
+
+
+def pack_name(volume: str, number: int) -> str:
+    return f"values/{volume}/{number:04x}"
+
+
+class Saved(NamedTuple):
+    """A checkpoint in the archive. Its name has all these numbers, so a listing is enough to choose one."""
+
+    group: int
+    instance: int
+    chain: int
+    version: int
+    time: int
+    """The version in force, and the time of the last timestamp in ns."""
+    size: int
+    steady: int
+    wall: int
+    """The :class:`Date` at which the upload began."""
+    unique: int
+
+    @property
+    def name(self) -> str:
+        return "-".join([f"{number:x}" for number in self])
+
+    @property
+    def date(self) -> Date:
+        return Date(self.steady, self.wall)
+
+
+class Notice(msgspec.Struct, frozen=True):
+    """Says what has expired. Readers ignore it at once, and a node deletes it later. The keys are ids of groups."""
+
+    date: Date = Date()
+    floors: dict[int, int] = {}
+    """The instance of the oldest checkpoint that stays, or ``GONE``."""
+    dropped: dict[int, Date] = {}
+    """When a node has first seen that the group is dropped."""
+
+
+class Archive:
+    """A store, with the days that it keeps and with the key. It may have the objects of several clusters."""
+
+    def __init__(self, store: Store, days: float, key: str | None = None) -> None:
+        self.store = store
+        self.window = days * 86400
+        self.cipher = None if key is None else _Cipher(key)
+
+    @classmethod
+    def at(cls, url: str | os.PathLike[str] | Archive, *, patient: bool = True) -> Archive:
+        """Returns the archive with this URL, without a request; see :func:`open_store`. Raises ConfigError."""
+        if isinstance(url, Archive):
+            return url
+        parsed = ArchiveUrl.parse(url)
+        return cls(open_store(parsed, patient=patient), parsed.days, parsed.key)
+
+    def clusters(self) -> list[str]:
+        """Returns the ids of the clusters, the oldest first."""
+        return [name for name in self.store.names("") if re.fullmatch("[0-9a-f]{16}", name)]
+
+
+class _Cipher:
+    """AES-256-GCM. The name of an object is authenticated with it, so no object can stand in for another one."""
+
+    def __init__(self, file: str) -> None:
+        try:
+            from cryptography.exceptions import InvalidTag
+            from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+            text = Path(file).read_bytes().strip()
+        except ImportError as error:
+            raise ConfigError(
+                "an archive with a key needs the package cryptography: install the extra `archive`"
+            ) from error
+        except OSError as error:
+            raise ConfigError(f"the key of the archive cannot be read: {file}: {error.strerror}") from error
+        if not re.fullmatch(b"[0-9a-fA-F]{64}", text):
+            raise ConfigError(f"{file} must have 64 hexadecimal digits: make a key with `paxos certs --secret FILE`")
+        self._aes, self._invalid = AESGCM(bytes.fromhex(text.decode())), InvalidTag
+
+    def encrypt(self, data: bytes, name: str) -> bytes:
+        nonce = os.urandom(_NONCE)
+        return nonce + self._aes.encrypt(nonce, data, name.encode())
+
+    def decrypt(self, data: bytes, name: str) -> bytes:
+        try:
+            return self._aes.decrypt(data[:_NONCE], data[_NONCE:], name.encode())
+        except self._invalid:
+            raise ValueError("it was encrypted with another key, or somebody has changed it") from None
+
+
+class ClusterArchive:
+    """The objects of the cluster ``id_``. It touches no others. The methods block, and are thread-safe.
+
+    They raise DamagedBackup if an object is damaged or missing, and StorageError if the store fails.
+    """
+
+    def __init__(self, archive: Archive, id_: str, undeleted: list[str] | None = None) -> None:
+        self.store, self.window, self._cipher, self.id = archive.store, archive.window, archive.cipher, id_
+        self._undeleted = undeleted
+
+    # -- any object
+
+    def put(self, name: str, head: object, body: object = None) -> None:
+        """Makes an object. Other content needs another name, because a store may overwrite."""
+        name = f"{self.id}/{name}"
+        parts = [MAGIC + bytes([VERSION, self._cipher is not None])]
+        framer = Framer(parts[0] + name.encode())
+        for number, record in enumerate([head] if body is None else [head, body]):
+            data = zstandard.ZstdCompressor(level=1).compress(msgspec.msgpack.encode(record))
+            if self._cipher is not None:
+                data = self._cipher.encrypt(data, f"{name} {number}")
+            parts += framer.frame(data), data
+        self.store.put(name, b"".join(parts))
+
+    def head(self, name: str, kind: type[T]) -> T | None:
+        """Returns the head of an object, or None if the object does not exist."""
+        data = self.store.get(f"{self.id}/{name}", USUAL_HEAD)
+        if data is not None and len(data) == USUAL_HEAD:
+            size = _HEAD_AT + FRAME.size + FRAME.unpack_from(data, _HEAD_AT)[0]
+            data = self.store.get(f"{self.id}/{name}", min(size, LARGEST)) if size > len(data) else data
+        return None if data is None else self._decode(name, data, 0, kind)
+
+    def body(self, name: str, kind: type[T]) -> T:
+        """Verifies a whole object, and returns its body."""
+        if (data := self.store.get(f"{self.id}/{name}", LARGEST)) is None:
+            raise self.damaged(name, "it is missing")
+        return self._decode(name, data, 1, kind)
+
+    def _decode(self, name: str, data: bytes, number: int, kind: type[T]) -> T:
+        stream, full = io.BytesIO(data), f"{self.id}/{name}"
+        framer = Framer(stream.read(_HEAD_AT) + full.encode())
+        for _ in range(number + 1):
+            frame = stream.read(FRAME.size)
+            record = stream.read(int.from_bytes(frame[:4], "little"))
+            if framer.frame(record) != frame:
+                raise self.damaged(name, "its checksum is wrong")
+        version, encrypted = data[len(MAGIC) : _HEAD_AT]
+        if version != VERSION:
+            raise unknown_version(f"{self.store.place}/{full}", version, VERSION)
+        if encrypted != (self._cipher is not None):
+            advice = "encrypted: add ?key=FILE to its URL" if encrypted else "not encrypted: a key needs a new place"
+            # A node with the wrong URL may have begun at the same time as the others. Its identity has no data.
+            odd = f". If the other URL fails as well, delete {full}" * name.startswith("identities/")
+            raise StorageError(f"the archive {self.store.place} is {advice}{odd}")
+        try:
+            if self._cipher is not None:
+                record = self._cipher.decrypt(record, f"{full} {number}")
+            if not 0 <= zstandard.frame_content_size(record) <= LARGEST:
+                raise ValueError("it is too large")
+            return msgspec.msgpack.decode(zstandard.ZstdDecompressor().decompress(record), type=kind)
+        except (ValueError, RecursionError, zstandard.ZstdError, msgspec.MsgspecError) as error:
+            raise self.damaged(name, str(error)) from error
+
+    def damaged(self, name: str, why: str) -> DamagedBackup:
+        return DamagedBackup(f"{self.store.place}/{self.id}/{name} cannot be used: {why}")
+
+    def names(self, folder: str, pattern: str = "[0-9a-f]{4,}") -> list[str]:
+        """Returns the names in a folder, without those that somebody else has put there."""
+        return [name for name in self.store.names(f"{self.id}/{folder}") if re.fullmatch(pattern, name)]
+
+    def delete(self, names: Iterable[str]) -> None:
+        """Only adds a failure to ``undeleted``, if that was given. A locked object must not stop the rest of an audit."""
+        try:
+            self.store.delete([f"{self.id}/{name}" for name in names])
+        except StorageError as error:
+            if self._undeleted is None:
+                raise
+            self._undeleted.append(str(error))
+
+    def _heads(self, folder: str, kind: type[T], damage: list[str]) -> dict[str, T]:
+        names = [f"{folder}/{name}" for name in self.names(folder)]
+        heads = in_parallel(self.store, lambda name: self.sound_head(name, kind, damage), names)
+        return {name: head for name, head in zip(names, heads, strict=True) if head is not None}
+
+    def sound_head(self, name: str, kind: type[T], damage: list[str]) -> T | None:
+        """Like :meth:`head`, but only adds to ``damage`` if the object is damaged."""
+        try:
+            return self.head(name, kind)
+        except DamagedBackup as error:
+            damage.append(str(error))
+            return None
+
+    # -- the kinds of objects
+
+    def identities(self, damage: list[str] | None = None) -> dict[int, str]:
+        """Returns the numbers that name only this archive, with their signature. Raises unless ``damage`` is given."""
+        noted = [] if damage is None else damage
+        found = {number: signature for signature, number in self._heads("identities", tuple[str, int], noted).values()}
+        if noted and damage is None:
+            raise DamagedBackup(f"{noted[0]}. Unless the key is wrong, delete this object. A node replaces it")
+        if len({*found.values()}) > 1:
+            raise self.damaged("identities", "it names several clusters. Give each of them a new place")
+        return found
+
+    def claim(self, signature: str, unique: int, now: Date) -> list[int]:
+        """Returns the sorted numbers of the archive. A new one gets ``unique``, and those of nodes that begin with it."""
+        if not (found := self.identities()):
+            self.put(f"identities/{unique:0{_CONTENT}x}{now.wall:012x}", (signature, unique))
+            found = self.identities()
+        if signature not in found.values():
+            raise self.damaged("identities", "it does not name this cluster. Give this cluster a new place")
+        return sorted(found)
+
+    def put_schemas(self, schemas: Schemas, now: Date) -> None:
+        order = sum(map(schemas.newest, schemas.bound))
+        content = f"{order:08x}{hashlib.sha256(msgspec.msgpack.encode(schemas)).hexdigest()}"[:_CONTENT]
+        self.put(f"schemas/{content}{now.wall:012x}", schemas)
+
+    def renew_descriptions(self, now: Date) -> None:
+        """Copies the identities and schemas that are older than the window, by the clock that the rules of a bucket use."""
+        for folder in "identities", "schemas":
+            heads, time_at = self._heads(folder, object, []), len(f"{folder}/") + _CONTENT
+            for content, copies in groupby(heads, itemgetter(slice(time_at))):
+                ages = {name: (now.wall - int(name[time_at:] or "0", 16)) / 1000 for name in copies}
+                if not any(0 <= age <= self.window for age in ages.values()):
+                    self.put(f"{content}{now.wall:012x}", heads[max(ages)])
+                # One old copy stays, because a restore may have listed the folder before the new one came.
+                self.delete([name for name, age in ages.items() if age > self.window][:-1])
+
+    def schemas(self, damage: list[str]) -> Schemas:
+        """Returns all versions that the cluster has had. The cluster itself forgets old ones."""
+        all_ = Schemas()
+        for each in self._heads("schemas", Schemas, damage).values():
+            bound = {kind: dict(sorted((all_.bound.get(kind, {}) | new).items())) for kind, new in each.bound.items()}
+            all_ = Schemas(bound, all_.texts | each.texts, each.drops, accepted=all_.accepted | each.accepted)
+        return all_
+
+    def notices(self, damage: list[str]) -> dict[str, Notice]:
+        """Returns the notices by name, the oldest first."""
+        return self._heads("expired", Notice, damage)
+
+    def checkpoints(self, folder: str = "checkpoints") -> list[Saved]:
+        """Returns the complete checkpoints, by group and instance. The folder ``parts`` also has unfinished ones."""
+        names = self.names(folder, "-".join(["[0-9a-f]{1,16}"] * len(Saved._fields)))
+        return sorted([Saved(*[int(number, 16) for number in name.split("-")]) for name in names])
+
+    def checkpoint(self, saved: Saved, progress: Callable[[str, int, int], object] | None = None) -> BackupReader:
+        """Returns the reader of a checkpoint, which is a backup of one group."""
+        count, last = self.body(f"checkpoints/{saved.name}", tuple[int, bytes])
+
+        def parts() -> Iterator[bytes]:
+            yield from in_parallel(self.store, lambda n: self.body(f"parts/{saved.name}/{n:04x}", bytes), range(count))
+            yield last
+
+        part, rest = io.BytesIO(), parts()
+
+        def read(size: int) -> bytes:
+            nonlocal part
+            return part.read(size) or (part := io.BytesIO(next(rest, b""))).read(size)
+
+        return BackupReader(read, f"{self.store.place}/{self.id}/checkpoints/{saved.name}", progress, saved.group)
+
+    def volumes(self, damage: list[str]) -> Iterator[tuple[str, Index]]:
+        """Yields the name and the index of each volume."""
+        names = self.names("values", "[0-9a-f]{12,}-[0-9a-f]{16}")
+        return zip(names, in_parallel(self.store, lambda name: self._index(name, damage), names), strict=True)
+
+    def _index(self, volume: str, damage: list[str]) -> Index:
+        def head(number: int) -> Index | None:
+            return self.sound_head(pack_name(volume, number), Index, damage)
+
+        if (index := head(PACKS)) is not None:
+            return index
+        numbers, later = [int(name, 16) for name in self.names(f"values/{volume}")], []
+        while numbers and index is None:
+            if (number := numbers.pop()) % SUMMED:
+                later.append(number)
+            elif number != PACKS:
+                index = head(number)
+        index = index or Index()
+        for each in filter(None, in_parallel(self.store, head, reversed(later))):
+            index.add(each)
+        return index

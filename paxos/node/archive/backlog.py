@@ -1,0 +1,223 @@
+"""Tracks the instances of each group that are archived, and those that still wait."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from paxos.group.group import Group
+from paxos.group.system.group_table import GroupRow, GroupTable
+from paxos.node.archive.archive_format import GONE, ClusterArchive, Date, Run, Saved, Span
+from paxos.node.cluster.restore_group import CHAIN
+
+#: An instance and a pack count as so many bytes of a checkpoint. Higher weights shorten a restore, but store more checkpoints.
+INSTANCE_COST, PACK_COST = 1 << 10, 12 << 10
+
+
+class Coverage(NamedTuple):
+    """The archive has the instances ``first`` to ``end - 1`` of a group, and no later ones."""
+
+    first: int = 0
+    end: int = 0
+    chain: int = 0
+    checkpoint: int = 0
+    size: int = 0
+    version: int = 0
+    """The instance, the bytes and the version of the newest checkpoint."""
+    cost: int = 0
+    since: int = 0
+    """The work for the instances after that checkpoint in bytes, and the steady time in ms at which the first ones came."""
+
+    @property
+    def restorable(self) -> int:
+        """``end``, or 0 while the checkpoint after a gap is missing."""
+        return self.end if self.first <= self.checkpoint else 0
+
+    def may_lack(self, run: Run) -> bool:
+        """Returns whether a run is worth an upload. Values below ``first`` may close a gap that another node has left."""
+        return run.end > self.end or run.first < min(run.end, self.first)
+
+    def merged(self, other: Coverage) -> Coverage:
+        """Returns what follows from both. The order makes no difference."""
+        low, high = (self, other) if self.end < other.end else (other, self)
+        first = min(low.first, high.first) if high.first <= low.end else high.first
+        return max(self, other, key=lambda each: each[3:])._replace(first=first, end=high.end, chain=high.chain)
+
+    def with_values(self, values: Run | Span, size: int, packs: int, steady: int) -> Coverage:
+        count = values.end - values.first
+        new = max(values.end - max(values.first, self.end), 0)
+        cost = self.cost + (size + count * INSTANCE_COST + packs * PACK_COST) * new // max(count, 1)
+        grown = self.merged(Coverage(values.first, values.end, values.chain))
+        return grown._replace(cost=cost, since=self.since if self.cost else steady)
+
+    def with_checkpoint(self, saved: Saved) -> Coverage:
+        at = saved.instance
+        cost = self.cost * max(self.end - at, 0) // max(self.end - self.checkpoint, 1)
+        return self.merged(Coverage(at, at, saved.chain, at, saved.size, saved.version, cost, saved.steady))
+
+
+def read_coverage(archive: ClusterArchive) -> tuple[dict[int, Coverage], int]:
+    """Returns what an archive has of each group, and its newest steady time. Blocks, and raises StorageError."""
+    found: dict[int, Coverage] = defaultdict(Coverage)
+    steady = max([notice.date.steady for notice in archive.notices([]).values()], default=0)
+    for saved in archive.checkpoints():
+        found[saved.group], steady = found[saved.group].with_checkpoint(saved), max(steady, saved.steady)
+    later = []
+    for _, index in archive.volumes([]):
+        steady = max(steady, index.steady)
+        for group, spans in index.spans.items():
+            later += [(group, span, index.steady) for span in spans if span.end > found[group].end]
+    for group, span, at in sorted(later, key=lambda each: each[1].first):
+        found[group] = found[group].with_values(span, span.size, int.from_bytes(span.packs).bit_count(), at)
+    return dict(found), steady
+
+
+def read_gaps(archive: ClusterArchive) -> set[int]:
+    """Returns the groups that lack values between two archived ones. Blocks, and raises StorageError."""
+    found = [each for _, index in archive.volumes([]) for each in index.spans.items()]
+    gaps, ends = set[int](), dict[int, int]()
+    for first, end, group in sorted((span.first, span.end, group) for group, spans in found for span in spans):
+        if first > ends.setdefault(group, end):
+            gaps.add(group)
+        ends[group] = max(ends[group], end)
+    return gaps
+
+
+def read_ages(archive: ClusterArchive, ids: set[int], now: Date) -> dict[int, float]:
+    """Returns the seconds since the newest checkpoint of these groups, or else since their first values.
+
+    The higher result of both clocks counts, because a bucket also counts the time for which the nodes were down.
+    Blocks, and raises StorageError.
+    """
+    dates = {saved.group: saved.date for saved in archive.checkpoints()}
+    if ids - dates.keys():
+        for volume, index in archive.volumes([]):
+            for id_ in index.spans:
+                dates.setdefault(id_, Date(index.steady, int(volume.partition("-")[0], 16)))
+    return {id_: max(now.steady - at.steady, now.wall - at.wall) / 1000 for id_, at in dates.items() if id_ in ids}
+
+
+class Tracked:
+    """A group of this node. A dropped one stays until the archive has its last values."""
+
+    __slots__ = ("first", "group", "row", "waiting")
+
+    def __init__(self, group: Group, row: GroupRow | None) -> None:
+        self.group, self.row = group, row
+        #: The first instance of its log at its start. Earlier ones may be older than the archive.
+        self.first = group.engine.recovered().first_instance
+        #: Chosen watermarks that are not restorable yet, each with the time in ns since which its first value may wait.
+        self.waiting: deque[tuple[int, int]] = deque()
+
+    def chosen(self) -> int:
+        """Returns the end of the values that this node can upload. The last row of a dropped group may be out of date."""
+        if self.row and self.row.restoring:
+            return 0
+        return self.watermark()[0] if self.group.closed else self.group.engine.chosen()
+
+    def watermark(self) -> tuple[int, int]:
+        """Returns the chosen watermark, and its chain checksum."""
+        group = self.group
+        if group.closed and group.state.log_end is not None:  # the tombstone shows a restore that no write is missing
+            return group.state.log_end
+        if group.closed or (group.applier.chain is not None and group.applied + 1 == self.chosen()):
+            return group.applied + 1, group.applier.chain or 0
+        status = group.engine.status()  # this takes far longer
+        return status.chosen, status.chain
+
+
+class Backlog:
+    """Knows which groups wait for the archive, and holds their log. Use it on the applying thread, except for ``age``."""
+
+    def __init__(self, table: GroupTable, now: Callable[[], int]) -> None:
+        self._table, self._now = table, now
+        self._revision = -1
+        self._looked = now()
+        self._coverage: dict[int, Coverage] = {}
+        self._reached: dict[int, int] = {}
+        self._new: list[int] = []
+        self.groups: dict[int, Tracked] = {}
+        #: The groups with chosen values that no restore would have.
+        self.pending: dict[int, Tracked] = {}
+
+    def watch(self, group: Group) -> None:
+        """Call this before a group starts."""
+        self.groups[group.id] = Tracked(group, self._table.rows.get(group.id))
+        self.pending.pop(group.id, None)
+        self._new.append(group.id)
+        group.checkpoints.retention.hold_from(self.of(group.id).end)
+
+    def of(self, id_: int) -> Coverage:
+        """Returns what the archive has of a group. The history of a restored group begins with its first checkpoint."""
+        if (known := self._coverage.get(id_)) is not None:
+            return known
+        row = tracked.row if (tracked := self.groups.get(id_)) else None
+        return Coverage(row.start, row.start, CHAIN) if row and row.start else Coverage()
+
+    def note(self, id_: int, coverage: Coverage) -> None:
+        """Takes news about the archive."""
+        coverage = self._coverage[id_] = coverage.merged(self.of(id_))
+        if (tracked := self.groups.get(id_)) is not None:
+            if not tracked.group.closed:
+                tracked.group.checkpoints.retention.hold_from(coverage.end)
+            self._settle(id_, tracked)
+
+    def note_chosen(self, id_: int, chosen: int) -> None:
+        """Takes a chosen watermark of another node, which may be unable to bring its values into this archive."""
+        if id_ not in self.groups and id_ in self._coverage:
+            self._reached[id_] = max(self._reached.get(id_, 0), chosen)
+
+    def reached(self) -> dict[int, int]:
+        """Returns ``Index.reached``. Without it, a restore would take a group whose uploads have ended for an idle one."""
+        lacking = {id_: end for id_, end in self._reached.items() if end > self.of(id_).end}
+        return lacking | dict.fromkeys(filter(self._table.was_dropped, self._coverage.keys() - self._table.rows), GONE)
+
+    def is_foreign(self, tracked: Tracked) -> bool:
+        """Returns whether the archive has more of a group than its leader. If that lasts, it has another history."""
+        group = tracked.group
+        return not group.closed and group.leads() and 0 < tracked.chosen() < self.of(group.id).end
+
+    def reset(self) -> None:
+        """Call this if the archive is another one than before."""
+        self._coverage.clear()
+        self._new += self.groups
+
+    def look(self, changed: Iterable[int]) -> None:
+        """Looks for new values in the groups that may have ``changed`` since the last call."""
+        since, self._looked = self._looked, self._now()
+        if self._revision != self._table.revision:
+            self._revision, changed = self._table.revision, self.groups
+        ids, self._new = dict.fromkeys([*changed, *self._new, *self.pending]), []
+        for id_ in ids:
+            if (tracked := self.groups.get(id_)) is None:
+                continue
+            tracked.row = self._table.rows.get(id_, tracked.row)
+            waiting, chosen = tracked.waiting, tracked.chosen()
+            if not waiting or chosen > waiting[-1][0]:
+                # During a long outage, the entries lie ever further apart.
+                near = waiting and since - waiting[-1][1] < (since - waiting[0][1]) // 16
+                waiting.append((chosen, waiting.pop()[1] if near else since))
+            self.pending[id_] = tracked
+            self._settle(id_, tracked)
+
+    def _settle(self, id_: int, tracked: Tracked) -> None:
+        coverage, waiting = self.of(id_), tracked.waiting
+        while waiting and waiting[0][0] <= coverage.restorable and not self.is_foreign(tracked):
+            waiting.popleft()
+        if not waiting:
+            self.pending.pop(id_, None)
+        # The other nodes go on with a group that has moved away.
+        if tracked.group.closed and (id_ in self._table.rows or tracked.chosen() <= coverage.end):
+            self.forget(id_)
+
+    def forget(self, id_: int) -> None:
+        """Gives up a closed group."""
+        self.groups.pop(id_, None)
+        self.pending.pop(id_, None)
+
+    def age(self) -> float:
+        """Returns the seconds for which the oldest write has waited for the archive."""
+        now = self._now()
+        firsts = [waiting[0][1] for each in self.pending.copy().values() if (waiting := each.waiting.copy())]
+        return (now - min(firsts, default=now)) / 1e9

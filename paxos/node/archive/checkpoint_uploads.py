@@ -1,0 +1,229 @@
+"""Decides when the archive needs a checkpoint of a group, and uploads it after the checks have confirmed it (rule 75)."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from operator import methodcaller
+from typing import Final
+
+import msgspec
+
+from paxos.errors import DamagedCheckpoint, PaxosError, StorageError, error_repr
+from paxos.group.backups.backup_format import BackupHead, framed, saved_group
+from paxos.group.checkpoints.manifest import Manifest
+from paxos.group.checkpoints.snapshot import position_of
+from paxos.group.group import Group
+from paxos.group.system.records import CheckAgain
+from paxos.group.system.skip_list import UNDECIDED
+from paxos.group.tasks.runner import Future, Task, Tasks
+from paxos.node.archive.archive_format import Index, Saved
+from paxos.node.archive.backlog import Backlog, Tracked, read_ages
+from paxos.node.archive.store_requests import Requests
+from paxos.node.archive.uploaders import DECLINED, Uploaders
+
+#: The bytes of a checkpoint in one object.
+PART = 8 << 20
+#: A checkpoint is due when the values after the last one cost as much as that one, and at least so many bytes.
+LEAST_COST = 64 << 20
+#: A node makes a checkpoint for that reason only after this share of the window, which is an hour by default.
+SOONEST: Final = 1 / 168
+#: Values expire only below a checkpoint. So each gets one after this share of the window, which is a day by default.
+LATEST: Final = 1 / 7
+#: Even an idle group gets a new checkpoint after the first share of the window. The alarm comes after the second one.
+#: So each moment has a checkpoint that is less than a window older, and a bucket may delete objects after two windows.
+RENEW_AFTER, RENEWED_WITHIN = 1 / 2, 3 / 4
+#: The number of groups whose checkpoints are under way. Most of them wait for their checks.
+AT_ONCE: Final = 16
+#: ns for which a checkpoint waits for its checks.
+CONFIRMED_WITHIN: Final = 120 * 10**9
+
+
+def index_of(groups: list[Tracked], steady: int) -> Index:
+    """Returns the head of an object with data of these groups."""
+    signature = groups[0].group.engine.node.signature()
+    index = Index(signature, steady, copy=any(each.group.agreed.is_copy(signature) for each in groups))
+    for each in groups:
+        if each.row is not None:
+            index.rows[each.row.id] = each.row
+        if skips := each.group.applier.machines.skips.instances:
+            index.skips[each.group.id] = [pair for at in skips.values() for pair in at.items() if pair[1] != UNDECIDED]
+    return index
+
+
+class CheckpointUploads:
+    """Uploads the checkpoints of one node. ``free()`` returns the free bytes on its volume. Use it on the applying thread."""
+
+    def __init__(
+        self, backlog: Backlog, uploaders: Uploaders, requests: Requests, tasks: Tasks, free: Callable[[], int]
+    ) -> None:
+        self._backlog, self._uploaders, self._requests, self._tasks = backlog, uploaders, requests, tasks
+        self._free = free
+        self._queue: dict[int, None] = {}
+        self._under_way: dict[int, tuple[Task, int]] = {}  # by group: the task, and the least instance that it uploads
+        self._demanded: dict[int, int] = {}  # by group: the least instance
+        self._old: dict[int, int] = {}  # by group: the instance of the checkpoint that needs a renewal
+        #: By group: why its last attempt has failed, and the time of the next one.
+        self.obstacles: dict[int, tuple[str, int]] = {}
+
+    def demand(self, id_: int) -> None:
+        """Asks for a new checkpoint, because the archive has less than its coverage says."""
+        self._demanded[id_] = self._backlog.of(id_).end
+
+    async def renew(self) -> list[int]:
+        """Begins the renewals that are due. Returns the groups whose renewal is overdue. Raises StorageError."""
+        newest = {id_: self._backlog.of(id_).checkpoint for id_ in self._backlog.groups}
+        ages = await self._requests.once(partial(read_ages, ids=set(newest), now=self._uploaders.date()))
+        self._old = {id_: newest[id_] for id_, age in ages.items() if age > RENEW_AFTER * self._requests.window}
+        self._queue |= dict.fromkeys(self._old)
+        return [id_ for id_ in self._old if ages[id_] > RENEWED_WITHIN * self._requests.window and self.is_old(id_)]
+
+    def is_old(self, id_: int) -> bool:
+        """Returns whether a group still waits for its renewal."""
+        return id_ in self._backlog.groups and self._old.get(id_) == self._backlog.of(id_).checkpoint
+
+    def cancel(self) -> None:
+        """Ends the uploads that are under way."""
+        for task, _ in self._under_way.values():
+            task.cancel()
+
+    def consider(self, ids: Iterable[int]) -> None:
+        """Begins the uploads that these groups need, now or in a later call. Call this once in a second."""
+        for id_, (task, least) in list(self._under_way.items()):
+            if task.done() or self._takes_room(id_, least):
+                task.cancel()
+                del self._under_way[id_]
+        self._queue |= dict.fromkeys([*ids, *self._demanded])
+        for id_ in list(self._queue):
+            if len(self._under_way) >= AT_ONCE or self._requests.failing:
+                return
+            del self._queue[id_]
+            if (tracked := self._backlog.groups.get(id_)) is None or tracked.group.closed:
+                self._demanded.pop(id_, None)
+                self.obstacles.pop(id_, None)
+            elif id_ not in self._under_way and (least := self._needed(tracked.group)):
+                self._under_way[id_] = self._tasks.start(self._attempt(tracked, least)), least
+
+    def _takes_room(self, id_: int, least: int) -> bool:
+        """Whether an upload keeps a checkpoint on the disk that the node would delete, and whose room it needs."""
+        if (tracked := self._backlog.groups.get(id_)) is None:
+            return False
+        checkpoints = tracked.group.checkpoints
+        newer = [each for each in checkpoints.retention.server.offered if each.instance >= least]
+        return len(newer) > 1 and self._free() < 2 * checkpoints.size
+
+    def _needed(self, group: Group) -> int:
+        """Returns the least instance of the checkpoint that this node should upload now, or 0."""
+        if self._tasks.now() < self.obstacles.get(group.id, ("", 0))[1]:
+            return 0
+        if group.id in self._demanded or not self._uploaders.uploads(group.id):
+            return self._demanded.get(group.id, 0)
+        has = self._backlog.of(group.id)
+        if has.first > has.checkpoint:
+            return has.first
+        if self.is_old(group.id) and group.checkpoints.able:
+            return max(has.end, has.checkpoint + 1)
+        if has.end == has.checkpoint or not group.checkpoints.able:
+            return 0
+        if group.agreed.in_force > max(has.version, 1):  # the newest state should need only the newest code
+            return group.applied + 1
+        age = (self._uploaders.date().steady - has.since) / 1000 / self._requests.window
+        costly = has.cost >= max(has.size, LEAST_COST)
+        if costly and 2 * group.checkpoints.newest > has.checkpoint + has.end:
+            return group.checkpoints.newest
+        return has.end if age > (SOONEST if costly else LATEST) else 0
+
+    async def _attempt(self, tracked: Tracked, least: int) -> None:
+        group = tracked.group
+        try:
+            # A renewal needs a new instance. Its pack repeats the facts in the old heads, and the old checkpoint can expire.
+            renews = group.applied + 1 == self._backlog.of(group.id).checkpoint < least
+            # An idle state may have changed since its last check. A check after the checkpoint would make another one due.
+            if renews or (
+                group.checks.enabled and not (group.applier.machines.results.unrecorded or group.engine.alone)
+            ):
+                if (why := group.checkpoints.obstacle()) is not None:
+                    raise StorageError(why)
+                await self._await_checks(group, group.applied + 2, ask=True)  # the request takes an instance
+                least = max(least, group.applied + 1)
+            manifest = await self._checkpoint(group, least)
+            with group.checkpoints.store.pinned(range(manifest.instance, manifest.instance + 1)):
+                busy = group.checks.enabled and group.applier.machines.results.unrecorded
+                await self._await_checks(group, manifest.instance, ask=busy)
+                await self._upload(tracked, manifest)
+        except (PaxosError, OSError) as error:
+            self.obstacles[group.id] = str(error), self._tasks.now() + DECLINED
+            self._uploaders.decline(group.id)
+        else:
+            self.obstacles.pop(group.id, None)
+            if self._demanded.get(group.id, 0) <= manifest.instance:
+                self._demanded.pop(group.id, None)
+
+    async def _checkpoint(self, group: Group, least: int) -> Manifest:
+        async for _ in self._tasks.attempts(self._tasks.now() + DECLINED):
+            if group.checkpoints.newest < least <= group.applied + 1:
+                if (why := group.checkpoints.obstacle()) is not None:
+                    raise StorageError(why)
+                group.checkpoint(made := self._tasks.future(), for_backup=True)
+                if (error := await made.error()) is not None:  # snapshot() may raise any exception
+                    raise StorageError(error_repr(error))
+            if (newest := group.checkpoints.retention.newest) is not None and newest.instance >= least:
+                return newest
+        raise StorageError(f"this node has not applied instance {least - 1}")
+
+    async def _await_checks(self, group: Group, instance: int, *, ask: bool) -> None:
+        """Asks for a sample whenever no check is due. ``ask``: also at once, because busy groups take few samples."""
+        applier = group.applier
+
+        def confirmed() -> bool | None:
+            """None: the sample is missing, and no further check is due."""
+            if applier.stopped or applier.suspended or applier.unproven() or applier.applied + 1 < instance:
+                return False
+            return group.checks.confirms(instance) or (False if applier.machines.results.unrecorded else None)
+
+        deadline = self._tasks.now() + CONFIRMED_WITHIN
+        async for _ in self._tasks.attempts(deadline, first=0.1, most=0.5):
+            if group.closed or applier.stopped or applier.machines.skips.contains_skipped(instance):
+                break
+            if ask:
+                await group.proposals.commit(CheckAgain().encode(), self._tasks.now() + DECLINED)
+            answer: Future[bool | None] = Future()
+            applier.when_idle(partial(lambda answer: answer.set_result(confirmed()), answer))
+            # A checkpoint ahead of the values would make the next uploader leave them out.
+            if await answer.wait(deadline) and answer.result() and self._backlog.of(group.id).end >= instance:
+                return
+            ask = answer.done() and answer.result() is None
+        raise StorageError(f"the checks of a majority have not confirmed the checkpoint of instance {instance}")
+
+    async def _upload(self, tracked: Tracked, manifest: Manifest) -> None:
+        group, date = tracked.group, self._uploaders.date()
+        store = group.checkpoints.store
+        first = msgspec.json.encode(BackupHead(manifest.signature.hex(), group.node_id, date.wall / 1000, 0))
+        records = saved_group(group.id, group.name, manifest, partial(store.piece, manifest))
+        stream = framed(itertools.chain([first], records))
+        try:
+            version, time = await self._tasks.run(partial(position_of, store, manifest))
+            saved = Saved(
+                group.id, manifest.instance, manifest.chain, version, max(time, 0), manifest.stored, *date,
+                self._requests.unique(),
+            )  # fmt: skip
+            for count in itertools.count():
+                if len(part := await self._tasks.run(partial(_next_part, stream))) < PART:
+                    break
+                await self._requests.make(methodcaller("put", f"parts/{saved.name}/{count:04x}", None, part))
+        except DamagedCheckpoint as error:
+            group.checkpoints.on_damage(manifest.instance, str(error))
+            raise
+        await self._requests.put_schemas()
+        head = index_of([tracked], date.steady)
+        await self._requests.make(lambda archive: archive.put(f"checkpoints/{saved.name}", head, (count, part)))
+        self._uploaders.uploaded(group.id, self._backlog.of(group.id).with_checkpoint(saved))
+
+
+def _next_part(stream: Iterator[bytes]) -> bytes:
+    pieces, size = [], 0
+    while size < PART and (piece := next(stream, None)) is not None:
+        pieces.append(piece)
+        size += len(piece)
+    return b"".join(pieces)

@@ -1,0 +1,78 @@
+"""Deletes the objects of an archive that have left its window (rule 76).
+
+A notice first says what has expired, and new restores ignore that. The deletion follows a day later. So a restore that is under
+way keeps its files, and needs no right to write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from paxos.errors import DamagedBackup
+from paxos.group.system.skip_list import SkipList
+from paxos.node.archive.archive_format import GONE, ClusterArchive, Date, Notice, Saved
+
+#: Seconds between a notice and the deletion, unless the window is shorter.
+GRACE: Final = 86400
+
+
+def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable[[int], bool]) -> dict[int, str]:
+    """Returns the groups with a damaged checkpoint, and the damage. Blocks, and raises StorageError."""
+    notices, checkpoints = archive.notices([]), archive.checkpoints()
+    ripe = [name for name, notice in notices.items() if now.since(notice.date) > min(GRACE, archive.window)]
+    floors = _founded(notices[ripe[-1]], checkpoints) if ripe else {}
+    skips = {saved.group: SkipList() for saved in checkpoints}  # has all groups of the archive
+    for volume, index in archive.volumes([]):
+        for group in index.spans.keys() - skips.keys():
+            skips[group] = SkipList()
+        for group, values in index.skips.items():
+            for value, decided in values:
+                skips[group].add(value, decided)
+        if index.spans and all(span.end <= floors.get(id_, -1) for id_, spans in index.spans.items() for span in spans):
+            _delete_folder(archive, f"values/{volume}")
+    staying = {saved for saved in checkpoints if saved.instance >= floors.get(saved.group, 0)}
+    expired = sorted({*checkpoints} - staying, key=lambda saved: saved.date)  # a lock frees the oldest first
+    archive.delete(f"checkpoints/{saved.name}" for saved in expired)
+    staying.update(archive.checkpoints())  # a checkpoint that could not be deleted keeps its parts
+    for saved in archive.checkpoints("parts"):
+        if saved not in staying and now.since(saved.date) > archive.window:  # else its upload may be under way
+            _delete_folder(archive, f"parts/{saved.name}")
+    # A lock of the bucket may last for a whole window.
+    archive.delete(name for name in ripe[:-1] if now.since(notices[name].date) > archive.window)
+
+    last = next(reversed(notices.values()), Notice())
+    dropped = {group: last.dropped.get(group, now) for group in skips if group in last.dropped or was_dropped(group)}
+    floors = {group: floor for group, floor in _founded(last, checkpoints).items() if group in skips}
+    floors |= {group: GONE for group, date in dropped.items() if now.since(date) > archive.window}
+    old = [saved for saved in checkpoints if now.since(saved.date) > archive.window]
+    damage = _raise_floors(
+        archive, floors, [each for each in old if not skips[each.group].contains_skipped(each.instance)]
+    )
+    if (floors, dropped) != (last.floors, last.dropped):
+        archive.put(f"expired/{now.steady:012x}{unique:016x}", Notice(now, floors, dropped))
+    return damage
+
+
+def _founded(notice: Notice, checkpoints: list[Saved]) -> dict[int, int]:
+    """Returns the floors of a notice, without those whose checkpoint the archive has lost since then."""
+    present = {(saved.group, saved.instance) for saved in checkpoints}
+    return {group: floor for group, floor in notice.floors.items() if floor == GONE or (group, floor) in present}
+
+
+def _raise_floors(archive: ClusterArchive, floors: dict[int, int], old: list[Saved]) -> dict[int, str]:
+    """Raises each floor to the newest of the ``old`` checkpoints that the archive gives back intact."""
+    damage = {}
+    for saved in reversed(old):
+        if saved.instance > floors.get(saved.group, 0):
+            try:
+                archive.checkpoint(saved).verify()
+            except DamagedBackup as error:
+                damage[saved.group] = str(error)
+            else:
+                floors[saved.group] = saved.instance
+    return damage
+
+
+def _delete_folder(archive: ClusterArchive, folder: str) -> None:
+    archive.delete(f"{folder}/{name}" for name in archive.names(folder))

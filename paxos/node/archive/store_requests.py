@@ -1,0 +1,111 @@
+"""Makes the requests of a node to its archive, repeats them, and raises the alarm if they fail."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import logging
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from paxos.errors import StorageError
+from paxos.group.group import Group
+from paxos.group.system.deploy.schemas import Schemas, with_leave
+from paxos.group.tasks.runner import Future, Tasks
+from paxos.native.protocol.signatures import id_of
+from paxos.node.archive.archive_format import Archive, ClusterArchive
+from paxos.node.archive.stores import Folder
+from paxos.node.archive.uploaders import Uploaders
+
+T = TypeVar("T")
+#: Like ``Background.run``.
+RunApart = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], object]], object]
+
+#: Seconds after the first failures of a request. The alarm comes with the last of these pauses, which is then repeated.
+PAUSES: Final = 0.5, 1.0, 5.0
+#: Another node takes over if a request needs more than so many seconds, and one more for each ``SLOW`` bytes.
+PATIENCE, SLOW = 5.0, 256 << 10
+#: A request hangs after so many seconds, and one more for each ``SLOW`` bytes. Less time would cause gaps at slow stores.
+HANGS: Final = 120.0
+
+
+class Requests:
+    """The requests of one node. ``salt`` differs between copies of its data directory. Use it on the applying thread."""
+
+    def __init__(
+        self, archive: Archive, run: RunApart, first: Group, tasks: Tasks, uploaders: Uploaders, salt: bytes
+    ) -> None:
+        self._archive, self._run, self._tasks, self._uploaders = archive, run, tasks, uploaders
+        self._engine, self._alarms = first.engine.node, first.alarms
+        self._process = f"{self._engine.incarnation} {self._engine.restart_count} {salt.hex()}"
+        self._first = first
+        self._schemas: Schemas | None = None  # the last ones that this process has uploaded
+        self._numbers = itertools.count()
+        self.window, self.is_folder = archive.window, isinstance(archive.store, Folder)
+        #: The error of each request that has raised the alarm, and is still repeated.
+        self.failing: dict[object, str] = {}
+        #: The errors of the deletions since the last audit began.
+        self.undeleted: list[str] = []
+        self._hanging: set[object] = set()
+
+    @property
+    def stuck(self) -> bool:
+        """Whether a request fails again and again, or hangs."""
+        return bool(self.failing or self._hanging)
+
+    def unique(self) -> int:
+        """Returns a number for a name that no other process uses."""
+        return int.from_bytes(hashlib.sha256(f"{self._process} {next(self._numbers)}".encode()).digest()[:7])
+
+    async def once(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
+        """Makes one attempt. ``size`` is the number of bytes; None: it may take any time. Raises StorageError."""
+        archive = ClusterArchive(self._archive, id_of(self._engine.signature()), self.undeleted)
+        archive.window = max(self._uploaders.windows.values())
+        ended: Future[T] = Future()
+        self._run(lambda: request(archive), ended.settle)
+        begun = self._tasks.now()
+        try:
+            while size is not None and not await ended.wait(self._tasks.now() + int((PATIENCE + size / SLOW) * 1e9)):
+                self._uploaders.step_back()
+                if self._tasks.now() - begun > (HANGS + size / SLOW) * 1e9:
+                    self._hanging.add(ended)
+        finally:
+            self._hanging.discard(ended)
+        return await ended
+
+    async def make(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
+        """Repeats :meth:`once` until it succeeds."""
+        pauses = iter(PAUSES)
+        try:
+            while True:
+                try:
+                    return await self.once(request, size)
+                except StorageError as error:
+                    if (pause := next(pauses, PAUSES[-1])) == PAUSES[-1]:
+                        self._note_failure(request, str(error))
+                await self._tasks.sleep(pause)
+        finally:
+            if self.failing.pop(request, None) and not self.failing:
+                self._alarms.end("archive-failed")
+
+    async def put_schemas(self) -> None:
+        """Uploads the schemas if they have changed. No restore can use values or a checkpoint without them."""
+        schemas = self._first.agreed.versions.schemas
+        if schemas.bound and (self._schemas is None or self._schemas.bound != schemas.bound):
+            own = replace(with_leave(schemas, self._first.engine.files(), self._engine.signature()), stopped={})
+            date = self._uploaders.date()
+            await self.make(lambda archive: archive.put_schemas(own, date), 0)
+            self._schemas = schemas
+
+    def forget_schemas(self) -> None:
+        """Call this if the archive is another one than before, or has lost them."""
+        self._schemas = None
+
+    def _note_failure(self, request: object, error: str) -> None:
+        self._uploaders.step_back()
+        if not self.failing:
+            text = "this node cannot use its archive, and keeps trying. Writes go on. The error: %s"
+            self._alarms.sound("archive-failed", text, error, level=logging.ERROR)
+        self.failing[request] = error

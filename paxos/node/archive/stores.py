@@ -1,0 +1,325 @@
+"""The places of an archive: a folder, or a bucket of S3, GCS or Azure."""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future, wait
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, Final, Protocol, TypeVar
+
+from paxos.config import ArchiveUrl
+from paxos.errors import ConfigError, StorageError
+from paxos.group.backups.backup_file import new_file
+from paxos.group.tasks.background import Background
+from paxos.logger import logger
+from paxos.native.log._data_dir import sync_directory
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+#: A folder leaves a quarter of its volume free, or so many bytes and inodes if that is less. A node may use the same volume.
+RESERVE, RESERVED_INODES = 8 << 30, 1 << 18
+#: A patient reader repeats a request for so many seconds, with this pause. It says so once in ``TELL_EVERY`` seconds.
+OUTAGE, PAUSE, TELL_EVERY = 900.0, 2.0, 30.0
+#: The variables of the environment that configure the connections to a bucket, without a prefix such as ``AWS_``.
+CLIENT_OPTIONS: Final = (
+    "ALLOW_HTTP",
+    "TIMEOUT",
+    "CONNECT_TIMEOUT",
+    "PROXY_URL",
+    "PROXY_CA_CERTIFICATE",
+    "PROXY_EXCLUDES",
+)
+# obstore has one class for most errors, so only their texts tell them apart.
+_TRANSIENT: Final = re.compile(
+    r"status code: (408|429|5(?!01))|<Code>RequestTimeout<|HTTP error: (?!builder)(?!.*kind: InvalidData)", re.DOTALL
+)
+_NO_CREDENTIALS: Final = re.compile(
+    r"/latest/(api/token|meta-data/)|/computeMetadata/|/metadata/identity/|Missing (AccessKeyId|SecretAccessKey)"
+)
+
+
+class _Away(StorageError):
+    """The same request may succeed later."""
+
+
+class Store(Protocol):
+    """Immutable objects with names such as ``a/b/c``. The methods block, raise StorageError, and are thread-safe."""
+
+    place: str
+    """Names the store in messages. It has no credentials."""
+    parallel: int
+    """The number of requests that are worth making at the same time."""
+
+    def put(self, name: str, data: bytes) -> None:
+        """Makes an object durable. If the name exists, it must have the same content."""
+
+    def get(self, name: str, most: int) -> bytes | None:
+        """Returns up to ``most`` bytes of an object, or None if it does not exist."""
+
+    def names(self, folder: str) -> list[str]:
+        """Returns the last parts of the names of the objects and folders in a folder, in sorted order."""
+
+    def delete(self, names: Sequence[str]) -> None:
+        """Deletes those of the objects that exist."""
+
+
+def open_store(url: ArchiveUrl, *, patient: bool) -> Store:
+    """Returns the store without using it. ``patient``: reads wait for a bucket that is away. Raises ConfigError."""
+    return Folder(Path(url.place)) if url.is_folder else Bucket(url.place, patient=patient)
+
+
+class Folder:
+    """A store whose files only their owner can read."""
+
+    parallel = 1
+
+    def __init__(self, path: Path) -> None:
+        self._path = path.absolute()
+        self.place = str(self._path)
+
+    @contextmanager
+    def _request(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise StorageError(f"{error.filename or self.place}: {error.strerror or error}") from error
+
+    def put(self, name: str, data: bytes) -> None:
+        path = self._path / name
+        with self._request():
+            self._check_room(name, len(data))
+            for folder in reversed(path.parents[: name.count("/") + 1]):
+                with suppress(FileExistsError):
+                    folder.mkdir(0o700)
+                    sync_directory(folder.parent)
+            try:
+                with new_file(path) as file:
+                    file.write(data)
+            except ConfigError:
+                path.stat()  # raises if the folder is gone
+                sync_directory(path.parent)  # an earlier attempt may have failed just before this step
+
+    def _check_room(self, name: str, size: int) -> None:
+        volume = os.statvfs(next(filter(Path.exists, (self._path / name).parents)))
+        for unit, total, left, most in (
+            ("bytes", volume.f_blocks * volume.f_frsize, volume.f_bavail * volume.f_frsize - size, RESERVE),
+            ("inodes", volume.f_files, volume.f_favail - len(Path(name).parts), RESERVED_INODES),
+        ):
+            reserve = min(total // 4, most)
+            # A full archive shrinks only after a notice. Some file systems do not count, and give a total of 0.
+            if total and left < (reserve // 2 if "/expired/" in name else reserve):
+                raise StorageError(
+                    f"{self.place} is full, because an archive leaves {reserve:,} {unit} of its volume free. Enlarge the volume"
+                )
+
+    def get(self, name: str, most: int) -> bytes | None:
+        with self._request(), suppress(FileNotFoundError), open(f"{self.place}/{name}", "rb") as file:
+            return file.read(min(most, os.fstat(file.fileno()).st_size))
+        return None
+
+    def names(self, folder: str) -> list[str]:
+        with self._request(), suppress(FileNotFoundError):
+            return sorted(os.listdir(self._path / folder))
+        return []
+
+    def delete(self, names: Sequence[str]) -> None:
+        with self._request():
+            for name in names:
+                (self._path / name).unlink(missing_ok=True)
+            for folder in {(self._path / name).parent for name in names}:
+                for left in folder.glob(".[0-9a-f]*.unfinished"):  # by a crash. A running upload is only repeated
+                    left.unlink(missing_ok=True)
+                with suppress(OSError):  # it has further files
+                    folder.rmdir()
+
+
+class Bucket:
+    """A store that obstore reaches with the credentials in the environment."""
+
+    parallel = 16
+
+    def __init__(self, place: str, *, patient: bool = False) -> None:
+        self.place, self._patient = place, patient
+        self._has_read, self._tell_at = False, 0.0
+        try:
+            import obstore
+        except ImportError as error:
+            raise ConfigError(f"the archive {place} needs the package obstore: install the extra `archive`") from error
+        self._errors = obstore.exceptions
+        # Object lock needs a checksum header, and some stores refuse one. A deletion in bulk always has one.
+        s3 = {"disable_bulk_delete": True}
+        configs: Any = [s3, s3 | {"checksum_algorithm": "sha256"}] if place.startswith("s3") else [{}]
+        retries: Any = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
+        try:
+            with self._request():
+                self._clients = [
+                    obstore.store.from_url(place, client_options=_client_options(place), retry_config=retries, **config)
+                    for config in configs
+                ]
+        except StorageError as error:
+            raise ConfigError(f"the archive cannot be used: {error}") from None
+        self._store = self._clients[0]  # the one that has made the last upload
+
+    @contextmanager
+    def _request(self) -> Iterator[None]:
+        try:
+            yield
+        except (self._errors.BaseError, OSError, ValueError) as error:
+            text = _explained(str(error))
+            if not self._has_read and _NO_CREDENTIALS.search(text):
+                raise StorageError(
+                    f"{self.place}: the credentials are missing. Give this machine a role, or set variables such as "
+                    f"AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. The search for them has ended with: {text}"
+                ) from None
+            raise (_Away if _TRANSIENT.search(str(error)) else StorageError)(f"{self.place}: {text}") from None
+        except BaseException as error:
+            if type(error).__name__ != "PanicException":  # no module has this class of Rust
+                raise
+            raise StorageError(
+                f"{self.place}: obstore cannot make a request. Look in the environment for an endpoint without https://, and "
+                "for credentials with a line break"
+            ) from None
+
+    def put(self, name: str, data: bytes) -> None:
+        refusals = []
+        for client in sorted(self._clients, key=lambda each: each is not self._store):
+            try:
+                with self._request():
+                    client.put(name, data, use_multipart=False)
+            except _Away:
+                raise
+            except StorageError as error:
+                refusals.append(str(error))
+            else:
+                self._store = client
+                return
+        if self.get(name, 1) is None:  # a lock may refuse the repetition of an upload whose answer was lost
+            raise StorageError(". Then: ".join(dict.fromkeys(refusals)))
+
+    def _read(self, request: Callable[[], R]) -> R:
+        deadline = time.monotonic() + OUTAGE
+        while True:
+            attempt = _in_thread(request)  # Ctrl-C does not interrupt obstore
+            while self._patient and not wait([attempt], TELL_EVERY).done:
+                self._tell(f"{self.place}: it is slow, or does not answer")
+            try:
+                with self._request():
+                    answer = attempt.result()
+                self._has_read = True
+                return answer
+            except _Away as error:
+                if not self._patient or time.monotonic() > deadline:
+                    raise
+                self._tell(f"{error}. Trying again for {deadline - time.monotonic():.0f} s")
+            time.sleep(PAUSE)
+
+    def _tell(self, why: str) -> None:
+        if (now := time.monotonic()) >= self._tell_at:
+            self._tell_at = now + TELL_EVERY
+            logger.warning("waiting for the archive %s", why)
+
+    def get(self, name: str, most: int) -> bytes | None:
+        def get() -> bytes | None:
+            try:
+                return bytes(self._store.get_range(name, start=0, end=most))
+            except FileNotFoundError:
+                return None
+            except self._errors.GenericError as error:
+                if "416 Range Not Satisfiable" not in str(error):
+                    raise
+                return b""  # an empty object is damage, and no failure of the store
+
+        return self._read(get)
+
+    def names(self, folder: str) -> list[str]:
+        found = self._read(lambda: self._store.list_with_delimiter(folder))
+        paths = [*found["common_prefixes"], *(each["path"] for each in found["objects"])]
+        return sorted(path.rpartition("/")[2] for path in paths)
+
+    def delete(self, names: Sequence[str]) -> None:
+        def delete(name: str) -> None:
+            with self._request(), suppress(FileNotFoundError):
+                self._store.delete(name)
+
+        list(in_parallel(self, delete, names))
+
+
+def _client_options(place: str) -> Any:
+    """If obstore gets one of these options, it no longer looks for the others in the environment."""
+    prefix = {"s3": "AWS_", "gs": "GOOGLE_", "az": "AZURE_"}[place[:2]]
+    options = {"timeout": "5m"}  # an object may need so long on a thin link
+    return options | {name.lower(): value for name in CLIENT_OPTIONS if (value := os.environ.get(prefix + name))}
+
+
+def _explained(error: str) -> str:
+    """Leaves out all credentials. A server may repeat the key and the token in its answer, and a URL may have a signature."""
+    if re.search("<Code>(NoSuchBucket|ContainerNotFound)<", error):
+        return "the bucket does not exist: create it, or correct its name"
+    if re.search(r" http://.* builder error", error):
+        return "the endpoint has no TLS: use https://, or allow it with a variable such as AWS_ALLOW_HTTP=true"
+    for name, value in os.environ.items():
+        if len(value) > 3 and re.match("(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN)", name):
+            error = error.replace(value, f"${name}")
+    text = re.sub(r"(status code: [^:]*).*", r"\1", re.split(r'[<{\n]|: string "', error)[0])
+    text = re.sub(r"\?\S*|(?<=//)[^/\s]*@| in [\d.]+.?s\b.*?(?= - )", "", text)
+    cause = re.search(r"(?<=<Code>)\w+(?=</Code>)|ConnectionRefused|InvalidCertificate|TimedOut|dns error", error)
+    message = re.search(r"(?<=<Message>)[^<\x00-\x1f]{1,300}", error)
+    # The credentials of a role are not in the environment. They follow a label, or they are long and no words.
+    labelled = r"(?i:authorization|credential|token|sig|signature)['\"]?[=:,].*"
+    random = r"(?=[\w+/=%.~-]*[A-Z\d]{2})[\w+/=%.~-]{20,}"
+    return ": ".join(
+        filter(None, [text, cause and cause[0], message and re.sub(f"{labelled}|{random}", "...", message[0])])
+    )
+
+
+def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:
+    """Uses no pool, because the exit of the process would wait for its threads, and so for a store that hangs."""
+    future: Future[R] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(work(*arguments))
+        except BaseException as error:
+            future.set_exception(error)
+
+    try:
+        threading.Thread(target=run, name="paxos-archive", daemon=True).start()
+    except RuntimeError as error:
+        future.set_exception(StorageError(f"no thread can be started for a request: {error}"))
+    return future
+
+
+def in_parallel(store: Store, request: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
+    """Is ``map``, with as many requests under way as the store likes."""
+    under_way: deque[Future[R]] = deque()
+    for item in items:
+        if store.parallel == 1:
+            yield request(item)
+            continue
+        under_way.append(_in_thread(request, item))
+        if len(under_way) == store.parallel:
+            yield under_way.popleft().result()
+    while under_way:
+        yield under_way.popleft().result()
+
+
+class RequestThreads:
+    """Is ``Background.run`` for requests to a store. They take no thread of the node, and its close does not wait for them."""
+
+    def __init__(self, background: Background) -> None:
+        self._background = background
+
+    def __call__(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+        def ended(future: Future[T]) -> None:
+            error = future.exception()
+            self._background.soon(lambda: done(None if error else future.result(), error))
+
+        _in_thread(work).add_done_callback(ended)

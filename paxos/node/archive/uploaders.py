@@ -1,0 +1,125 @@
+"""Decides which node uploads which group. No agreement is needed, because two uploaders only repeat each other's work.
+
+The nodes with the same archive form a queue. The first one that holds a group uploads it, and tells the others how far it is.
+A node goes to the end of the queue when it starts, and when its requests fail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import chain, islice
+from typing import Final
+
+from paxos.group.group import Group
+from paxos.group.tasks.messages import MOST_ARCHIVED, ArchiveNews
+from paxos.node.archive.archive_format import Date
+from paxos.node.archive.backlog import Backlog, Coverage, Tracked
+
+#: Seconds after which a silent node leaves the queue.
+SILENT: Final = 3.5
+#: After so many ns, a node tells the others that a group still waits. Their news may be lost, or they may lack the values.
+OVERDUE: Final = 4 * 10**9
+#: For so many ns, a node leaves a group to the others after it could not upload it.
+DECLINED: Final = 30 * 10**9
+#: The highest steady time in ms that a node takes over. Any object may name one, and it must fit into the news.
+LONGEST: Final = 1 << 47
+
+
+class Uploaders:
+    """The queue, as one node sees it. ``wall()`` reads the wall clock in ns. Use it on the applying thread."""
+
+    def __init__(self, first: Group, backlog: Backlog, wall: Callable[[], int], window: float) -> None:
+        self._peers, self._engine = first.peers, first.engine.node
+        self._backlog, self._wall = backlog, wall
+        #: The number that names the archive of this node. The same path may be another folder on each machine.
+        self.archive: int | None = None
+        self._rank = 0
+        #: By node with this archive: the seconds that it wants to keep. A node that is down still counts.
+        self.windows = {self._engine.node_id: window}
+        self._heard: dict[int, tuple[ArchiveNews, int]] = {}  # by node: its last news, and when they expire
+        self._declined: dict[int, int] = {}  # by group: until when
+        self._lacking: dict[int, None] = {}  # the declined groups of which this node has no further values
+        self._untold: dict[int, None] = {}  # the groups whose coverage the next news have
+        self._offset = -self._engine.now()  # from the clock of the node to the steady time of the archive
+        first.peers.on(ArchiveNews, self._hear)
+
+    def date(self) -> Date:
+        return Date((self._engine.now() + self._offset) // 10**6, max(self._wall(), 0) // 10**6)
+
+    def enter(self, archive: int, steady: int) -> None:
+        """Joins the queue of an archive whose steady time is at least this one."""
+        self.archive = archive
+        self._advance(max([steady, *(news.steady for news in self._others().values())]))
+        self.step_back()
+
+    def _advance(self, steady: int) -> None:
+        self._offset = max(self._offset, min(steady, LONGEST) * 10**6 - self._engine.now())
+
+    def _others(self) -> dict[int, ArchiveNews]:
+        return {node: news for node, (news, _) in self._heard.copy().items() if news.archive == self.archive}
+
+    def step_back(self) -> None:
+        """Goes to the end of the queue."""
+        self._rank = max([self._rank, *(news.rank + 1 for news in self._others().values())])
+
+    def decline(self, id_: int) -> None:
+        """Leaves a group to the other nodes for a while, unless they decline it, too."""
+        self._declined[id_] = self._engine.now() + DECLINED
+
+    def uploads(self, id_: int) -> bool:
+        """Returns whether this node is the uploader of a group. Any thread may ask."""
+        tracked = self._backlog.groups.get(id_)
+        if tracked is None or self.archive is None or tracked.group.state.differs:
+            return False
+        row, own = tracked.row, (id_ in self._declined, self._rank, self._engine.node_id)
+        return not (row and row.restoring) and not any(
+            (id_ in news.declined, news.rank, node) < own
+            for node, news in self._others().items()
+            if (row is None or row.everywhere or node in row.hosts) and id_ not in news.unable
+        )
+
+    def uploaded(self, id_: int, coverage: Coverage) -> None:
+        """Call this after an upload of this node."""
+        self._backlog.note(id_, coverage)
+        self._untold[id_] = None
+
+    def tell(self) -> None:
+        """Sends the news of this node. Call this at least once in a second."""
+        now, up = self._engine.now(), self._engine.peers()
+        self._heard = {node: heard for node, heard in self._heard.items() if now < heard[1] and up.get(node)}
+        self._declined = {id_: until for id_, until in self._declined.items() if now < until}
+        pending = self._backlog.pending.items()
+        overdue = ((id_, self._awaited(each)) for id_, each in pending if now - each.waiting[0][1] > OVERDUE)
+        self._lacking = {
+            id_: None for id_ in self._lacking if id_ in self._declined and id_ not in self._backlog.pending
+        }
+        unable = chain(self._lacking, (id_ for id_, each in pending if each.group.state.differs))
+        told = {id_: self._backlog.of(id_) for id_ in islice(self._untold, MOST_ARCHIVED)}
+        self._untold = {id_: None for id_ in self._untold if id_ not in told}
+        news = ArchiveNews(
+            self.archive or 0, self._rank, self.date().steady, {**told}, dict(islice(overdue, MOST_ARCHIVED)),
+            frozenset(islice(self._declined, MOST_ARCHIVED)), frozenset(islice(unable, MOST_ARCHIVED)),
+            self.windows[self._engine.node_id],
+        )  # fmt: skip
+        self._peers.tell([node for node in up if up[node]], news)
+
+    def _awaited(self, tracked: Tracked) -> int:
+        """Returns the oldest watermark that waits. It is the newest one if the others may wait although they are uploaded."""
+        return tracked.waiting[-1 if self.archive is None or tracked.group.closed else 0][0]
+
+    def _hear(self, node: int, news: ArchiveNews) -> None:
+        self._heard[node] = news, self._peers.deadline(SILENT)
+        for id_, chosen in [*news.overdue.items(), *((id_, has[1]) for id_, has in news.coverage.items())]:
+            self._backlog.note_chosen(id_, chosen)
+        if news.archive != self.archive:
+            return
+        self.windows[node] = news.window
+        self._advance(news.steady)
+        for id_, coverage in news.coverage.items():
+            self._backlog.note(id_, Coverage(*coverage))
+        for id_, chosen in news.overdue.items():
+            if self._backlog.of(id_).end >= chosen:
+                self._untold[id_] = None
+            elif (tracked := self._backlog.groups.get(id_)) is None or tracked.chosen() < chosen:
+                self.decline(id_)
+                self._lacking[id_] = None

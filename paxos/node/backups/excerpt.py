@@ -1,0 +1,159 @@
+"""Sends what a running node has on its disk about one group, for ``paxos inspect``.
+
+The tool builds the state and decodes the commands. The node only reads files, on the thread of the stream. It makes no
+checkpoint, because that would shorten the log. It needs neither its state machines nor a majority.
+
+An excerpt is a series of records. Each has its size in four bytes. A :class:`Head` comes first. The pieces of checkpoints
+may follow, and then instances. An empty record is the end.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Generator, Iterator
+from concurrent import futures
+from contextlib import ExitStack, suppress
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from paxos.errors import DamagedCheckpoint, NotAvailable, StorageError, group_title
+from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
+from paxos.group.checkpoints.snapshot import position_of
+from paxos.group.group import Group
+from paxos.group.system.agreed import wall_of
+from paxos.group.system.answers import Runs
+from paxos.group.system.deploy.schemas import Schemas, with_leave
+from paxos.group.system.group_table import GroupRow
+from paxos.group.system.skip_list import SkipList, ValueId
+from paxos.node.cluster.groups import Groups
+
+#: The thread shares the GIL with the node. After this many seconds of processor time it rests so many times as long.
+WORK, REST = 0.001, 9
+
+
+class Head(msgspec.Struct, frozen=True):
+    """The first record. For the fields, see :class:`paxos.offline.GroupSource`."""
+
+    row: GroupRow | None
+    schemas: Schemas
+    skips: list[tuple[ValueId, int]]
+    manifests: list[bytes]
+    first: int
+    end: int
+    kinds: dict[str, str]
+    held: set[str]
+    earliest: tuple[int, int] | None
+
+
+_encode: Final = msgspec.msgpack.encode
+
+
+class _Pace:
+    """Limits the share of the processor that the present thread takes. Raises an error after ``stop`` is done."""
+
+    def __init__(self, stop: futures.Future[None]) -> None:
+        self._stop, self._since = stop, time.thread_time()
+
+    def __call__(self) -> None:
+        if (used := time.thread_time() - self._since) >= WORK:
+            if futures.wait([self._stop], used * REST).done:
+                raise NotAvailable("the excerpt was given up")
+            self._since = time.thread_time()
+
+
+def earliest_state(store: CheckpointStore, checkpoints: list[Manifest], oldest: int) -> tuple[int, int] | None:
+    """Returns the instance and the wall time from which on each state can be built, if the log begins at ``oldest``."""
+    if oldest == 0:
+        return 0, 0
+    for each in reversed(checkpoints):
+        if each.instance >= oldest:
+            with suppress(DamagedCheckpoint):  # the caller may not need this checkpoint at all
+                return each.instance, position_of(store, each)[1]
+    return None
+
+
+def excerpt_of(
+    groups: Groups, name: str, first: int | None, end: int | None, wall: int | None, stop: futures.Future[None]
+) -> Generator[bytes]:
+    """Yields the bytes of an excerpt with the instances ``first`` to ``end - 1``, as far as the node has them.
+
+    Without ``first``, the excerpt has a checkpoint, and the instances after it. Without ``end``, too, it has all
+    checkpoints that the log continues, and the instances from the earliest start on. With ``wall``, the checkpoint is from
+    before this time in ns, and the last instance is the first one that has reached it. Raises PaxosError.
+    """
+    try:
+        with ExitStack() as pins:
+            for record in _records(groups, name, first, end, wall, pins, _Pace(stop)):
+                yield len(record).to_bytes(4, "little")
+                yield record
+    except OSError as error:
+        raise StorageError(f"the node cannot read the files of {group_title(name)}: {error}") from error
+    yield bytes(4)
+
+
+def _records(
+    groups: Groups, name: str, first: int | None, end: int | None, wall: int | None, pins: ExitStack, pace: _Pace
+) -> Iterator[bytes]:
+    group = groups.get(name) if name else groups.first
+    engine, node, row = group.engine, group.engine.node, groups.table.rows.get(group.id)
+    if name and row is None:
+        raise group.state.gone()
+    # The directory is listed with a store of its own, because the node's store notes what a listing finds.
+    store, skips = CheckpointStore(engine.files()), SkipList(engine.files())
+    with group.checkpoints.store.pinned(range(1 << 64)):
+        checkpoints = usable_checkpoints(store, skips, node.signature(), row.start if row else 0)
+        status, directory = engine.status(), str(Path(groups.first.engine.files().path).parent)
+        log = ChosenLog(
+            directory, node.node_id, node.incarnation, group.id, store.files, status.chosen, status.chain, pace
+        )
+        oldest = log.oldest(status.first_instance)
+        earliest = earliest_state(store, checkpoints, oldest)
+        if end is None:
+            starts = checkpoints[:1] + [each for each in checkpoints[1:] if each.instance >= engine.first_instance()]
+        else:
+            fit = [each for each in checkpoints if first is None and min(oldest, end) <= each.instance <= end]
+            starts = list(islice((each for each in fit if wall is None or position_of(store, each)[1] < wall), 1))
+        for start in starts:
+            pins.enter_context(group.checkpoints.store.pinned(range(start.instance, start.instance + 1)))
+    skipped = [pair for each in skips.instances.values() for pair in each.items()]
+    schemas = with_leave(groups.first.agreed.versions.schemas, groups.first.engine.files(), node.signature())
+    rows = [] if name else [each for each in list(groups.table.rows.values()) if not each.restoring]
+    kinds, held = {each.name: each.kind for each in rows}, {each.name for each in rows if each.id in groups.running}
+    manifests = [each.encode() for each in starts]
+    yield _encode(Head(row, schemas, skipped, manifests, oldest, status.chosen, kinds, held, earliest))
+    for start in starts:
+        for index, piece in start.pieces():
+            pace()
+            yield store.piece(start, index, piece)
+    pins.close()
+    if end is None:
+        first, end = 0 if oldest == 0 else None, status.chosen
+    if first is None:
+        first = starts[-1].instance if starts else 0
+        if first < oldest:
+            return  # the tool says what is missing
+    for instance in _instances(group, log, first, checkpoints) if first < end else ():
+        pace()
+        if instance[0] < end:
+            yield _encode(instance)
+        # A timestamp above the newest one is from before a reset of the time, so earlier times may follow.
+        if instance[0] + 1 >= end or (wall is not None and wall <= wall_of(instance[1]) <= group.agreed.times.wall):
+            return
+
+
+def _instances(group: Group, log: ChosenLog, first: int, checkpoints: list[Manifest]) -> Iterator[tuple[int, Runs]]:
+    """Leaves out the instances that the node deletes meanwhile. A slow reader must not keep the log from getting shorter."""
+    while True:
+        oldest = log.oldest(group.engine.first_instance())
+        try:
+            for instance, runs in log.since(max(first, oldest), oldest, checkpoints):
+                yield instance, runs
+                first = instance + 1
+            return
+        except (StorageError, FileNotFoundError):
+            if log.oldest(group.engine.first_instance()) == oldest:
+                raise

@@ -1,0 +1,212 @@
+"""Calls of ``execute`` without a key, and of ``execute_many``. See :mod:`paxos.group.system.callers`.
+
+Calls that begin together share a batch. The node proposes the batch until its outcome is known. Usually the first attempt
+succeeds, and group/calls/_batches.pyx does all the work.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from paxos.errors import (
+    Fenced,
+    NotAvailable,
+    OutcomeUnknown,
+    Overloaded,
+    PartialOutcome,
+    PaxosError,
+    ResultNotKept,
+    ValueTooLarge,
+)
+from paxos.group.calls._batches import FastSender, Together
+from paxos.group.calls._caller import deliver
+from paxos.group.calls.caller_numbers import LONGEST, MARGIN, MOST_BYTES, MOST_VALUES, Ticket
+from paxos.group.group import Group
+from paxos.group.system.answers import Answer, Verdict
+from paxos.group.system.callers import NODES
+from paxos.group.system.records import Calls
+from paxos.group.tasks.completion import (
+    Completion,
+    complete_with,
+    copied,
+    cuts,
+    in_batches,
+    nanoseconds,
+)
+from paxos.group.tasks.runner import Future, run_call
+from paxos.node.calls.expiry import Expiry, Proposing
+from paxos.node.runtime import NodeRuntime
+
+#: The bytes that the record adds to a batch.
+HEAD: Final = Calls.LAYOUT.size
+
+_Form = Callable[[Any], object] | None
+
+_MISSING: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
+    Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
+    Verdict.NOT_KEPT: (
+        ResultNotKept,
+        "the value was executed once, but its result was too long or no plain data, or only other nodes know it",
+    ),
+}
+_FULL: Final = (
+    "the group has no room for more clients or open calls of this user: use fewer clients, and keep them open. "
+    "A client has its place until the timeouts of its calls have passed"
+)
+
+
+def checked(group: Group, values: Sequence[bytes], machine: int, head: int = HEAD) -> list[bytes]:
+    """Returns the values to propose, after ``validate``. Raises an error if the node refuses one of them."""
+    if (refusal := group.state.refusal(machine)) is not None:
+        raise refusal
+    values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
+    if (size := max(map(len, values), default=0)) > (limit := group.proposals.max_value - head):
+        raise ValueTooLarge(
+            f"value of {size} bytes is above the limit of {limit} (option max_value, less {head} bytes for the call)"
+        )
+    return list(group.proposals.validate(values, machine, head))
+
+
+def limits(group: Group) -> tuple[int, int]:
+    """Returns the most bytes and values of a batch."""
+    size, count = group.proposals.chunk_limits
+    return min(size - HEAD - 4, MOST_BYTES), max(min(count - 1, MOST_VALUES), 1)
+
+
+def outcomes_of(call: Proposing, answer: Answer) -> list[object]:
+    """Returns the result or the verdict of each value of a batch. Raises the caller's error if the answer has none."""
+    if answer.verdict is Verdict.EXPIRED:
+        raise call.retry.for_caller(NotAvailable("the call has expired before its value was chosen"))
+    if answer.verdict is Verdict.FULL:  # an attempt that is still under way may find room
+        raise call.retry.for_caller(Overloaded(_FULL))
+    if answer.result is None:
+        raise OutcomeUnknown(f"the group has answered {answer.verdict.name}, so it has no outcome for the call")
+    outcomes: list[object] = answer.result
+    return outcomes
+
+
+async def send_batch(
+    call: Proposing,
+    values: list[bytes],
+    machine: int,
+    name: Callable[[], tuple[bytes, int, int]],
+    expires: int,
+    first: Future[Answer] | None = None,
+) -> list[object]:
+    """Proposes a batch until its outcome is known, and returns its results. Raises PartialOutcome if some values have none.
+
+    ``name`` returns the id of the caller, the number, and the present watermark. ``first`` is an attempt that was made already.
+    """
+    answer = None if first is None else await call.answer(first)
+    while answer is None:
+        if len(values) == 1:
+            chunk = [Calls(0, machine, 0, *name(), expires, values[0]).encode()]
+        else:
+            chunk = [Calls(0, machine, len(values), *name(), expires, b"").encode(), *values]
+        answer = await call.answer(call.propose(chunk, machine))
+    results = outcomes_of(call, answer)
+    if answer.verdict is not Verdict.DONE:
+        outcomes = [_MISSING[each][0](_MISSING[each][1]) if type(each) is Verdict else each for each in results]
+        raise PartialOutcome("some values have no result; see .outcomes", outcomes)
+    return results
+
+
+async def _send_new(node: NodeRuntime, group: Group, deadline: int, machine: int, values: list[bytes]) -> list[object]:
+    """Gives a batch of this node its expiry and its number, and sends it."""
+    call, length = Proposing(node, group, deadline), max(deadline - group.engine.now(), 0)
+    # Without keys, their lifetime is no limit.
+    expires = (await call.choose_expiry(length)).lifetime_start + min(length + MARGIN, LONGEST)
+
+    def new_id() -> bytes:
+        unique = f"{group.proposals.unique()} {expires}".encode() + node.salt
+        return NODES + hashlib.blake2b(unique, digest_size=16 - len(NODES)).digest()
+
+    return await _send_numbered(call, values, machine, group.proposals.numbers.open(new_id), expires)
+
+
+async def _send_numbered(
+    call: Proposing,
+    values: list[bytes],
+    machine: int,
+    ticket: Ticket,
+    expires: int,
+    first: Future[Answer] | None = None,
+) -> list[object]:
+    numbers = call.group.proposals.numbers
+    try:
+        return await send_batch(call, values, machine, partial(numbers.name, ticket), expires, first)
+    finally:
+        numbers.close(ticket)
+
+
+class Sender(FastSender):
+    """Sends the batches of ``execute`` in one group. The base class describes the methods, and ``sizes``."""
+
+    __slots__ = ("_group", "_node")
+
+    def __init__(self, node: NodeRuntime, group: Group, sizes: tuple[int, int, int, int]) -> None:
+        self._node, self._group = node, group
+        proposals = group.proposals
+        owners = {id_: each.commands_of for id_, each in proposals.machines.items() if not proposals.validates(id_)}
+        super().__init__(group, node.cluster.versions.timestamps.bounds, owners, sizes, MARGIN, LONGEST)
+
+    def send(self, batch: Together) -> None:
+        run_call(self._send(batch, self._group.engine.now() + nanoseconds(batch.timeout)), batch)
+
+    def resume(
+        self, batch: Together, ticket: Ticket | None, lifetime_start: int, expiry: int, proposed_at: int
+    ) -> Future[Answer]:
+        call = Proposing(self._node, self._group, proposed_at + nanoseconds(batch.timeout), proposed_at)
+        first: Future[Answer] = Future()
+        run_call(self._resume(call, batch, ticket, Expiry(lifetime_start, expiry), first), batch)
+        return first
+
+    async def _send(self, batch: Together, deadline: int) -> list[object]:
+        return await _send_new(self._node, self._group, deadline, batch.machine, batch.values)
+
+    async def _resume(
+        self, call: Proposing, batch: Together, ticket: Ticket | None, expiry: Expiry, first: Future[Answer]
+    ) -> list[object]:
+        assert ticket is not None
+        return await _send_numbered(call, batch.values, batch.machine, ticket, expiry.expiry, first)
+
+    def fail(self, batch: Together, error: BaseException) -> None:
+        outcomes = error.outcomes if isinstance(error, PartialOutcome) else None
+        for index, completion in enumerate(batch.completions):
+            if outcomes is None:
+                complete_with(completion, copied(error) if index else error)
+            elif isinstance(outcome := outcomes[index], PaxosError):
+                complete_with(completion, outcome)
+            else:
+                deliver([completion], [batch.forms[index]], [outcome], None)
+
+
+def execute(
+    node: NodeRuntime,
+    group: Group,
+    completion: Completion,
+    value: bytes,
+    form: _Form,
+    timeout: float,
+    machine: int,
+) -> None:
+    """Begins a call that ``Collector.add`` has not taken."""
+    seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
+    (value,) = checked(group, (value,), machine)
+    collector = group.proposals.collector
+    sender = collector.sender or Sender(node, group, (*limits(group), group.proposals.max_value - HEAD, 0))
+    collector.add_checked(sender, completion, value, form, None, seconds, machine)
+
+
+def execute_many(
+    node: NodeRuntime, group: Group, completion: Completion, values: Sequence[bytes], timeout: float, machine: int
+) -> None:
+    """Begins a call of ``execute_many``."""
+    until = group.engine.now() + nanoseconds(timeout)
+    values = checked(group, values, machine)
+    size, count = limits(group)
+    send = partial(_send_new, node, group, until, machine)
+    run_call(in_batches(values, cuts(values, size, count, size), send), completion)

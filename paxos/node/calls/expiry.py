@@ -1,0 +1,103 @@
+"""The expiry and the repeated attempts of ``execute`` and ``abandon`` (rule 39)."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
+from paxos.group.calls.caller_numbers import MARGIN
+from paxos.group.group import Group
+from paxos.group.system.answers import Answer
+from paxos.group.system.records import EMPTY
+from paxos.group.tasks.retry import Retry
+from paxos.group.tasks.runner import Future
+from paxos.node.runtime import NodeRuntime
+
+_NO_MAJORITY: Final = "this node has not reached a majority in time; the value was not executed"
+
+
+class Expiry(NamedTuple):
+    """The steady times in ns that all attempts of one call share; see :mod:`paxos.group.system.keys`."""
+
+    lifetime_start: int
+    expiry: int
+
+
+class Proposing:
+    """Makes the attempts of one call of ``execute`` or ``abandon``, on any thread. ``deadline`` is a time of the engine in ns.
+
+    The coroutines raise the error for the caller if the call has failed. ``proposed_at`` is the time of a first attempt that
+    compiled code has made. If the group has a leader, the call may take ``more`` seconds after the deadline. Its client
+    would otherwise send a value again that only waits for a thin link.
+    """
+
+    __slots__ = ("_more", "_proposed_at", "group", "node", "retry")
+
+    def __init__(self, node: NodeRuntime, group: Group, deadline: int, proposed_at: int = 0, more: float = 0) -> None:
+        self.node, self.group = node, group
+        self.retry = Retry(deadline / 1e9)
+        self._proposed_at, self._more = proposed_at, more
+
+    def _extension(self) -> float:
+        return self._more if self.group.leadership.leader_id else 0
+
+    async def choose_expiry(self, length: int) -> Expiry:
+        """Returns the expiry for a call that may take ``length`` ns.
+
+        The first call of a process in a group proposes an empty record, to learn the steady time of the group. So does a call
+        after the group was quiet for half the lifetime of keys.
+        """
+        group, versions = self.group, self.node.cluster.versions
+        has_time = False  # whether the empty record of this call was applied
+        while True:
+            if (refusal := group.state.refusal(None)) is not None or not versions.formed:
+                await self._failed(refusal or group.state.explain(NotAvailable(_NO_MAJORITY)), empty=True)
+                continue
+            # In this order: a lifetime that is replaced meanwhile was still in force at the time that was seen.
+            seen, lifetime = group.agreed.times.steady, group.agreed.keys.lifetime
+            now = versions.timestamps.steady_bound(group)
+            if now is not None and (has_time or now <= seen + lifetime // 2):
+                break
+            has_time = await self.answer(self.propose([EMPTY]), empty=True) is not None
+        now = max(now, seen)  # the clock of this node may be slow
+        # A later abandon() outlasts this expiry.
+        return Expiry(max(now, 1), min(now + max(length, 0) + MARGIN, seen + lifetime))
+
+    def propose(self, chunk: list[bytes], machine: int | None = None) -> Future[Answer]:
+        """Begins an attempt. ``chunk`` is one record, or a record and its values. ``machine`` takes the values."""
+        attempt: Future[Answer] = Future()
+        self._proposed_at = self.group.engine.now()
+        left = max(self.retry.until + self._extension() - self._proposed_at / 1e9, 0)
+        try:
+            if len(chunk) == 1:
+                self.group.proposals.submit_record(attempt, chunk[0], left, machine)
+            else:
+                self.group.proposals.submit_batch(attempt, chunk, left, machine)
+        except Exception as error:
+            attempt.set_exception(error)
+        return attempt
+
+    async def answer(self, attempt: Future[Answer], *, empty: bool = False) -> Answer | None:
+        """Returns the answer to an attempt. None: it has failed, and it is time for the next one."""
+        try:
+            answer = await attempt
+        except Exception as error:
+            await self._failed(error, empty)
+            return None
+        self.node.cluster.versions.timestamps.note_answer(self.group, self._proposed_at)
+        return answer
+
+    async def _failed(self, error: Exception, empty: bool) -> None:
+        """Waits until it is time for the next attempt. ``empty``: the call has proposed nothing but the empty record."""
+        if empty and isinstance(error, OutcomeUnknown):
+            error = self.group.state.refusal(None) or NotAvailable(_NO_MAJORITY)
+        group, tasks = self.group, self.node.tasks
+        # After other errors, the client should try another node.
+        more = self._extension() if isinstance(error, Overloaded | OutcomeUnknown) else 0
+        pause = self.retry.after(error, group.engine.now() / 1e9 - more, final=group.state.refusal(None) is not None)
+        over: Future[None] = Future()
+        tasks.start(tasks.sleep(pause), over)
+        try:
+            await over
+        except PaxosError as closing:
+            raise self.retry.for_caller(closing) from None

@@ -1,0 +1,244 @@
+"""Calls of ``execute`` with a key, and of ``abandon``. See :mod:`paxos.group.system.keys`.
+
+Calls that begin together share a batch, like those without a key. Each call of a batch has its own outcome.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from paxos.errors import (
+    Fenced,
+    KeyReused,
+    NotAvailable,
+    OutcomeUnknown,
+    Overloaded,
+    PartialOutcome,
+    PaxosError,
+    ResultNotKept,
+    ValueTooLarge,
+)
+from paxos.group.calls._batches import Together
+from paxos.group.calls.caller_numbers import Ticket
+from paxos.group.group import Group
+from paxos.group.system.answers import Answer, Verdict
+from paxos.group.system.outcome import Outcome, required_key
+from paxos.group.system.records import AbandonKey, KeyedCalls
+from paxos.group.tasks.completion import Completion, copied, nanoseconds
+from paxos.group.tasks.retry import in_doubt
+from paxos.group.tasks.runner import Future, run_call
+from paxos.machine._fingerprints import key_bytes, key_checksum
+from paxos.machine.fingerprints import Request, fingerprints
+from paxos.machine.replicated import misfits, refusal
+from paxos.machine.statemachine import unwrapped
+from paxos.node.calls.execute import Sender, checked, limits, outcomes_of
+from paxos.node.calls.expiry import Expiry, Proposing
+from paxos.node.runtime import NodeRuntime
+
+#: The bytes that the record adds to a value that travels alone.
+HEAD: Final = KeyedCalls.LAYOUT.size + KeyedCalls.EACH
+
+_ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
+    Verdict.OTHER_VALUE: (
+        KeyReused,
+        "this key was used for another value, so this call has executed nothing. The earlier value may have been applied: "
+        "repeat that request with this key to get its result, or ask abandon(key)",
+    ),
+    Verdict.ABANDONED: (Fenced, "this key was abandoned, so no value with it is executed"),
+    Verdict.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
+    Verdict.FULL: (Overloaded, "the group has no room for more keys of this user: wait, or call admin.set_key_limit()"),
+    Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
+    Verdict.NOT_KEPT: (
+        ResultNotKept,
+        "the value was executed once, but its result was too long or no plain data, has made room for newer ones, "
+        "or is known only to other nodes",
+    ),
+}
+
+
+def _error(verdict: Verdict, key: str | bytes) -> PaxosError:
+    kind, text = _ERRORS[verdict]
+    return kind(f"key {key_bytes(key).decode(errors='replace')!r:.80}: {text}")
+
+
+def _chunk(
+    group: Group,
+    machine: int,
+    lifetime_start: int,
+    expiry: int,
+    user: int,
+    requests: list[Request],
+    values: list[bytes],
+) -> list[bytes]:
+    """Returns the record of a batch and its values, or a record that contains its only value."""
+    # The record names one version, because the node knows the schema of no later one. So a command that gets its key always
+    # fits. The key of a command that does not fit is sent all the same: it may have an outcome, or this node may lag.
+    taking = group.agreed.typed.taking
+    owner = taking.classes.get(machine)
+    version = 0 if owner is None else taking.version
+    if owner is not None and (wrong := misfits(owner, values)):
+        values = [b"" if at in wrong else value for at, value in enumerate(values)]
+    digests = fingerprints(machine, owner, requests)
+    if len(values) == 1:
+        return [KeyedCalls(0, machine, 0, version, lifetime_start, expiry, user, digests + values[0]).encode()]
+    return [KeyedCalls(0, machine, len(values), version, lifetime_start, expiry, user, digests).encode(), *values]
+
+
+class _KeyedBatch:
+    """Calls with keys, which take the place of the name of a batch. ``callers`` are their completions, if this node has them."""
+
+    def __init__(
+        self,
+        call: Proposing,
+        requests: list[Request],
+        values: list[bytes],
+        machine: int,
+        callers: Sequence[Completion] = (),
+        user: int = 0,
+    ) -> None:
+        self._call, self._machine, self._user = call, machine, user
+        self._requests, self._values, self._callers = requests, values, callers
+        self._outcomes: dict[int, object] = {}  # of the calls that need no more attempts, by their indexes
+
+    async def send(self, expiry: Expiry, attempt: Future[Answer] | None = None) -> list[object]:
+        """Proposes the calls until each has an outcome. Ends like ``send_batch``. ``attempt`` is a first one, with all calls."""
+        count = most = len(self._values)
+        while sent := (range(count) if attempt else self._waiting()[:most]):
+            try:
+                if (answer := await self._call.answer(attempt or self._propose(sent, expiry))) is not None:
+                    results = outcomes_of(self._call, answer)
+                    if answer.verdict is Verdict.DONE and len(sent) == count:
+                        return results
+                    self._take(sent, results)
+            except Exception as error:
+                # A client does not know the limits of this node. After doubt, the refusal is the cause of the error.
+                if isinstance(error.__cause__ or error, ValueTooLarge) and len(sent) > 1:
+                    most = len(sent) // 2
+                elif not self._outcomes:
+                    raise self._call.retry.for_caller(error)  # noqa: B904 (it has its cause)
+                else:
+                    for index in self._waiting():  # an error of another class would look like a result
+                        self.fail(index, copied(error) if isinstance(error, PaxosError) else in_doubt(error))
+            attempt = None
+        outcomes = [self._outcomes[index] for index in range(count)]
+        if any([isinstance(each, PaxosError) for each in outcomes]):
+            raise PartialOutcome("some values have no result; see .outcomes", outcomes)
+        return outcomes
+
+    def _waiting(self) -> Sequence[int]:
+        """Returns the indexes of the calls that need another attempt."""
+        # A cancelled call makes no new attempt, because its caller may have abandoned the key long ago.
+        for index, caller in enumerate(self._callers):
+            if caller.done():
+                self._outcomes.setdefault(index, OutcomeUnknown("the call was cancelled"))
+        indexes = range(len(self._values))
+        return [index for index in indexes if index not in self._outcomes] if self._outcomes else indexes
+
+    def _propose(self, indexes: Sequence[int], expiry: Expiry) -> Future[Answer]:
+        requests, values = self._requests, self._values
+        if len(indexes) < len(values):
+            requests, values = [requests[index] for index in indexes], [values[index] for index in indexes]
+        chunk = _chunk(self._call.group, self._machine, *expiry, self._user, requests, values)
+        return self._call.propose(chunk, self._machine)
+
+    def _take(self, indexes: Sequence[int], outcomes: list[object]) -> None:
+        """Notes the outcomes of an attempt. A call gets none if another version has come into force, and takes its command."""
+        group = self._call.group
+        machine = unwrapped(group.proposals.machines[self._machine])
+        for index, outcome in zip(indexes, outcomes, strict=True):
+            if type(outcome) is not Verdict:
+                self._outcomes[index] = outcome
+            elif outcome is not Verdict.OTHER_VERSION:
+                self.fail(index, _error(outcome, self._requests[index][0]))
+            elif error := refusal(machine, group.agreed.typed.taking.classes[self._machine], self._values[index]):
+                self.fail(index, error)
+
+    def fail(self, index: int, error: BaseException) -> None:
+        """Ends one call."""
+        self._outcomes[index] = self._call.retry.for_caller(error)
+
+
+class _KeyedSender(Sender):
+    """Sends the batches of calls with keys."""
+
+    __slots__ = ()
+
+    def __init__(self, node: NodeRuntime, group: Group) -> None:
+        (size, count), largest = limits(group), group.proposals.max_value
+        count = min(count, (largest - KeyedCalls.LAYOUT.size) // KeyedCalls.EACH)  # the record is a value, too
+        super().__init__(node, group, (size, count, largest - HEAD, KeyedCalls.EACH))
+
+    def keyed_chunk(self, batch: Together, lifetime_start: int, expiry: int) -> list[bytes]:
+        return _chunk(self._group, batch.machine, lifetime_start, expiry, 0, batch.requests, batch.values)
+
+    async def _send(self, batch: Together, deadline: int) -> list[object]:
+        call = Proposing(self._node, self._group, deadline)
+        return await self._resume(call, batch, None, await call.choose_expiry(nanoseconds(batch.timeout)), None)
+
+    async def _resume(
+        self, call: Proposing, batch: Together, ticket: Ticket | None, expiry: Expiry, first: Future[Answer] | None
+    ) -> list[object]:
+        return await _KeyedBatch(call, batch.requests, batch.values, batch.machine, batch.completions).send(
+            expiry, first
+        )
+
+
+def execute(
+    node: NodeRuntime,
+    group: Group,
+    completion: Completion,
+    value: bytes,
+    form: Callable[[Any], object] | None,
+    key: object,
+    timeout: float,
+    machine: int,
+) -> None:
+    """Begins a call that ``Collector.add_keyed`` has not taken."""
+    seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
+    # `validate` may replace the value, so only the request is the same in each call.
+    request = required_key(key), value if type(value) is bytes else memoryview(value).tobytes()
+    (value,) = checked(group, (request[1],), machine, HEAD)
+    collector = group.proposals.keyed
+    sender = collector.sender or _KeyedSender(node, group)
+    collector.add_checked(sender, completion, value, form, request, seconds, machine)
+
+
+async def send_keyed(
+    call: Proposing, keys: Sequence[bytes], values: Sequence[bytes], machine: int, expiry: Expiry, user: int
+) -> list[object]:
+    """Is ``send_batch`` for the calls of a client with keys. A value that is refused fails alone."""
+    group, proposals = call.group, call.group.proposals
+    if (refusal := group.state.refusal(machine)) is not None:
+        raise refusal
+    values = list(values)
+    batch = _KeyedBatch(call, list(zip(keys, values, strict=True)), values, machine, (), user)
+    if proposals.validates(machine) or max(map(len, values)) > proposals.max_value - HEAD:
+        for index, value in enumerate(values):
+            try:
+                (values[index],) = checked(group, (value,), machine, HEAD)
+            except PaxosError as error:
+                batch.fail(index, error)
+    return await batch.send(expiry)
+
+
+def abandon(node: NodeRuntime, group: Group, completion: Completion, key: bytes, timeout: float) -> None:
+    """Begins a call of ``abandon``."""
+    length = nanoseconds(timeout)
+    call = Proposing(node, group, group.engine.now() + length)
+
+    async def run() -> Outcome:
+        return await send_abandon(call, key, await call.choose_expiry(length), 0)
+
+    run_call(run(), completion)
+
+
+async def send_abandon(call: Proposing, key: bytes, expiry: Expiry, user: int) -> Outcome:
+    """Proposes to abandon a key until the outcome is known."""
+    record, answer = AbandonKey(*expiry, user, key_checksum(key)).encode(), None
+    while answer is None:
+        answer = await call.answer(call.propose([record]))
+    if answer.verdict in (Verdict.EXPIRED, Verdict.FULL):
+        raise call.retry.for_caller(_error(answer.verdict, key))
+    (outcome,) = answer.result
+    return Outcome(outcome is not Verdict.FENCED and outcome is not Verdict.ABANDONED)

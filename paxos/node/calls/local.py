@@ -1,0 +1,484 @@
+"""The calls of a node in this process; see :mod:`paxos.api.backend`. They may begin on any thread."""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, ClassVar, Final, NoReturn, cast
+
+from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError, UnknownGroup, no_cluster_advice
+from paxos.group.events.feeds import Feed
+from paxos.group.group import Group
+from paxos.group.leader_calls import hand_over, set_lease
+from paxos.group.members.known_leader import Leader, lease_not_chosen, no_leader, not_taken_over
+from paxos.group.members.member_table import Members, MembershipChange
+from paxos.group.system.group_names import FIND_GROUP
+from paxos.group.system.outcome import required_key
+from paxos.group.system.records import EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, Quota, Record, ResetTime, Resume
+from paxos.group.system.skip_list import value_id
+from paxos.group.tasks.callbacks import ENDED, NextChange
+from paxos.group.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
+from paxos.machine.commands import Command, Query, method_for, value_bytes
+from paxos.native.engine._receiver import raw_size
+from paxos.node.backups.backup_stream import BackupStream
+from paxos.node.calls import execute, keyed
+from paxos.node.cluster.lookups import Absent, Reference
+from paxos.node.runtime import NodeRuntime
+
+YEAR: Final = 365 * 86400
+MOST_KEYS: Final = 10**9
+_CALLS: Final = (Command, Query)
+
+_Value = bytes | Command[Any]
+
+
+_FORKED: Final = (
+    "this process is a forked child, but the node runs in the parent process, which opened it. Open a node after the fork, "
+    "with its own id and data directory, for example in the post_fork hook of gunicorn"
+)
+
+
+class _Elsewhere:
+    """Takes the place of the group and the engine of a node in a forked child process. Each use raises NodeClosed."""
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise NodeClosed(_FORKED)
+
+
+ELSEWHERE: Final[Any] = _Elsewhere()
+
+
+@dataclass(slots=True)
+class Applying:
+    """Where a node applies values. All its handles share this object."""
+
+    thread: threading.Thread
+    has_callers: bool
+    """Whether the calls begin on that thread, as with asyncio."""
+    forked: bool = False
+    """Whether that thread is in the parent of this process. A handle must then use no part of the node."""
+
+
+class LocalGroup:
+    """The calls of one group. ``reference`` is set as long as they must find it by its name; see :mod:`paxos.node.cluster.lookups`."""
+
+    __slots__ = ("_applying", "_last", "_reference", "_runtime")
+    in_process: ClassVar[bool] = True
+
+    def __init__(self, runtime: NodeRuntime, applying: Applying, group: Group, reference: Reference | None) -> None:
+        self._runtime = runtime
+        self._applying = applying
+        #: Only the fast paths use this group directly: a closed group refuses them. `reference` may have a newer one.
+        self._last = group
+        self._reference = reference
+
+    @property
+    def group(self) -> Group:
+        """The group. Raises NotAvailable while it is on other nodes, and finds it after its return."""
+        group = self._found() or self._last
+        if type(group) is Group and group.state.moved_away:
+            self._last = group = self._runtime.groups.get(group.name, group.id)
+        return group
+
+    @property
+    def runtime(self) -> NodeRuntime:
+        """The node of the group."""
+        return self._runtime
+
+    @property
+    def id(self) -> int:
+        """The id of the group, also if other nodes hold it. 0: the first group, or one that was not found yet."""
+        return self._last.id if self._reference is None else self._reference.id
+
+    def _found(self) -> Group | None:
+        """Returns the group that was found last. Raises NodeClosed in a forked child."""
+        if self._applying.forked:
+            raise NodeClosed(_FORKED)
+        reference = self._reference
+        return self._last if reference is None else reference.group
+
+    def _call(self, done: Completion, timeout: float, begin: Callable[[Group, Completion, float], object]) -> None:
+        """Begins a call that must see all earlier creates and drops. ``begin`` gets a completion and the seconds left."""
+        reference = self._reference
+        if reference is not None and (group := reference.group) is not None:
+            if group.id == reference.seen and (group.state.tombstoned or group.state.closed):
+                reference.bind(group.id)  # the handle was made for this group, so it must not work in a later one
+            if group.id == reference.id:
+                self._last = group
+                self._reference = reference = None
+        if reference is None or self._applying.forked:
+            begin(self.group, done, timeout)
+        else:
+            self._runtime.lookups.call(reference, done, timeout, begin)
+
+    def _end_after(self, done: Completion, timeout: float, late: Callable[[], PaxosError]) -> None:
+        """Ends a call that has no time limit of its own."""
+
+        def end() -> None:
+            if not done.done():
+                complete_with(done, group.state.explain(late()) if (group := self._found()) else late())
+
+        if timeout < math.inf and not done.done():
+            self._runtime.tasks.background.later(max(nanoseconds(timeout), 0) / 1e9, end)
+
+    def refuse_own_thread(self) -> None:
+        own = group.applier.thread if (group := self._found()) else None
+        if threading.current_thread() in (self._applying.thread, own):
+            raise RuntimeError(
+                "a call in apply() or in a callback would wait for its own thread for ever. Make it on another thread"
+            )
+
+    # -- writes
+
+    def execute(
+        self, done: Completion, value: _Value, key: str | bytes | None, timeout: float, machine: int | None
+    ) -> None:
+        attempt: Completion | None = done
+        if (reference := self._reference) is not None:
+            again = LocalGroup._execute, self, value, key, machine
+            attempt = self._runtime.lookups.first_attempt(reference, self._last, done, timeout, again)
+        if attempt is None or self._applying.forked:
+            self._call(done, timeout, partial(self._execute, value, key, machine))
+            return
+        proposals = self._last.proposals
+        into = proposals.choice.only if machine is None else machine
+        if into is None:
+            into = proposals.choice.of((value,), None)
+        if not (
+            proposals.collector.add(attempt, value, timeout, into)
+            if key is None
+            else proposals.keyed.add_keyed(attempt, value, key, timeout, into)
+        ):
+            try:
+                self._execute(value, key, into, self.group, attempt, timeout)
+            except UnknownGroup as error:
+                attempt.set_exception(error)  # a new handle goes on to the next group with its name
+
+    def _execute(
+        self,
+        value: _Value,
+        key: str | bytes | None,
+        machine: int | None,
+        group: Group,
+        done: Completion,
+        timeout: float,
+    ) -> None:
+        into = group.proposals.choice.of((value,), machine)
+        data, form = _encoded(group, value, into)
+        if key is None:
+            execute.execute(self._runtime, group, done, data, form, timeout, into)
+        else:
+            keyed.execute(self._runtime, group, done, data, form, key, timeout, into)
+
+    def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
+        values = list(values)  # the checks would use up an iterator
+
+        def begin(group: Group, done: Completion, left: float) -> None:
+            into = group.proposals.choice.of(values, machine)
+            execute.execute_many(self._runtime, group, *_all_encoded(group, done, values, into), left, into)
+
+        self._call(done, timeout, begin)
+
+    def abandon(self, done: Completion, key: str | bytes, timeout: float) -> None:
+        checked = required_key(key)
+
+        def begin(group: Group, done: Completion, left: float) -> None:
+            keyed.abandon(self._runtime, group, done, checked, left)
+
+        self._call(done, timeout, begin)
+
+    def propose(self, done: Completion, value: _Value, timeout: float, machine: int | None) -> None:
+        if self._reference is not None or self._applying.forked:
+            self._call(done, timeout, partial(_propose, value, machine))
+            return
+        proposals = self._last.proposals
+        into = proposals.choice.only if machine is None else machine
+        if into is None or not proposals.submit_fast_path(done, value, timeout, into):
+            _propose(value, machine, self.group, done, timeout)
+
+    def propose_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
+        values = list(values)  # the checks would use up an iterator
+
+        def begin(group: Group, done: Completion, left: float) -> None:
+            into = group.proposals.choice.of(values, machine)
+            group.proposals.submit_many(*_all_encoded(group, done, values, into), left, into)
+
+        self._call(done, timeout, begin)
+
+    # -- reads
+
+    def read(
+        self,
+        done: Completion,
+        queries: Sequence[Any],
+        single: bool,
+        consistency: str,
+        max_staleness: float | None,
+        timeout: float,
+        machine: int | None,
+        with_cursor: bool,
+    ) -> None:
+        reference, group, queries = self._reference, self._last, tuple(queries)  # the choice would use up an iterator
+        attempt: Completion | None = done
+        if reference is not None:
+            again = LocalGroup._read, self, queries, single, consistency, max_staleness, machine, with_cursor
+            lookups = self._runtime.lookups
+            attempt = None if consistency == "stale" else lookups.first_attempt(reference, group, done, timeout, again)
+        if attempt is not None and group.state.serves and not (with_cursor or self._applying.forked):
+            into = group.proposals.choice.only if machine is None else machine
+            if type(into) is int:
+                at_once = self._applying.has_callers and not group.applier.applying
+                try:
+                    group.reads.submit(attempt, queries, single, into, consistency, max_staleness, timeout, at_once)
+                except UnknownGroup as error:  # the applying thread has just ended the group
+                    attempt.set_exception(error)
+                return
+        begin = partial(self._read, queries, single, consistency, max_staleness, machine, with_cursor)
+        if reference is not None and consistency == "stale" and max_staleness is None:  # it needs no other node
+            reference.bind(self.group.id)
+            begin(self.group, done, timeout)
+        else:
+            self._call(done, timeout, begin)
+
+    def _read(
+        self,
+        queries: Sequence[Any],
+        single: bool,
+        consistency: str,
+        max_staleness: float | None,
+        machine: int | None,
+        with_cursor: bool,
+        group: Group,
+        done: Completion,
+        timeout: float,
+    ) -> None:
+        into = group.proposals.choice.of(queries, machine)
+        if with_cursor:  # a read ends before the next instance is applied
+            done = Then(done, lambda answer: (answer, group.publisher.cursor()))
+        at_once = self._applying.has_callers and not group.applier.applying
+        group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
+
+    def subscribe(self, done: Completion, feed: Feed) -> None:
+        def begin(group: Group, done: Completion, left: float) -> None:
+            group.publisher.attach(feed, done, left, group.publisher.arrival())
+
+        self._call(done, feed.timeout, begin)
+
+    # -- the leader, and the state of the node
+
+    def wait_ready(self, done: Completion, timeout: float | None) -> None:
+        engine, seconds = self._runtime.engine, math.inf if timeout is None else timeout
+        nanoseconds(seconds)
+        self._call(done, seconds, lambda group, done, _: group.ready(done))
+        self._end_after(done, seconds, lambda: no_leader(timeout, engine))
+
+    def status(self, done: Completion, timeout: float) -> None:
+        _tell(done, self._runtime.status(self.group), timeout)
+
+    def leader(self, done: Completion, timeout: float) -> None:
+        _tell(done, self.group.leadership.now, timeout)
+
+    def on_leader_change(self, call: Callable[[Leader | None], object]) -> Callable[[], None]:
+        return self.group.leadership.watch(call)
+
+    def leaders(self) -> NextChange:
+        group = self.group
+        return partial(self._next_change, group, group.leadership.watch, lambda: group.leadership.now)
+
+    def _next_change(
+        self,
+        group: Group,
+        watch: Callable[[Callable[[Any], object], Callable[[], object]], Callable[[], None]],
+        now: Callable[[], object],
+        done: Completion,
+        known: object,
+    ) -> Callable[[], None]:
+        def look(*_: object) -> None:
+            if (self._found() or self._last).closed or group.closed:  # in a forked child, the first test raises
+                complete(done, ENDED)
+            elif (newest := now()) != known:
+                complete(done, newest)
+
+        stop = watch(look, look)
+        look()
+        return stop
+
+    # -- the calls of `admin`
+
+    def checkpoint(self, done: Completion) -> None:
+        self._call(done, FIND_GROUP, lambda group, done, _: group.checkpoint(done))
+
+    def skip(self, done: Completion, instance: int, index: int, checksum: str, timeout: float) -> None:
+        nanoseconds(timeout)
+        self.group.skip_vote.begin(done, value_id(instance, index, checksum), timeout)
+
+    def transfer(self, done: Completion, node_id: int, timeout: float) -> None:
+        def begin(group: Group, done: Completion, _: float) -> None:
+            self._runtime.balancer.appoint(group, hand_over(group, node_id, done), node_id)
+
+        nanoseconds(timeout)  # a wrong timeout must fail before the hand-over begins
+        self._call(done, timeout, begin)
+        self._end_after(done, timeout, lambda: not_taken_over(node_id, timeout))
+
+    def set_lease(self, done: Completion, seconds: float, timeout: float) -> None:
+        nanoseconds(timeout)  # a wrong timeout must fail before the length is proposed
+        self._call(done, timeout, lambda group, done, _: set_lease(group, seconds, done))
+        self._end_after(done, timeout, lambda: lease_not_chosen(timeout))
+
+    def set_event_limit(self, done: Completion, size: int, timeout: float) -> None:
+        low, high = EVENT_LIMITS
+        if type(size) is not int or not low <= size <= high:
+            raise ConfigError(f"the limit of events must be a whole number of bytes from {low} to {high}, not {size!r}")
+        self._set(done, EventLimit(size), timeout)
+
+    def set_quota(self, done: Completion, size: int, timeout: float) -> None:
+        if type(size) is not int or not 0 <= size < 1 << 63:
+            raise ConfigError(f"a quota must be a whole number of bytes, or 0 for none, not {size!r}")
+        self._set(done, Quota(size), timeout)
+
+    def set_key_limit(self, done: Completion, keys: int, timeout: float) -> None:
+        if type(keys) is not int or not 1 <= keys <= MOST_KEYS:
+            raise ConfigError(f"the limit of keys must be a whole number from 1 to {MOST_KEYS}, not {keys!r}")
+        self._set(done, KeyLimit(keys), timeout)
+
+    def set_key_lifetime(self, done: Completion, seconds: float, timeout: float) -> None:
+        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= YEAR:
+            raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR} seconds, not {seconds!r}")
+        self._set(done, Lifetime(int(seconds * 1e9)), timeout)
+
+    def _set(self, done: Completion, record: Lifetime | KeyLimit | EventLimit | Quota, timeout: float) -> None:
+        def begin(group: Group, done: Completion, left: float) -> None:
+            if not self._runtime.cluster.versions.formed:
+                advice = no_cluster_advice(self._runtime.engine.knows_cluster())
+                raise NotAvailable(
+                    f"the cluster has not been formed yet: call this after wait_ready() has returned. {advice}"
+                )
+            _submit(record, group, done, left)
+
+        self._call(done, timeout, begin)
+
+    def resume(self, done: Completion, timeout: float) -> None:
+        self._call(done, timeout, partial(_submit, Resume()))
+
+    def reset_time(self, done: Completion, timeout: float) -> None:
+        self._call(done, timeout, partial(_submit, ResetTime()))
+
+
+def _submit(record: Record, group: Group, done: Completion, timeout: float) -> None:
+    group.proposals.submit_record(done, record.encode(), timeout)
+
+
+def _tell(done: Completion, fact: object, timeout: float) -> None:
+    nanoseconds(timeout)  # the answer takes no time, but a client would refuse a wrong timeout
+    done.set_result(fact)
+
+
+def _encoded(group: Group, value: _Value, machine: int) -> tuple[bytes, Callable[[Any], object] | None]:
+    """Checks a value or a command. Returns its bytes, and the function that decodes its result, if it needs one."""
+    if isinstance(value, _CALLS):
+        return value.data, method_for(value, group.proposals.machines.get(machine)).result
+    data = value_bytes(value)
+    group.proposals.check_commands((data,), machine)  # refuses bytes that are no command
+    return data, None
+
+
+def _all_encoded(
+    group: Group, done: Completion, values: Sequence[_Value], machine: int
+) -> tuple[Completion, Sequence[bytes]]:
+    """Is :func:`_encoded` for a list of values. Returns the completion for their results, and their bytes."""
+    if raw_size(cast("list[_Value]", values)) >= 0:
+        data = cast("list[bytes]", values)
+        group.proposals.check_commands(data, machine)
+        return done, data
+    pairs = [_encoded(group, value, machine) for value in values]
+    return ThenEach(done, [form for _, form in pairs]), [each for each, _ in pairs]
+
+
+def _propose(value: _Value, machine: int | None, group: Group, done: Completion, timeout: float) -> None:
+    """Begins a proposal that cannot take the fast path."""
+    into = group.proposals.choice.of((value,), machine)
+    data, form = _encoded(group, value, into)
+    group.proposals.submit(done if form is None else Then(done, form), data, timeout, into)
+
+
+class LocalNode(LocalGroup):
+    """The calls of the first group, and those that concern the whole node or cluster."""
+
+    def __init__(self, runtime: NodeRuntime, applying: Applying) -> None:
+        super().__init__(runtime, applying, runtime.first, None)
+
+    def leave_to_parent(self) -> object:
+        """Makes each later call raise NodeClosed, because this process is a forked child. Returns what must stay alive."""
+        inherited, self._applying.forked = self._runtime, True
+        self._runtime = self._last = ELSEWHERE
+        return inherited
+
+    def named(self, name: str, id_: int = 0) -> LocalGroup:
+        """Returns the calls of a group. With ``id_``, they never reach another group with this name."""
+        reference = self._runtime.lookups.reference(name, id_)
+        group = reference.group or cast("Group", Absent(self._runtime.groups, reference))
+        return LocalGroup(self._runtime, self._applying, group, reference)
+
+    def of(self, group: Group) -> LocalGroup:
+        """Returns the calls of a group that the caller has found."""
+        return self if group is self._last else LocalGroup(self._runtime, self._applying, group, None)
+
+    def create_group(
+        self, done: Completion, name: str, kind: str, voters: Sequence[int] | None, timeout: float
+    ) -> None:
+        made = Then(done, lambda row: self.named(name, row.id))
+        self._runtime.cluster.create_group(made, name, kind, voters, timeout)
+
+    def groups(self, done: Completion, timeout: float) -> None:
+        _tell(done, [info for info in self._runtime.groups.infos() if not info.restoring], timeout)
+
+    def drop_group(self, done: Completion, name: str, force: bool, timeout: float) -> None:
+        self._runtime.cluster.drop_group(done, name, timeout, force)
+
+    def members(self, done: Completion, timeout: float) -> None:
+        _tell(done, self.group.members.present(), timeout)
+
+    # -- the calls of `admin`
+
+    def on_members_change(self, call: Callable[[Members], object]) -> Callable[[], None]:
+        return self.group.members.watch(call)
+
+    def memberships(self) -> NextChange:
+        group = self.group
+        return partial(self._next_change, group, group.members.watch, lambda: group.members.now)
+
+    def group_changes(self) -> NextChange:
+        first, cluster = self.group, self._runtime.cluster
+
+        def watch(call: Callable[[Any], object], ended: Callable[[], object]) -> Callable[[], None]:
+            stops = cluster.group_changes.add(call), first.members.watch(bool, ended)  # the second tells of the end
+
+            def stop() -> None:
+                for each in stops:
+                    each()
+
+            return stop
+
+        return partial(self._next_change, first, watch, lambda: cluster.groups_mark)
+
+    def change_members(self, done: Completion, change: MembershipChange, timeout: float) -> None:
+        self._runtime.cluster.changes.request(done, change, timeout)
+
+    def set_voters(self, done: Completion, name: str, voters: Sequence[int] | None, timeout: float) -> None:
+        self._runtime.cluster.set_voters(done, name, voters, timeout)
+
+    def upgrade(self, done: Completion, kind: str | None, timeout: float) -> None:
+        self._runtime.cluster.versions.upgrade(done, timeout, kind)
+
+    def rollback(self, done: Completion, drop: list[str], timeout: float) -> None:
+        self._runtime.cluster.rollbacks.start(done, drop, timeout)
+
+    def transfer_all(self, done: Completion, node_id: int, timeout: float) -> None:
+        self._runtime.balancer.transfer_all(done, node_id, timeout)
+
+    def open_backup(self, partial: bool, timeout: float) -> BackupStream:
+        self._runtime.engine.ensure_process()
+        return BackupStream(self._runtime.groups, partial, timeout, self._applying.thread)

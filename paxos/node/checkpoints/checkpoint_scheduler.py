@@ -1,0 +1,178 @@
+"""Decides when the groups of a node make their checkpoints: a few at a time, so that the node can do other work."""
+
+from __future__ import annotations
+
+import itertools
+from collections import deque
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.group import Group
+from paxos.native.engine._node_engine import NodeEngine
+from paxos.node.checkpoints.trial_snapshots import TrialSnapshots
+from paxos.node.upkeep import Upkeep
+
+#: Checkpoints are due if together they would save the next start this many ns beyond their prices.
+REPLAY: Final = 3_000_000_000
+#: The largest number of groups that make a checkpoint at the same time.
+AT_ONCE: Final = 4
+#: The largest number of mirrors. All but one of them make no progress.
+MIRRORS: Final = 3
+#: A group whose state machine is busy on its own thread keeps its turn for the mirror for this many ns.
+SLOT_HELD: Final = 3_000_000_000
+#: While the log is long, all groups are checked for old log with this many ns between two passes.
+PASS_EVERY: Final = 200_000_000
+#: The largest number of groups that one call checks.
+CHECKED_AT_ONCE: Final = 64
+#: Seconds between two looks for states on disk that have shrunk.
+SHRUNK_EVERY: Final = 10
+
+
+def _follow_shrinking(group: Group) -> None:
+    group.checkpoints.follow_shrinking()
+
+
+def _start_if_due(group: Group) -> None:
+    group.checkpoints.start_if_due()
+
+
+def _shorten_replay(group: Group) -> None:
+    if group.checkpoints.saving() and group.checkpoints.may_make():
+        group.checkpoints.make(lambda manifest, error: None)
+
+
+class CheckpointScheduler:
+    """Gives the ``running`` groups their turns to make checkpoints. Use it on the applying thread only."""
+
+    def __init__(self, engine: NodeEngine, running: Mapping[int, Group], upkeep: Upkeep) -> None:
+        self._engine = engine
+        self._running = running
+        self._upkeep = upkeep
+        self._busy: list[Group] = []  # groups that make a checkpoint
+        self._mirrored: dict[int, Group] = {}  # by id: the groups that make a checkpoint with a mirror
+        self._promised: tuple[int, int] | None = None  # the id of the group that gets the next mirror, and until when
+        self._unchecked: deque[int] = deque()  # the groups that the present pass has not checked for old log yet
+        self._seconds = 0
+        self._pass_at = 0  # the earliest time of the next pass
+        #: The ids of the groups whose checkpoint waits until others are made, and whether it needs a mirror. The
+        #: group that has waited longest comes first.
+        self.waiting: dict[int, bool] = {}
+        self._trials = TrialSnapshots()
+        self._savings: dict[int, float] = {}  # by group; see `CheckpointManager.saving`
+
+    def oldest_log_user(self) -> CheckpointManager:
+        """Returns the checkpoints of the group that needs the oldest part of the log."""
+        return self._running.get(self._engine.oldest_log_user() or 0, self._running[0]).checkpoints
+
+    def start_if_due(self) -> None:
+        """Begins the checkpoints that cannot wait for ``start_timed``. Call this often while values arrive."""
+        oldest = self.oldest_log_user()
+        oldest.start_if_due()
+        if (
+            not self._unchecked
+            and self._engine.oldest_log_user() is not None
+            and self._engine.now() >= self._pass_at
+            and self._engine.log_used() * 2 >= oldest.budget()
+        ):
+            # The engine names only one group at a time. To wait for it after each checkpoint would take far too long.
+            self._unchecked.extend(self._running)
+            self.start_waiting()
+
+    def start_timed(self, changed: Collection[int]) -> None:
+        """Queues the checkpoints that may be due although the log is short, and the trials. Call this every second."""
+        self._seconds += 1
+        self._forget_finished()  # or the state of a dropped group would stay in memory
+        if not self._seconds % SHRUNK_EVERY:
+            self._upkeep.add(_follow_shrinking, [id_ for id_, group in self._running.items() if group.applier.marked])
+        self._upkeep.add(self._trials.step, changed)
+        if self._running[0].checkpoints.timed:  # all groups have the same policy
+            unsaved = [id_ for id_, group in self._running.items() if group.checkpoints.newest <= group.applied]
+            self._upkeep.add(_start_if_due, unsaved, urgent=True)  # the budget must not overrule an option
+        self._upkeep.add(self._note_saving, changed)
+        if sum(self._savings.values()) >= REPLAY:  # a start replays all groups, also those that are idle by now
+            self._upkeep.add(_shorten_replay, self._savings, urgent=True)
+            self._upkeep.add(self._note_saving, self._savings)
+            self._savings = {}
+
+    def _note_saving(self, group: Group) -> bool:
+        self._savings.pop(group.id, None)
+        if (saving := group.checkpoints.saving()) and group.checkpoints.may_make():
+            self._savings[group.id] = saving
+        return saving > 0 and group.id not in self._savings  # the checkpoint under way may fail
+
+    def _forget_finished(self) -> None:
+        self._busy = [group for group in self._busy if group.checkpoints.running and not group.closed]
+        self._mirrored = {
+            key: group for key, group in self._mirrored.items() if group in self._busy and not group.checkpoints.hangs
+        }
+
+    def _crowded(self) -> bool:
+        """Whether enough groups are making a checkpoint.
+
+        If one of these checkpoints hangs, the others would probably hang, too. Then no caller waits longer for them.
+        """
+        self._forget_finished()
+        return len(self._busy) >= AT_ONCE and not any([group.checkpoints.hangs for group in self._busy])
+
+    def _mirror_is_taken(self, id_: int | None = None) -> bool:
+        """Whether a group must wait for a mirror. ``id_`` is the id of this group. None: any group in ``waiting``.
+
+        A mirror takes much memory, so only one works at a time. A mirror that makes no progress holds up no other group.
+        """
+        if self._promised is not None and self._promised[0] != id_ and self._engine.now() < self._promised[1]:
+            return True
+        self._forget_finished()
+        stalled = [group.checkpoints.stalls for group in self._mirrored.values()]
+        return len(stalled) >= MIRRORS or not all(stalled)
+
+    def may_begin(self, id_: int, mirror: bool) -> bool:
+        """Returns whether a group may make a checkpoint now. If not, ``start_waiting`` begins the checkpoint later."""
+        group = self._running[id_]
+        taken = self._mirror_is_taken(id_)
+        if self._promised is not None and self._promised[0] == id_:
+            self._promised = None
+        if (mirror and taken) or (self._crowded() and group.checkpoints is not self.oldest_log_user()):
+            self.waiting[id_] = mirror
+            return False
+        self.waiting.pop(id_, None)
+        self._busy.append(group)
+        if mirror:
+            self._mirrored[id_] = group
+        else:
+            self._mirrored.pop(id_, None)
+        return True
+
+    def start_waiting(self) -> None:
+        """Begins checkpoints that have waited for others. Then checks further groups for old log."""
+        if not (self.waiting or self._unchecked):
+            return
+        for id_ in self._ready(AT_ONCE):
+            if self._crowded():
+                return
+            # An earlier group may just have taken the mirror. This group must keep its place, or it could wait for ever.
+            if not (self.waiting.get(id_) and self._mirror_is_taken()):
+                self._grant_slot(id_)
+        begun = 0
+        for _ in range(min(len(self._unchecked), CHECKED_AT_ONCE)):
+            if self._crowded() or begun == AT_ONCE:
+                break
+            group = self._running.get(self._unchecked.popleft())
+            begun += group is not None and group.checkpoints.start_if_due()
+            # A pass over thousands of groups takes time even if it finds nothing. So the pause grows with their number.
+            self._pass_at = self._engine.now() + PASS_EVERY * (1 + len(self._running) // 1000)
+        if (self._unchecked or self._ready(1)) and not self._crowded():
+            self._engine.group(0).poke()
+
+    def _grant_slot(self, id_: int) -> None:
+        mirror = self.waiting.pop(id_, False)
+        if (group := self._running.get(id_)) is None:
+            return
+        if mirror and group.applier.applying:  # the group begins its checkpoint when the method has returned
+            self._promised = id_, self._engine.now() + SLOT_HELD
+        group.checkpoints.start_postponed()
+
+    def _ready(self, most: int) -> list[int]:
+        """Returns the first waiting groups, without those that must wait for the running mirror."""
+        taken = self._mirror_is_taken()
+        return list(itertools.islice((id_ for id_, mirror in self.waiting.items() if not (mirror and taken)), most))

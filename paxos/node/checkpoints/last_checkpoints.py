@@ -1,0 +1,201 @@
+"""Gives each small typed state a checkpoint when its node closes. The next start then replays no value, and may have other code.
+
+First the node proposes nothing more, and applies what is under way. So each value is in the checkpoint of the node that has
+proposed it. The checkpoints are written after the last instance. They replace neither the log nor a regular checkpoint.
+Like each checkpoint, they have the checksums that no record has yet. So the comparison goes on after the start (rule 19).
+
+If the code has stopped a group, its objects may have half of an instance. So the node builds the state before that instance
+again, while it still has this code. Corrected code can begin there; see ``paxos admin accept-code`` (rule 38).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from functools import partial
+from typing import Final
+
+from paxos.errors import CheckpointFailed, error_repr, group_title
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.mirror import MirrorJob, replayed
+from paxos.group.checkpoints.progress import Copy
+from paxos.group.checkpoints.snapshot import Cut, Writing
+from paxos.group.group import Group
+from paxos.group.leader_calls import has_majority
+from paxos.group.life_cycle.state import State
+from paxos.group.members.member_table import true_from
+from paxos.group.system.machines import Machines
+from paxos.group.system.records import Check
+from paxos.group.tasks.messages import Closes
+from paxos.logger import logger
+from paxos.machine.statemachine import make_machines, stop_hook
+from paxos.node.cluster.kinds import Kinds
+from paxos.node.cluster.timestamps import Timestamps
+from paxos.node.platform import Platform
+
+#: The longest wait for the values under way, and the time between two looks at them, in seconds.
+SETTLE = 2.0
+SETTLE_STEP: Final = 0.002
+#: Seconds for the open transactions of databases. Writers at other nodes may wait meanwhile.
+FINISH = 0.25
+#: A node still votes for this many s after its ``Closes``. A timestamp may be on its way, and a stop drops unsent messages.
+LINGER: Final = 0.02
+#: The time limit for the checkpoints of all groups, in seconds.
+WRITE = 5.0
+#: A small state has at most this many bytes in a checkpoint, before the compression.
+SMALL = 16 << 20
+
+_LARGE: Final = f"the state has more than {SMALL >> 20} MiB"
+_LATE: Final = "the time for the checkpoints has ended"
+
+
+class _SmallCopy(Copy):
+    def took(self, size: int) -> None:
+        if self.taken + size > SMALL:
+            self.break_off(_LARGE)
+        super().took(size)
+
+
+class Closing:
+    """The close of one node."""
+
+    def __init__(self, platform: Platform, kinds: Kinds) -> None:
+        self._kinds = kinds
+        self._directory = None if platform.simulated else platform.directory  # a replay reads the files of the log
+        self._now = platform.engine.now
+        self._workers = platform.workers
+        self._kept = platform.policy.kept
+        self._until: int | None = None
+        self._earliest = self._finish_by = 0
+        self._goals: dict[int, int] = {}  # by group: the instances that were chosen when its own proposals had ended
+
+    def settle(self, first: Group, groups: Collection[Group], timestamps: Timestamps) -> bool:
+        """Refuses new proposals. Returns whether the node may stop applying. Call this on the applying thread."""
+        if self._until is None:
+            self._until, self._finish_by = first.peers.deadline(SETTLE), first.peers.deadline(FINISH)
+            if any(group.agreed.due is not None for group in groups):
+                for node in first.engine.node.peers():
+                    first.peers.send(node, Closes())
+                    self._earliest = first.peers.deadline(LINGER)
+        waits, late = self._now() < self._earliest, self._now() >= self._finish_by
+        for group in groups:
+            if not group.proposals.closing:
+                if any(stop_hook(each)(bool(group.proposals.waiting), late) for each in group.applier.by_id.values()):
+                    waits = True
+                    continue
+                timestamps.save_time(group)
+                group.proposals.begin_close()
+            waits = waits or self._waits(group)
+        return not waits or self._now() >= self._until
+
+    def _waits(self, group: Group) -> bool:
+        applier, engine = group.applier, group.engine
+        if not (applier.machines.typed_in_memory or group.agreed.has_timers) or applier.stopped or applier.suspended:
+            return False
+        if (group.proposals.waiting or applier.unproven()) and has_majority(group):
+            return True
+        # Other nodes may propose for ever, so the goal does not move.
+        return group.applied + 1 < self._goals.setdefault(group.id, engine.chosen())
+
+    def make_checkpoints(self, groups: Collection[Group], seconds: float) -> None:
+        """Call this on any thread, after all other work of the groups has ended. Takes at most ``seconds``."""
+        due = sorted(filter(_needs_checkpoint, groups), key=lambda group: (group.id > 0, group.checkpoints.size))
+        left_out = {group: _obstacle(group) or _LATE for group in due}
+        copies = {group: _SmallCopy() for group in due if left_out[group] == _LATE}
+        stopped = {group: Copy() for group in groups if self._directory and _can_be_rebuilt(group)}
+        left_out |= dict.fromkeys(stopped, _LATE)
+
+        def make(group: Group, copy: Copy) -> None:
+            try:
+                self._write(group, copy)
+                left_out[group] = ""
+            except Exception as error:  # the log still has all values
+                left_out[group] = str(error) if isinstance(error, CheckpointFailed) else error_repr(error)
+
+        for some, limit in (copies, min(seconds, WRITE)), (stopped, max(seconds - WRITE, 0)):
+            self._workers.run_all([partial(make, *each) for each in some.items()], limit)
+            for copy in some.values():
+                copy.break_off(_LATE)
+        _report(left_out)
+
+    def _write(self, group: Group, copy: Copy) -> None:
+        engine, applier = group.engine, group.applier
+        store = CheckpointStore(engine.files())  # that of the group reads nothing any more
+        end, members, older = applier.applied + 1, engine.membership(), store.list()
+        if older and older[0].instance >= end:
+            return  # a regular checkpoint has just been completed
+        if older and older[0].raw_size > SMALL and not applier.stopped:
+            raise CheckpointFailed(_LARGE)
+        if true_from(members) > end:
+            raise CheckpointFailed("a change of the members is under way")
+        assert applier.chain is not None
+        cut = Cut(end, applier.chain, bytes.fromhex(engine.node.signature()), members)
+        machines = self._rebuilt(group, cut, copy) if applier.stopped else applier.machines
+        with Writing(store, cut, copy) as writing:
+            writing.take(machines.machines)
+            manifest = writing.commit(at_close=True)
+        store.prove(manifest, copy.step)
+        # The log may begin at an earlier checkpoint of a close. Without that one, no replay could use the log.
+        first = engine.first_instance()
+        base = [each.instance for each in older if 0 < first <= each.instance][-1:]
+        regular = [each.instance for each in older if not each.at_close]
+        for instance in store.surplus(self._kept, (), base + regular):
+            store.remove(instance)
+
+    def _rebuilt(self, group: Group, cut: Cut, copy: Copy) -> Machines:
+        """Does the work of a mirror in this process, because the files may have the corrected code by now."""
+        failed, typed, node = group.applier.machines, group.agreed.typed, group.engine.node
+        made = make_machines(self._kinds.factory(group.kind))
+        if any(made[id_] is each for id_, each in typed.machines.items()):
+            raise CheckpointFailed("the factory has returned the failed object, and no new one")
+        factory = {id_: partial(made.pop, id_) for id_ in made}  # no second attempt may get a used object
+        revision = failed.results.revision
+        job = MirrorJob(
+            str(self._directory), node.node_id, node.incarnation, cut, factory, group=group.id,
+            first_epoch=failed.first_epoch, node_code=typed.for_mirror(), failures=[*failed.system.failed_calls.open.values()],
+            check=None if revision is None else failed.results.before_failure or Check(0, revision, [], []),
+        )  # fmt: skip
+        return replayed(job, group.engine.files(), copy.step)
+
+
+def _can_be_rebuilt(group: Group) -> bool:
+    """Whether typed code has stopped a group at its next instance, and all earlier outcomes are certain."""
+    applier, typed = group.applier, group.agreed.typed
+    if group.state.value is not State.FAILED or applier.chain is None or typed.waits:
+        return False
+    is_typed = applier.machines.typed_in_memory and typed.machines.keys() == group.agreed.classes.keys()
+    is_next = applier.failures.failed_at == applier.sure == applier.applied + 1
+    return is_typed and is_next and not applier.machines.skips.contains_skipped(applier.sure)
+
+
+def _needs_checkpoint(group: Group) -> bool:
+    """Only a batch changes a state, and each batch has a timestamp. So an idle group needs nothing after each election."""
+    newest = group.checkpoints.newest
+    changed = group.agreed.times.stamped > newest if newest else group.applied >= 0
+    return changed and group.applier.machines.typed_in_memory and not group.state.tombstoned
+
+
+def _obstacle(group: Group) -> str | None:
+    applier = group.applier
+    if (why := group.checkpoints.refusal()) is not None:
+        return why
+    # A method on its own thread may have applied an instance after the group was closed, which `applied` does not count.
+    if applier.applying or group.checkpoints.pinned or group.agreed.times.stamped > applier.applied + 1:
+        return "a method of the state machine was still running"
+    if applier.suspended or applier.unproven():
+        return "its last results are not checked yet, or its code is not in force"
+    return None
+
+
+def _report(left_out: dict[Group, str]) -> None:
+    """Logs one line for each reason, because there may be thousands of groups."""
+    names: dict[str, list[str]] = {}
+    for group, why in left_out.items():
+        if why:
+            names.setdefault(why, []).append(group.name)
+    for why, (name, *more) in list(names.items())[:10]:
+        logger.log(
+            logging.INFO if why == _LARGE else logging.WARNING,
+            "the node closes without a new checkpoint of %s%s: %s. The next start replays the last values, and needs their code",
+            group_title(name), f" and of {len(more)} more groups" if more else "", why,
+        )  # fmt: skip

@@ -1,0 +1,111 @@
+"""Decides when the groups compare their values, results and states with those of other nodes (rule 19).
+
+These checks wait for the budget of upkeep, which may take minutes with many groups. So each node also sends the checksums of all
+its changed groups to each peer, in one message a second. A difference there decides nothing. It only makes the checks urgent.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from paxos.group.group import Group
+from paxos.group.tasks.messages import MOST_CHECKSUMS, GroupChecksums, LatestChecksums
+from paxos.machine._checksums import REMEMBERED
+from paxos.node.upkeep import Upkeep
+
+#: The checks of a group stay urgent for this many ns after a difference, or after a request for a sample.
+URGENT: Final = 10 * 10**9
+#: About the ns that a node needs for the messages and the record that follow a step.
+ANSWERS: Final = 300_000
+
+
+class Comparisons:
+    """Begins the checks of the ``running`` groups. Use it on the applying thread only."""
+
+    def __init__(self, running: Mapping[int, Group], upkeep: Upkeep) -> None:
+        self._running, self._upkeep, self._first = running, upkeep, running[0]
+        self._untold: dict[int, None] = {}
+        self._differing: dict[int, int] = {}  # by group: until when its checks are urgent
+        self._awaited: dict[int, int] = {}  # the same for groups whose sample the archive needs (rule 75)
+        self._found: set[int] = set()  # the differences that the other nodes have not heard of
+        self._uncompared: dict[int, tuple[int, int]] = {}  # by group, the oldest first: the time and the end of a state
+        #: The seconds for which the oldest state has waited for its comparison. Any thread may read it.
+        self.lag = 0.0
+        self._first.peers.on(LatestChecksums, self._on_checksums)
+
+    def continue_with(self, active: Mapping[int, None]) -> None:
+        """Call this once in a second. The groups ``active`` may have new values."""
+        now, named = self._first.engine.now(), [*filter(None, active)]
+        self._untold |= active
+        self._tell(now)
+        self._differing = {id_: until for id_, until in self._differing.items() if until > now}
+        self._awaited = {id_: until for id_, until in self._awaited.items() if until > now}
+        self._upkeep.add(self._check, [0, *self._differing, *self._awaited], urgent=True)
+        self._upkeep.add(self._check_unless_urgent, named)
+        waiting = (at for id_, (at, _) in self._uncompared.items() if id_ in self._running)
+        self.lag = (now - next(waiting, now)) / 1e9
+
+    def _check(self, group: Group) -> bool:
+        """Does the next step of the checks of a group. The first group compares its values by itself."""
+        results = group.checks.step(group.leads(), group.id in self._differing)
+        values = group.id != 0 and group.divergence.catch_up(group.applied + 1)
+        if results or values:
+            self._upkeep.charge(ANSWERS + (0 if group.applier.own_thread else group.checks.take_cost()))
+        return results or values
+
+    def _check_unless_urgent(self, group: Group) -> bool:
+        return group.id in self._differing or group.id in self._awaited or self._check(group)
+
+    def _check_fast_group(self, group: Group) -> None:
+        """Has a queue of its own, because the checksums of such a group are out of date when they arrive."""
+        self._check_unless_urgent(group)
+
+    def _tell(self, now: int) -> None:
+        told: list[GroupChecksums] = []
+        for id_ in list(itertools.islice(self._untold, MOST_CHECKSUMS)):
+            del self._untold[id_]
+            if (group := self._running.get(id_)) is None or group.applier.stopped or not group.checks.enabled:
+                self._uncompared.pop(id_, None)
+                continue
+            results, end = group.applier.machines.results, group.applier.applied + 1
+            if id_ in self._uncompared and results.has_compared(self._uncompared[id_][1]):
+                del self._uncompared[id_]
+            if results.sample_wanted:
+                self._awaited[id_] = now + URGENT
+            if results.unrecorded:
+                self._uncompared.setdefault(id_, (now, end))
+                chain = None if group.applier.applying else group.applier.chain
+                told += [(id_, end, chain, results.first, *results.totals(end))] if id_ else []
+        if told or self._found:
+            revision = self._first.applier.machines.results.revision or 0
+            message = LatestChecksums(revision, told, sorted(self._found)[:MOST_CHECKSUMS])
+            self._first.peers.tell(self._first.engine.node.peers(), message)
+            self._found.clear()
+
+    def _on_checksums(self, node: int, message: LatestChecksums) -> None:
+        found, fast = [], []
+        for id_, end, chain, first, *totals in message.groups:
+            if (group := self._running.get(id_)) is None or (applier := group.applier).stopped:
+                continue
+            results, ahead = applier.machines.results, applier.applied + 1 - end
+            if abs(ahead) >= REMEMBERED:
+                fast.append(id_)
+            same_end = ahead == 0 and not applier.applying
+            same_range = ahead >= 0 and results.first == first and results.revision == message.revision
+            if (same_end and _differ(applier.chain, chain)) or (
+                same_range and any(map(_differ, results.totals(end), totals))
+            ):
+                found.append(id_)
+        self._found.update(found)  # only the leader can begin a check
+        self._upkeep.add(self._check_fast_group, fast)
+        self._hurry([*found, *message.differing])
+
+    def _hurry(self, groups: Iterable[int]) -> None:
+        until = self._first.engine.now() + URGENT
+        self._differing |= {id_: until for id_ in groups if id_ and id_ in self._running}
+
+
+def _differ(own: int | None, other: int | None) -> bool:
+    return own != other and own is not None and other is not None

@@ -1,0 +1,199 @@
+"""Keeps the checksums of the last instances across a restart, if the log does not have them yet (rule 19).
+
+A record follows its values after some seconds, and never if the group fails. If all nodes end before that, and start with other
+code, they may all agree on other results. So each node stores its own checksums, and its next replay must compute the same ones.
+
+- A closing node writes them durably, with a sample of each state.
+- A running node writes those of its failed groups, and of its typed states in memory, to a second file. It does so in the
+  background, and without a sync. This file outlasts ``kill -9``. A loss of power may damage it, but not the first one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from paxos.errors import Diverged
+from paxos.group.group import Group
+from paxos.group.life_cycle.state import Change
+from paxos.group.system.records import Check
+from paxos.group.tasks.background import Background, Serial
+from paxos.logger import logger
+from paxos.native.log import quarantine_mark
+from paxos.native.log._python_files import Files
+from paxos.native.protocol._codec import checksum
+
+FILE: Final = "shutdown_checksums"
+RECENT: Final = "shutdown_checksums.recent"
+#: After this many ns, a closing node takes no more samples of states. The results of all groups are still covered.
+SAMPLES_NS: Final = 250_000_000
+#: Seconds between two writes of a running node: at least, and for each group in the file.
+PAUSE: Final = 0.1
+PAUSE_PER_GROUP: Final = 0.001
+
+#: The incarnation of the node, and the checksums by group. The values of another incarnation may be other ones.
+_Content = tuple[str, dict[int, Check]]
+
+
+def stored_checksums(files: Files, incarnation: str) -> dict[int, Check]:
+    """Returns the newest checksums in the two files, by group."""
+    found: dict[int, Check] = {}
+    for name in sorted({FILE, RECENT}.intersection(files.names())):
+        try:
+            with files.open(name) as file:
+                data = file.read(0, file.size)
+            if checksum(data[4:]).to_bytes(4, "little") != data[:4]:
+                raise ValueError("its checksum is wrong")
+            writer, tails = msgspec.json.decode(data[4:], type=_Content)
+        except (OSError, ValueError) as error:
+            text = "the last results before the restart are not checked, because %s/%s cannot be read: %s"
+            logger.warning(text, files.path, name, error)
+            continue
+        if writer == incarnation:
+            found |= {id_: tail for id_, tail in tails.items() if _end(tail) > _end(found.get(id_))}
+    return found
+
+
+def _end(tail: Check | None) -> int:
+    return 0 if tail is None else tail.checksums[-1].end
+
+
+def _unsure(group: Group) -> bool:
+    """A tail must have the verdict of each failed call below its end. Otherwise it would say that the call has succeeded."""
+    return group.applier.unproven() or bool(group.applier.failed_calls.open)
+
+
+class ShutdownChecksums:
+    """The two files of a node, in ``files``. Use it on the applying thread only, except where a method says otherwise."""
+
+    def __init__(self, files: Files, incarnation: str, background: Background) -> None:
+        self._files = files
+        self._incarnation = incarnation
+        self._background, self._writes = background, Serial(background)
+        self._stored = stored_checksums(files, incarnation)  # those of earlier processes
+        self._next = dict(self._stored)
+        #: The groups that need ``notice`` if they apply more than this instance, by id.
+        self.watched: dict[int, int] = {}
+        self._waiting: list[Group] | None = None  # for the end of the pause; None: there is no pause
+        self._unwritten = self._written = self._warned = False
+
+    def of(self, group: int) -> Check | None:
+        """Returns what an earlier process has computed for a group."""
+        return self._stored.get(group)
+
+    def _encoded(self, size: int = 0) -> bytes:
+        text = msgspec.json.encode((self._incarnation, self._next.copy())).ljust(size - 4)
+        return checksum(text).to_bytes(4, "little") + text
+
+    def _set(self, group: int, tail: Check | None) -> None:
+        if tail is None:
+            self._next.pop(group, None)
+        else:
+            self._next[group] = tail
+
+    # -- a running node
+
+    def watch(self, group: Group) -> None:
+        """Call this for each new group."""
+        machines = group.applier.machines
+        if machines.results.revision is not None and not machines.stored():
+            group.state.watch(partial(self._follow, group))
+            if machines.typed_in_memory:
+                self.watched[group.id] = -1
+
+    def _follow(self, group: Group, change: Change) -> None:
+        if change is Change.DIVERGE or isinstance(group.state.error, Diverged):
+            tail = self.of(group.id)  # the results of this process must not keep the right code from starting
+        elif change is Change.FAIL and not (group.state.differs or _unsure(group)):
+            tail = max(self._next.get(group.id), group.applier.machines.results.before_failure, key=_end)
+        else:
+            return
+        if tail is not self._next.get(group.id):
+            self._set(group.id, tail)
+            self._unwritten = True
+            self._write_recent()
+
+    def notice(self, group: Group) -> None:
+        """Stores the checksums of a ``watched`` group: at once, or at the end of the pause after the last write."""
+        del self.watched[group.id]
+        if self._waiting is None:
+            group.applier.when_idle(partial(self._note_recent, group))
+        else:
+            self._waiting.append(group)
+
+    def _note_recent(self, group: Group) -> None:
+        if group.closed:
+            return
+        applier = group.applier
+        self.watched[group.id] = applier.applied
+        if not (applier.stopped or _unsure(group)) and applier.applied >= _end(self._next.get(group.id)):
+            self._set(group.id, tail := applier.machines.results.so_far(applier.applied + 1))
+            self._unwritten |= tail is not None
+            self._write_unless_paused()
+
+    def _write_unless_paused(self) -> None:
+        if self._unwritten and self._waiting is None:
+            self._waiting = []
+            self._write_recent(partial(self._background.later, PAUSE + PAUSE_PER_GROUP * len(self._next), self._resume))
+
+    def _resume(self) -> None:
+        for group in self._waiting or ():
+            group.applier.when_idle(partial(self._note_recent, group))
+        self._waiting = None
+        self._write_unless_paused()
+
+    def _write_recent(self, then: Callable[[], object] = int) -> None:
+        def work() -> None:
+            if self._unwritten:  # many groups may fail at once
+                self._unwritten, self._written = False, True
+                with suppress(FileExistsError):
+                    self._files.create(RECENT).close()
+                # In place, because some file systems write a file to the disk when it replaces another one.
+                with self._files.open(RECENT, write=True) as file:
+                    file.write(0, self._encoded(file.size))
+
+        def done(_: None, error: BaseException | None) -> None:
+            if error is not None and not self._warned:
+                logger.warning(
+                    "after a crash, the last results are not checked, because they cannot be stored: %s", error
+                )
+            self._warned = error is not None
+            then()
+
+        with suppress(RuntimeError):  # Python starts no work at its exit. The close still stores the checksums
+            self._writes.run(work, done)
+
+    # -- a closing node
+
+    def note(self, running: Mapping[int, Group], dropped: Callable[[int], bool], now: Callable[[], int]) -> None:
+        """Takes the checksums of the groups. Call this after the last instance."""
+        self._next = {id_: tail for id_, tail in self._next.items() if not dropped(id_)}
+        until = now() + SAMPLES_NS
+        for id_, group in running.items():
+            applier, end = group.applier, group.applied + 1
+            results = applier.machines.results
+            if applier.applying or applier.stopped or _unsure(group) or _end(self._next.get(id_)) > end:
+                continue  # the old checksums still count for the next replay
+            self._next.pop(id_, None)
+            if results.unrecorded and results.revision is not None:
+                # The methods of a state machine with its own thread may hang.
+                samples = results.choose(end) if not applier.own_thread and now() + results.cost < until else []
+                self._next[id_] = applier.machines.own_check(end, samples)
+
+    def write(self) -> None:
+        """Makes the noted checksums durable. May be called on any thread, after the background has closed."""
+        if self._next == self._stored and not self._written:
+            return
+        try:
+            if self._next:
+                quarantine_mark.replace(self._files, FILE, self._encoded())
+            for name in sorted(({RECENT} if self._next else {FILE, RECENT}).intersection(self._files.names())):
+                self._files.remove(name)
+                self._files.sync_directory()
+        except OSError as error:
+            logger.warning("the next start cannot check the last results, because they cannot be stored: %s", error)
+        self._stored, self._written = dict(self._next), False

@@ -1,0 +1,188 @@
+"""Spreads the leaderships of the groups over the nodes, and moves them away from a node that is far or has a slow disk.
+
+Each node hands over only groups that it leads itself, and never to a node with a lower priority. First the busy groups are
+spread. Then the others even out the number of all groups. Only groups with the same voters are counted together. A node does
+not see what others lead in groups without it, so each node would believe that it leads the most.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final
+
+from paxos.errors import ConfigError, NotAvailable, group_title
+from paxos.group.group import Group
+from paxos.group.system.group_table import GroupTable
+from paxos.group.tasks.completion import Completion, nanoseconds
+from paxos.group.tasks.messages import Appointed, SpareMe
+from paxos.group.tasks.runner import Tasks
+from paxos.logger import logger
+from paxos.node.cluster.leader_scores import Scores, Voters, beats
+from paxos.status import Leader
+
+#: ns for which a node gets no groups after it has handed over all its own.
+SPARED: Final = 60 * 10**9
+#: ns until a node that has taken over none of the groups offered to it may get groups again.
+GIVE_AGAIN: Final = 10 * 10**9
+#: The largest number of groups that a node hands over at a time. It may have old information.
+MOST: Final = 50
+#: ``transfer_all`` offers a group to one node this many times, before it tries the next node.
+ATTEMPTS: Final = 10
+#: A group becomes busy with this many instances within PERIOD ns. It stays busy as long as it has a quarter of them.
+BUSY: Final = 100
+PERIOD: Final = 10 * 10**9
+
+
+class Balancer:
+    """Spreads the ``groups`` of one node. Use it on the applying thread, except for ``appoint`` and ``transfer_all``."""
+
+    def __init__(
+        self, first: Group, table: GroupTable, groups: Mapping[int, Group], tasks: Tasks, scores: Scores
+    ) -> None:
+        self._engine = engine = first.engine
+        self._tasks = tasks
+        self._first = first
+        self._table = table
+        self._groups = groups
+        self._scores = scores
+        # By group: the version of the leadership that an operator has given to this node, and the score at that time.
+        self._appointed: dict[int, tuple[int, float]] = {}
+        self._offers: dict[int, tuple[int, int]] = {}  # by group: its offers to better nodes, and the time of the next
+        self._balanced_for: object = None  # the candidates when the leaderships were last found well spread
+        # For the busy or other groups of some voters, by node: how many it led before it was to take over some, and when.
+        self._given: dict[tuple[Voters, bool], dict[int, tuple[int, int]]] = {}
+        self._spared: dict[int, int] = {}  # by node: until when it wants no groups
+        self._busy: set[int] = set()
+        self._applied: dict[int, int] = {}
+        self._measure_at = 0
+        first.peers.on(SpareMe, lambda node, message: self._spared.update({node: engine.now() + SPARED}))
+        first.peers.on(Appointed, self._note_appointment)
+
+    def note_second(self, active: bool) -> None:
+        """Call this every second. ``active`` says whether a leadership may have changed."""
+        if active:
+            self._balanced_for = None
+        if self._scores.measure():
+            sets = {row.voters for row in self._table.rows.values() if self._first.node_id in row.voters}
+            self._scores.compare(sets | {self._voters(0)} if self._first.leads() else sets, self._willing())
+        self._leave()
+
+    def balance(self, _first: Group) -> None:
+        """Is a step of upkeep, at most once in a second."""
+        now, active = self._engine.now(), False
+        if now >= self._measure_at:
+            self._measure_at = now + PERIOD
+            active = self._measure()
+        up, declining = self._willing(), self._scores.declining()
+        if (up, declining) != self._balanced_for or active:
+            self._balanced_for = up, declining
+            pools: dict[Voters, dict[int, Group]] = {}
+            for id_, group in self._groups.items():
+                if id_ in self._table.rows:
+                    pools.setdefault(self._table.rows[id_].voters, {})[id_] = group
+            for voters, pool in pools.items():
+                takers = [node for node in up if (node, voters) not in declining]
+                if not (self._busy and self._give(voters, pool, takers, busy=True)):
+                    self._give(voters, pool, takers, busy=False)
+
+    def _voters(self, id_: int) -> Voters:
+        row = self._table.rows.get(id_)
+        return row.voters if row else self._groups[id_].members.now.voters
+
+    def _leave(self) -> None:
+        """Hands over the groups for which other nodes have clearly better scores."""
+        now, better = self._engine.now(), self._scores.better
+        led = [id_ for id_ in self._groups if self._may_give(id_) and self._voters(id_) in better] if better else []
+        self._offers = {id_: self._offers.get(id_, (0, now)) for id_ in led}
+        for id_ in [id_ for id_ in led if now >= self._offers[id_][1]][:MOST]:
+            group, voters, offers = self._groups[id_], self._voters(id_), self._offers[id_][0]
+            score, to = better[voters][(id_ + offers) % len(better[voters])]
+            if not offers:
+                logger.info(
+                    "offers the leadership of %s to node %d: this node needs %.0f ms to reach a majority and %.0f ms for a "
+                    "log write, and that node needs %.0f ms in all", group_title(group.name),
+                    to, *(1000 * seconds for seconds in (*self._scores.lost_with(voters), score)),
+                )  # fmt: skip
+            self._offers[id_] = offers + 1, now + (10**9 << min(offers, 9))  # new values wait during each attempt
+            self._scores.rest(voters)
+            group.engine.transfer(to, False)
+
+    def appoint(self, group: Group, leader: Leader | None, to: int) -> None:
+        """Tells node ``to`` that an operator has chosen it as the successor of ``leader``. May be called on any thread."""
+        if leader and to:
+            self._first.peers.send(to, Appointed(group.id, leader.version + 1))
+
+    def _note_appointment(self, node: int, message: Appointed) -> None:
+        if message.group in self._groups:
+            self._appointed[message.group] = message.version, self._scores.present(self._voters(message.group))
+
+    def _may_give(self, id_: int) -> bool:
+        """Returns whether this node leads a group, and may hand it over. An operator's choice holds until the node gets worse."""
+        group, (version, score) = self._groups[id_], self._appointed.get(id_, (0, 0.0))
+        if version and group.leadership.now == Leader(group.node_id, version):
+            voters = self._voters(id_)
+            return voters in self._scores.better and beats(score, sum(self._scores.lost_with(voters)))
+        return group.leads()
+
+    def _measure(self) -> bool:
+        """Finds the busy groups. Returns whether they have changed."""
+        before, self._applied = self._applied, {id_: group.applied for id_, group in self._groups.items() if id_}
+        was, self._busy = self._busy, set()
+        for id_, applied in self._applied.items():
+            if applied - before.get(id_, applied) >= (BUSY // 4 if id_ in was else BUSY):
+                self._busy.add(id_)
+        return self._busy != was
+
+    def _give(self, voters: Voters, pool: Mapping[int, Group], up: list[int], busy: bool) -> bool:
+        """Hands some groups over to the voter that leads the fewest, if this node leads clearly more. Returns whether it did."""
+        now, me = self._engine.now(), self._first.node_id
+        counted = {id_: group for id_, group in pool.items() if id_ in self._busy or not busy}
+        led = Counter(leader.node_id for group in counted.values() if (leader := group.leadership.now) is not None)
+        mine = [group for id_, group in counted.items() if (id_ in self._busy) == busy and self._may_give(id_)]
+        # Some nodes take no groups, for example because of their priority. Others get the groups meanwhile.
+        given = self._given.setdefault((voters, busy), {})
+        vain = {node for node, (had, at) in given.items() if led[node] <= had and now < at + GIVE_AGAIN}
+        to = min(set(up).intersection(voters) - vain, key=lambda node: (led[node], node), default=me)
+        surplus = (led[me] - led[to]) // 2
+        gives = bool(mine) and surplus > len(counted) // 20
+        if gives or vain:
+            self._balanced_for = None
+        if gives:
+            given[to] = led[to], now
+            for group in mine[: min(surplus, MOST)]:
+                group.engine.transfer(to, False)
+        return gives
+
+    def _willing(self) -> list[int]:
+        """Returns the connected nodes that may get groups."""
+        now, peers = self._engine.now(), self._engine.node.peers()
+        return [node for node, connected in peers.items() if connected and now >= self._spared.get(node, 0)]
+
+    def transfer_all(self, completion: Completion, node_id: int, timeout: float) -> None:
+        """Hands over all leaderships of this node; see :meth:`paxos.Admin.transfer_all`. May be called on any thread."""
+        deadline = self._tasks.now() + nanoseconds(timeout)
+        if self._first.closed:
+            raise self._first.state.gone()
+        others = [voter for voter in self._first.members.present().voters if voter != self._first.node_id]
+        if type(node_id) is bool or not isinstance(node_id, int) or node_id not in (0, *others):
+            raise ConfigError(f"node_id={node_id!r}: the leaderships can be handed over to the nodes {others}")
+        for node in others:
+            self._first.peers.send(node, SpareMe())
+        if self._first.leads():
+            self.appoint(self._first, self._first.leadership.now, node_id)
+        self._tasks.start(self._transfer_all(node_id, deadline), completion)
+
+    async def _transfer_all(self, to: int, deadline: int) -> None:
+        attempts: Counter[Group] = Counter()
+        while led := [group for group in self._groups.values() if group.leads()]:
+            if self._tasks.now() >= deadline:
+                name = repr(led[-1].name) if led[-1].name else "the first one"
+                raise NotAvailable(f"no other voter has taken over {len(led)} groups in time, such as {name}")
+            wanted = [to] if to else self._willing()
+            # Groups that nobody takes must not keep the others from their turn.
+            for group in sorted(led, key=attempts.__getitem__)[:MOST]:
+                nodes = [node for node in wanted if node in group.members.now.voters] or [0]
+                group.engine.transfer(nodes[attempts[group] // ATTEMPTS % len(nodes)], True)
+                attempts[group] += 1
+            await self._tasks.sleep(self._first.peers.stretch(0.05, 2 / ATTEMPTS))

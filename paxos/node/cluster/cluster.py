@@ -1,0 +1,376 @@
+"""The facts that all nodes agree on: the table of groups, the versions, and the members of the cluster.
+
+The cluster keeps these facts in the first group, and uses that group as any program would.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from typing import Final
+
+from paxos.config import voter_ids
+from paxos.errors import (
+    ChangeRefused,
+    ConfigError,
+    NotAvailable,
+    OutcomeUnknown,
+    PaxosError,
+    UnknownGroup,
+    no_cluster_advice,
+)
+from paxos.group.group import Group
+from paxos.group.members.change_requests import MembershipChanges
+from paxos.group.members.group_members import staying_voters
+from paxos.group.members.join_requests import admit_nodes
+from paxos.group.members.members_copy import keep_copy
+from paxos.group.members.own_place import OwnPlace
+from paxos.group.members.wait_reasons import group_waits_for
+from paxos.group.system.epochs import epoch_at
+from paxos.group.system.group_names import checked_name
+from paxos.group.system.group_table import GroupAnswer, GroupRow
+from paxos.group.system.records import EMPTY, CreateGroup, KnownKinds, RestoreGroup, SetVoters
+from paxos.group.tasks.callbacks import Subscriptions
+from paxos.group.tasks.completion import Completion, nanoseconds
+from paxos.group.tasks.runner import Task, Tasks
+from paxos.node.cluster.deploy.deployment import Deployment
+from paxos.node.cluster.deploy.rollback import Rollbacks
+from paxos.node.cluster.deploy.versions import Versions
+from paxos.node.cluster.drops import Drops
+from paxos.node.cluster.group_member_steps import MemberSteps
+from paxos.node.cluster.groups import Groups
+from paxos.node.cluster.lost_majorities import LostMajorities
+from paxos.node.cluster.missing_voters import MissingVoters
+from paxos.node.cluster.restore_group import STRIDE, Seeding
+from paxos.status import GroupInfo
+
+#: Seconds between two attempts to report the own kinds.
+REPORT_AGAIN: Final = 0.25
+#: A refused request for a group is repeated only while this many ns, or half of its time, are left. A later attempt would
+#: run into the deadline, and its error would hide the reason of the refusal.
+LAST_ATTEMPT: Final = 500_000_000
+#: The last timestamp of the first group confirms the wall clock of this node if they differ by at most this many ns.
+CLOCKS_AGREE: Final = 250_000_000
+
+
+class Cluster:
+    """The cluster, as one node sees it. Use it on the applying thread only, except where a method says otherwise.
+
+    ``tasks`` are those of the node. ``kinds`` are the kinds of groups that this node knows, in sorted order. ``addresses``
+    are those in ``cluster=``. ``wall`` returns the wall clock in ns.
+    """
+
+    def __init__(
+        self,
+        groups: Groups,
+        versions: Versions,
+        tasks: Tasks,
+        kinds: tuple[str, ...],
+        addresses: Mapping[int, str],
+        wall: Callable[[], int],
+        stride: int = STRIDE,
+    ) -> None:
+        self._groups = groups
+        #: A number that changes with the groups, and the callbacks for each new one.
+        self.groups_mark = 0
+        self._told_revision = self._told_running = -1
+        self.group_changes: Subscriptions[int] = Subscriptions("groups", groups.first.alarms)
+        self._first = first = groups.first
+        self._table = groups.table
+        self.versions = versions
+        self._tasks = tasks
+        self.kinds = kinds
+        self._reported = ("", *kinds)  # only a restore makes a named group of the first group's kind
+        self._wall = wall
+        self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
+        self.missing_voters = MissingVoters(first, groups.table)
+        self._lost_majorities = LostMajorities(first, groups.table, groups.running)
+        self.place = place = OwnPlace(
+            first.engine, first.alarms, first.members, first.leadership, first.state.set_outside
+        )
+        self.changes = MembershipChanges(
+            first.engine, first.peers, first.tasks, tasks, first.leadership, first.members, place, self.steps,
+            addresses, lambda: first.error is not None,
+        )  # fmt: skip
+        #: The addresses in ``cluster=``, by node.
+        self.addresses = addresses
+        admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
+        self._drops = Drops(groups, tasks)
+        self.seeding = Seeding(groups, tasks, self._reported, self._create, stride)
+        self.deployment = Deployment(groups, versions, tasks)
+        self.rollbacks = Rollbacks(first, versions, self.deployment, tasks)
+        self._reporting: Task | None = None
+        self._old_below = (
+            0  # until this node has applied the instances below this one, the table may name dropped groups
+        )
+
+    def start(self) -> None:
+        """Starts the first group, and with it the engine."""
+        first = self._first
+        self.versions.check_code()
+        dropped, chosen = first.engine.node.dropped_up_to(), first.engine.recovered().chosen
+        first.tasks.start(keep_copy(first.engine, first.members, first.tasks))
+        first.start(self.versions.begin)
+        self.deployment.begin()
+        if self._table.outdated(dropped):
+            self._old_below = chosen
+
+    def is_opening(self) -> bool:
+        """Whether ``open`` must still wait. Raises the error for which it must fail. May be called on any thread."""
+        if self.deployment.opening:
+            return True
+        if self.deployment.refusal is not None:
+            raise self.deployment.refusal
+        return self._has_old_groups()
+
+    def _has_old_groups(self) -> bool:
+        """Whether the table may still name groups from before ``paxos recover``.
+
+        The records that replace these groups are in this node's own log. So a caller that waits needs no other node.
+        """
+        if not self._old_below or not self._first.state.serves or self._first.state.needs_checkpoint:
+            return False
+        return self._first.applied + 1 < self._old_below or self._groups.starting
+
+    def notice(self, first: Group) -> None:
+        """Call this after the first group has handled events."""
+        self.versions.notice(first)
+        groups = self._groups
+        groups.follow_table()
+        # Each read of the first group comes here, so the check must be cheap.
+        if groups.table.revision != self._told_revision or len(groups.running) != self._told_running:
+            self._tell_of_groups()
+        self._drops.follow_table()
+        if self.versions.starting:
+            self.versions.continue_start()
+            if not self.versions.starting:
+                self.deployment.tell_of_copies()
+        if (self._reporting is None or self._reporting.done()) and self._must_report_kinds():
+            self._reporting = first.tasks.start(self._report_kinds())
+
+    def _tell_of_groups(self) -> None:
+        # The first two numbers name the set of groups at any node. The others change when a group moves or starts here.
+        table = self._groups.table
+        self._told_revision, self._told_running = table.revision, len(self._groups.running)
+        self.groups_mark = hash((table.newest, len(table.rows), self._told_revision, self._told_running))
+        self.group_changes.tell(self.groups_mark)
+
+    def tend_members(self, active: Mapping[int, None]) -> None:
+        """Makes the members of the named groups follow those of the cluster. Call this every second.
+
+        The groups ``active`` have had events since the last call.
+        """
+        self.steps.find_members()
+        self._groups.free_moved()
+        self._drops.follow_table()  # a group may have started since the last events of the first group
+        self.versions.admit_learner()
+        self.deployment.tend()
+        self.seeding.tend()
+        # The table is out of date while the node starts, and after it has left the cluster.
+        if not self.versions.starting and self._first.state.outside is None:
+            self.missing_voters.check()
+            self._lost_majorities.check()
+        if self._table.rows or self._table.leaving or self._first.members.now.leaving:
+            for node in self.steps.follow_cluster(active):
+                self.changes.remove_as_leader(node)
+
+    # -- the kinds of this node
+
+    def _must_report_kinds(self) -> bool:
+        """Whether the table needs the kinds of this node. A cluster without groups needs none, so ``kinds=`` is free there."""
+        if not self.steps.any() or self._table.kinds.get(self._first.node_id) == self._reported:
+            return False
+        # The versions come first, because the first group of a kind begins with the highest one that its nodes know.
+        return self._first.leadership.settled and self.versions.reported
+
+    async def _report_kinds(self) -> None:
+        while self._must_report_kinds():
+            self.steps.propose_once(KnownKinds(self._first.node_id, self._reported).encode())
+            await self._tasks.sleep(REPORT_AGAIN)
+
+    # -- calls of the program: any thread
+
+    def create_group(
+        self,
+        completion: Completion,
+        name: str,
+        kind: str,
+        voters: Iterable[int] | None,
+        timeout: float,
+        owner: str = "",
+    ) -> None:
+        """Makes a group. ``completion`` gets its row after this node has applied the record.
+
+        Waits until the cluster is formed, and until all nodes know the kind.
+        """
+        checked_name("group", name)
+        if kind not in self.kinds:
+            raise ConfigError(
+                f"group {name!r}: this node does not know the kind {kind!r}, only {list(self.kinds)}; add it to kinds="
+            )
+        wanted, deadline = voter_ids(voters), self._tasks.now() + nanoseconds(timeout)
+        self.steps.expect_groups()
+        self._tasks.start(self._create(name, kind, wanted, deadline, owner), completion)
+
+    def drop_group(self, completion: Completion, name: str, timeout: float, force: bool = False) -> None:
+        """Drops a group on all nodes; see :mod:`paxos.node.cluster.drops`."""
+        checked_name("group", name)
+        deadline = self._tasks.now() + nanoseconds(timeout)
+        self._tasks.start(self._drop(name, force, deadline), completion)
+
+    def set_voters(self, completion: Completion, name: str, voters: Iterable[int] | None, timeout: float) -> None:
+        """Gives a group other voters. None: all voters of the cluster. ``completion`` gets the group after it has them."""
+        checked_name("group", name)
+        deadline = self._tasks.now() + nanoseconds(timeout)
+        wanted = voter_ids(voters)
+        self._tasks.start(self._set_voters(name, wanted, deadline), completion)
+
+    async def _set_voters(self, name: str, voters: list[int] | None, deadline: int) -> GroupInfo:
+        first = self._first
+        with _about_group(name):
+            await first.proposals.commit(EMPTY, deadline)  # afterwards this node knows the newest members and groups
+            if (row := self._table.find(name)) is None:
+                raise UnknownGroup(f"there is no group {name!r}")
+            if row.id in self._table.dropping:
+                raise ChangeRefused(f"group {name!r}: it is being dropped")
+            staying = staying_voters(first.members.present(), dict.fromkeys(self._table.leaving.copy(), 0))
+            if voters is not None and not 0 < len(staying.intersection(voters)) == len(voters):
+                raise ConfigError(
+                    f"group {name!r}: voters={voters!r} must name different voters of the cluster that are not leaving; "
+                    f"there are {sorted(staying)}"
+                )
+            answer = await self._commit(SetVoters(row.id, voters).encode(), deadline)
+            if answer.group is None:
+                raise ChangeRefused(f"group {name!r}: {answer.refusal}")
+            (info,) = self._groups.describe([asked := answer.group])
+            async for _ in self._tasks.attempts(deadline, first=0.02):
+                if (now := self._table.rows.get(row.id)) is None:
+                    raise ChangeRefused(f"group {name!r}: it has been dropped")
+                if (now.everywhere, now.hosts) != (asked.everywhere, asked.hosts):
+                    raise ChangeRefused(f"group {name!r}: it was given other voters meanwhile. Look at the groups")
+                (info,) = self._groups.describe([now])
+                if not info.joining and not info.leaving:
+                    return info
+            reached = {first.node_id, *(node for node, up in first.engine.node.peers().items() if up)}
+            raise OutcomeUnknown(
+                f"it still has the voters {list(info.voters)}, and the change goes on: {group_waits_for(info, reached)}"
+            )
+
+    async def _create(
+        self, name: str, kind: str, voters: list[int] | None, deadline: int, owner: str, start: int = 0, least: int = 0
+    ) -> GroupRow | None:
+        """With ``start``, the group waits for a seed, and its epoch is at least ``least``."""
+        first, table = self._first, self._table
+        make = partial(RestoreGroup, start=start) if start else CreateGroup
+        repeat_until = deadline - min(LAST_ATTEMPT, (deadline - self._tasks.now()) // 2)
+        with _about_group(name):
+            obstacle: PaxosError
+            async for _ in self._tasks.attempts(deadline, first=0.02):
+                if not first.members.present().voters:
+                    obstacle = self._not_formed()
+                    continue
+                seen = first.applier.table_applied
+                early = table.newest == 0 and first.leadership.leader_id not in table.kinds
+                asked = self._first_voters(name, voters)
+                leaving = self._leaving(asked, kind)
+                members = [member for member in asked if member[0] not in leaving]
+                removed = {*first.members.present().leaving, *(n for n, new in table.leaving.items() if not new)}
+                if not members or removed.intersection(voters or ()):
+                    obstacle = ChangeRefused(f"group {name!r}: the nodes {leaving} are leaving the cluster")
+                elif early:
+                    # Until the leader has reported its kinds, it may begin such a change at any moment.
+                    obstacle = NotAvailable("no leader has answered in time")
+                elif (hindrance := self._check_first_of_kind(name, kind, members)) is not None:
+                    obstacle = hindrance
+                else:
+                    epoch = epoch_at(await self._confirmed_wall(deadline))
+                    record = make(
+                        name,
+                        kind,
+                        members,
+                        voters is None,
+                        seen,
+                        len(asked),
+                        max(epoch, least),
+                        creator=first.node_id,
+                        owner=owner,
+                    )
+                    answer = await self._commit(record.encode(), deadline)
+                    if not answer.refusal:
+                        return answer.group
+                    obstacle = ChangeRefused(f"group {name!r}: {answer.refusal}")
+                    if not answer.missing or self._tasks.now() > repeat_until:
+                        break
+            raise obstacle
+
+    def _check_first_of_kind(self, name: str, kind: str, voters: list[tuple[int, str]]) -> PaxosError | None:
+        """Returns why a kind cannot get its first group yet, or None. This group binds the schema in the rows (rule 38)."""
+        if self._table.has_groups(kind) or self._table.find(name) is not None:
+            return None
+        self.versions.learn(kind, name)
+        schemas = self.versions.schemas
+        if not schemas.is_in_force(kind) and (refusal := schemas.mistakes(kind)) is not None:
+            raise refusal  # `open` did not know that this code is new
+        if not self.versions.reported:
+            return NotAvailable("this node has not reported its code in time")
+        conflict = self._first.agreed.versions.first_conflict(kind, voters, self._table.nodes_with(kind))
+        return None if conflict is None else ChangeRefused(f"group {name!r}: {conflict}. Give all nodes the same code")
+
+    async def _confirmed_wall(self, deadline: int) -> int:
+        """Returns the present time in ns, as the wall clocks of a majority confirm it.
+
+        An epoch never falls. So one clock that is ahead would keep all later restores from differing (rule 43).
+        """
+        if abs((own := self._wall()) - self._first.agreed.times.wall) <= CLOCKS_AGREE:
+            return own
+        await self._first.proposals.commit(EMPTY, deadline)
+        return self._first.agreed.times.wall
+
+    async def _drop(self, name: str, force: bool, deadline: int) -> None:
+        with _about_group(name):
+            await self._drops.drop(name, force, deadline)
+
+    async def _commit(self, record: bytes, deadline: int) -> GroupAnswer:
+        answer: GroupAnswer = await self._first.proposals.commit(record, deadline)
+        return answer
+
+    def _not_formed(self) -> NotAvailable:
+        down = [node for node, connected in self._first.engine.node.peers().items() if not connected]
+        who = f". There is no connection to the nodes {down}" if down else ""
+        advice = no_cluster_advice(self._first.engine.node.knows_cluster())
+        return NotAvailable(f"this node has not formed or joined a cluster in time. {advice}{who}")
+
+    def _first_voters(self, name: str, voters: list[int] | None) -> list[tuple[int, str]]:
+        """Returns the first members of a new group. Raises ConfigError if they cannot be members."""
+        members = self._first.members.present()
+        wanted = members.voters if voters is None else voters
+        found = [(node, member.incarnation) for node in wanted if (member := members.get(node)) and member.incarnation]
+        if not wanted or len(set(wanted)) != len(wanted) or len(found) != len(wanted):
+            raise ConfigError(
+                f"group {name!r}: voters={list(wanted)!r} must name different members of the cluster that have joined; "
+                f"there are {list(members.voters)}"
+            )
+        return found
+
+    def _leaving(self, members: Iterable[tuple[int, str]], kind: str) -> list[int]:
+        """Returns those of the members that a new group must do without, because they leave the cluster.
+
+        A node that waits for its successor is a voter as any other, unless it has died before it could report the kind.
+        """
+        present, leaving = self._first.members.present(), self._table.leaving.copy()
+        gone = {*present.leaving, *(member.replaces for member in present.members)}
+        gone |= {
+            node for node, instead in leaving.items() if not instead or kind not in self._table.kinds.get(node, ())
+        }
+        return [node for node, _ in members if node in gone]
+
+
+@contextmanager
+def _about_group(name: str) -> Iterator[None]:
+    """Adds the name of the group and the way out to the errors after which a call may be repeated."""
+    try:
+        yield
+    except (NotAvailable, OutcomeUnknown) as error:
+        error.args = (f"group {name!r}: {error}. You may repeat this call",)
+        raise

@@ -1,0 +1,126 @@
+"""Takes the last release back (rule 38).
+
+A rollback is an upgrade to a frozen copy. So it is a new version, and all acknowledged writes stay. The previous build lacks
+the newer code. It can start only from checkpoints after the rollback, so the call waits for those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from paxos.errors import OutcomeUnknown, PaxosError, VersionRefused, kind_title, listed
+from paxos.group.group import Group
+from paxos.group.members.member_table import node_names
+from paxos.group.system.deploy.code_in_force import Goal
+from paxos.group.system.deploy.schemas import BYTES, GUIDE, Version
+from paxos.group.system.records import Rollback
+from paxos.group.tasks.completion import Completion, nanoseconds
+from paxos.group.tasks.runner import Tasks
+from paxos.node.cluster.deploy.deployment import Deployment
+from paxos.node.cluster.deploy.versions import Versions
+
+
+class Rollbacks:
+    """The calls of ``admin.rollback`` at one node."""
+
+    def __init__(self, first: Group, versions: Versions, deployment: Deployment, tasks: Tasks) -> None:
+        self._first, self._versions, self._deployment, self._tasks = first, versions, deployment, tasks
+        self._table = first.agreed.versions
+
+    def start(self, completion: Completion, drop: Sequence[str], timeout: float) -> None:
+        """``completion`` gets the version of each kind that has gone back. May be called on any thread."""
+        self._tasks.start(self._run(tuple(drop), self._tasks.now() + nanoseconds(timeout)), completion)
+
+    async def _run(self, drop: tuple[str, ...], deadline: int) -> dict[str, int]:
+        try:
+            await self._versions.catch_up(deadline)
+            builds = await self._versions.builds(deadline)
+            if not (kinds := self._unfinished(builds)):
+                left, record = deadline - self._tasks.now(), Rollback(self._table.schemas.versions(), drop)
+                kinds = await self._check(builds, drop)
+                deadline = self._tasks.now() + left  # the duration of a trial depends on the size of the state
+                await self._versions.commit(record.encode(), deadline)
+                if not self._table.schemas.withdrawn.keys() >= {*kinds}:
+                    raise _refusal("the versions have changed meanwhile. Look at `paxos status`")
+            versions = {kind: self._table.version_of(kind) for kind in kinds}
+            await self._await_checkpoints(versions, deadline)
+        except PaxosError as error:
+            if self._tasks.closed:
+                raise OutcomeUnknown(f"{error}. Repeat the rollback at another node") from error
+            raise
+        return versions
+
+    def _unfinished(self, builds: dict[int, dict[str, str]]) -> list[str]:
+        """Returns the kinds of a rollback whose withdrawn build a member still has. A repeated call only waits for those."""
+        if (release := self._table.schemas.release) is None or not release.rolled_back:
+            return []
+        if not any(build.get(kind) == release.codes[kind] for build in builds.values() for kind in release.before):
+            raise _refusal(
+                "the last release was taken back already. To go further back, deploy that code as a new release"
+            )
+        return [*release.before]
+
+    async def _check(self, builds: dict[int, dict[str, str]], drop: tuple[str, ...]) -> list[str]:
+        """Returns the kinds that would go back. Raises VersionRefused if one of them cannot."""
+        schemas = self._table.schemas
+        if not (previous := schemas.previous()):
+            raise _refusal(f"no upgrade of a paxos.Replicated is left to take back; see {GUIDE}")
+        expected = {
+            kind: ("", schemas.in_force(kind).code, schemas.withdrawn.get(kind))
+            for kind in self._versions.in_use(schemas.bound)
+        }
+        for node, build in sorted(builds.items()):
+            for kind in [kind for kind in expected if build.get(kind, "") not in expected[kind]]:
+                if kind not in previous or build[kind] != previous[kind].code or node == self._first.node_id:
+                    raise _refusal(
+                        f"node {node} has code for {kind_title(kind)} that is not in force. To withdraw that code, start the "
+                        "node with the build that is in force. Roll back only if that build must go, too"
+                    )
+        if lacking := [each[0] for each in self._versions.members() if not self._table.has_code(each, previous)]:
+            raise _refusal(
+                f"there is no frozen copy of the previous code on {node_names(lacking)}. Add it to the present build with "
+                "`paxos freeze MODULE:CLASS --from OLD_CHECKOUT`, and restart the nodes with it"
+            )
+        needed = sorted({name for kind, each in previous.items() for name in self._needed_drops(kind, each)})
+        if not {*needed} <= {*drop}:
+            raise _refusal(
+                f"the previous code lacks {listed(needed)}. To give up these values in all groups, add "
+                f"`--drop {' --drop '.join(needed)}`, or drop={needed}. Only a backup has them afterwards"
+            )
+        for kind, version in previous.items():
+            await self._versions.trials.run(kind, Goal(schemas.texts[version.code], drop))
+        return [*previous]
+
+    def _needed_drops(self, kind: str, version: Version) -> tuple[str, ...]:
+        checks, schemas = self._versions.schemas, self._table.schemas
+        if (live := checks.codes.get(kind) or BYTES) is BYTES:
+            raise _refusal(f"this node lacks {kind_title(kind)}, so it cannot check its code. Ask a node that has it")
+        try:
+            code = live.frozen(schemas.texts[version.code], checks.machines(kind))
+            return schemas.check_change(kind, code, live, may_drop=True)
+        except TypeError as error:
+            why = str(error).partition(". Give ")[0]  # nobody can give the previous code a method
+            raise _refusal(f"only a new release can take {kind_title(kind)} back, because {why}") from None
+
+    async def _await_checkpoints(self, versions: dict[str, int], deadline: int) -> None:
+        begun, applied = self._tasks.now(), self._first.applied
+
+        def missing() -> list[str]:
+            reports = self._versions.reports(begun)
+            told = {node: each.unsaved for node, each in reports.items() if each.applied >= applied}
+            told[self._first.node_id] = self._deployment.unsaved()
+            return [
+                f"node {node} has none of {told[node][kind]}" if node in told else f"node {node} is down or behind"
+                for node, _ in self._versions.members()
+                for kind in ([each for each in versions if each in told[node]] if node in told else [""])
+            ]
+
+        if not await self._versions.poll(lambda: not missing(), deadline, ask=True) and missing():
+            raise OutcomeUnknown(
+                f"the previous code is in force, but the previous build needs new checkpoints: {listed(missing(), '; ')}. "
+                "Run these nodes with the newer build, and repeat the rollback, which then only waits"
+            )
+
+
+def _refusal(why: str) -> VersionRefused:
+    return VersionRefused(f"nothing was rolled back: {why}")

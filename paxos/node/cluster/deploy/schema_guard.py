@@ -1,0 +1,314 @@
+"""Keeps a node from applying or proposing values under a version whose code it lacks (rule 38).
+
+- The first group of a new cluster has no schema. Its proposals wait until a chosen record has bound one.
+- The first group checks its own state machines; see :mod:`paxos.group.system.agreed`. This module checks those of the kinds.
+- A named group may be ahead of the first group. It then waits until this node has heard of the schema of its next version.
+- The node copies the bound schemas to a file. So ``open`` can refuse other code without reading the log.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from paxos.errors import ConfigError, Diverged, PaxosError, SchemaDiffers, UnknownVersion, kind_title, listed
+from paxos.group.group import Group
+from paxos.group.system.agreed import FIRST
+from paxos.group.system.deploy.code_in_force import Goal
+from paxos.group.system.deploy.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop
+from paxos.group.system.records import Bind, Knows
+from paxos.group.tasks.runner import Tasks
+from paxos.logger import logger
+from paxos.machine.deploy.frozen import lacks_own_copy
+from paxos.machine.deploy.nondeterminism import refusal_of, warn_if_unchecked
+from paxos.machine.deploy.schema import CODE
+from paxos.machine.statemachine import StateMachine
+from paxos.node.cluster.kinds import Kinds
+
+#: Seconds for which the leader alone tries to bind the first schema, and the time limit of one attempt.
+AGAIN: Final = 0.5
+#: Seconds between two attempts.
+PAUSE: Final = 0.02
+
+
+class SchemaChecks:
+    """The schemas of the cluster and those of this node. Use it on the applying thread only."""
+
+    def __init__(self, first: Group, running: Mapping[int, Group], tasks: Tasks, kinds: Kinds) -> None:
+        self._first = first
+        self._running = running
+        self._tasks = tasks
+        self._kinds = kinds
+        log = first.engine.recovered()
+        self._logged = log.chosen
+        self._signature = log.signature if log.formed else None
+        #: The bound schemas, as far as this node has heard of them. All running groups fit them, or have failed.
+        self.heard = self._written = Schemas.read(first.engine.files(), log.signature) if log.formed else NO_SCHEMAS
+        self._refusals: dict[tuple[str, Code, bool], SchemaDiffers | None] = {}
+        self._sounded: set[str] = set()  # the kinds that have raised the alarm
+        #: The typed kinds for which this node lacks the code in force, or must not use it.
+        self.lacking: frozenset[str] = frozenset()
+        #: Whether the last write of the file has failed. ``open`` would judge the next build by an old version then.
+        self.unwritten = False
+        self._end_needless_leave()
+        first.agreed.follow(FIRST, self._present)
+        if first.agreed.unbound:
+            first.proposals.hold(records=True)
+
+    def _present(self) -> Schemas:
+        return self.heard
+
+    def _end_needless_leave(self) -> None:
+        """``accept-code`` is meant for the next start. If that has the code in force, no later code may replace this code."""
+        for kind, accepted in self.heard.accepted.items():
+            if accepted.version == self.heard.newest(kind) and self.is_in_force(kind):
+                stops = {id_: each for id_, each in accepted.stops.items() if each.version < accepted.version}
+                version = accepted.version - 1 if stops or not accepted.stops else 0
+                earlier = Accepted(version, stops, accepted.alone)
+                self.heard = replace(self.heard, accepted=self.heard.accepted | {kind: earlier})
+
+    def is_in_force(self, kind: str) -> bool:
+        """Returns whether the live code of a typed kind is in force, as far as this node has heard."""
+        code = self.codes.get(kind)
+        return code is not None and kind in self.heard.bound and self.heard.in_force(kind).code == code.name
+
+    def changes(self, kind: str) -> str:
+        """Describes how the live code of a typed kind differs from the code in force."""
+        return self.heard.changes(kind, self.heard.newest(kind), self.codes[kind] or BYTES)
+
+    def _find_lacking(self) -> None:
+        def lacks(kind: str, code: Code) -> bool:
+            version, replaced = self.heard.newest(kind), bool(self.heard.accepted_stops(kind))
+            return self._refusal(kind, code) is None and (replaced or code.lacks(self.heard.schema(kind, version)))
+
+        self.lacking = frozenset(kind for kind, code in self.codes.items() if code is not None and lacks(kind, code))
+
+    @property
+    def codes(self) -> dict[str, Code | None]:
+        """The code of each kind. None: its factory has raised an exception."""
+        return {FIRST: self._first.agreed.code, **self._kinds.codes}
+
+    def row(self, node: int, incarnation: str, spans: dict[str, tuple[int, int]]) -> Knows:
+        """Returns the row of this node."""
+        typed = [code for code in self.codes.values() if code is not None and code.name]
+        names = {
+            kind: "" if code is None else code.name for kind, code in self.codes.items() if code is None or code.name
+        }
+        copies = sorted({copy for code in typed for copy in code.copies()})
+        return Knows(node, incarnation, spans, names, copies, {code.name: code.schema for code in typed})
+
+    def check_code(self, row: Knows) -> None:
+        """Call this before anything is restored. Raises SchemaDiffers if the code does not fit the schemas in the file.
+
+        Raises ConfigError if the ``row`` of this node does not fit into a value.
+        """
+        self._check_open()
+        for owner in {
+            state.rules.owner: None for code in self.codes.values() if code for state in code.states.values()
+        }:
+            warn_if_unchecked(owner)
+            if lacks_own_copy(owner):
+                logger.warning(
+                    "no frozen copy has the present code of %s, which the next rolling deployment needs. Run `paxos freeze`. If "
+                    "another module registers functions or classes in this code, give that module as MODULE", owner.__name__,
+                )  # fmt: skip
+        if row.texts and (size := len(row.encode())) > (limit := self._first.proposals.max_value):
+            raise ConfigError(
+                f"the schemas of the state machines have {size} bytes, but a value may have only {limit}. Raise the option "
+                "max_value on all nodes"
+            )
+
+    def check_mistakes(self, *, joins: bool) -> None:
+        """Raises ConfigError if new code has one of the usual mistakes. Code that may be in force gets only a warning."""
+        # A node that joins, or one of a restored cluster, has not heard yet which code is in force.
+        knows = bool(self.heard.bound) or not (joins or self._logged)
+        for kind in self.codes:
+            if (refusal := self.mistakes(kind)) is not None:
+                if knows and not self.is_in_force(kind):
+                    raise refusal
+                logger.warning("%s", refusal)
+
+    def mistakes(self, kind: str) -> ConfigError | None:
+        """Returns the error for the usual mistakes in the live code of a kind, if it has some."""
+        return refusal_of(state.rules.owner for state in (self.codes[kind] or BYTES).states.values())
+
+    def _check_open(self) -> None:
+        for kind, code in self.codes.items():
+            if code is not None and (refusal := self._refusal(kind, code)) is not None:
+                raise refusal
+            if code is not None and kind in self.heard.bound and not self.is_in_force(kind):
+                self._check_new(kind, code)
+        self._find_lacking()
+
+    def _check_new(self, kind: str, code: Code) -> None:
+        """Raises ConfigError if live code could not follow the code in force, or if the frozen copy of that is unusable."""
+        self.goal(kind)
+        code.check_copies(self.heard.schema(kind, self.heard.newest(kind)), self.machines(kind))
+
+    def goal(self, kind: str) -> Goal:
+        """Returns the upgrade to the live code of a kind. Raises SchemaDiffers if the state could not be converted."""
+        code, newest, accepted = self.codes.get(kind) or BYTES, self.heard.newest(kind), self.heard.accepted.get(kind)
+        # A lone node without the code in force applies no value. So no write can fill a field after the trial.
+        is_still = self._first.engine.alone and code.name and code.lacks(self.heard.schema(kind, newest))
+        may_drop = bool(is_still) and (accepted is None or accepted.version < newest)
+        return Goal(code.schema, self.heard.check_upgrade(kind, code, may_drop=may_drop), only_defaults=True)
+
+    def machines(self, kind: str) -> Mapping[int, StateMachine]:
+        """Returns live objects of a typed kind. The objects of its frozen copies get their arguments."""
+        groups = [
+            each for each in (self._first, *self._running.values()) if each.kind == kind and each.agreed.code.name
+        ]
+        return groups[0].agreed.typed.machines if groups else self._kinds.objects(kind)
+
+    def _refusal(self, kind: str, code: Code, used: bool = False) -> SchemaDiffers | None:
+        if (key := (kind, code, used)) not in self._refusals:
+            self._refusals[key] = self.heard.refusal(kind, code, used=used)
+        return self._refusals[key]
+
+    def _hear(self) -> bool:
+        """Takes the schemas of the first group. Returns whether they have a new version."""
+        schemas = self._first.agreed.versions.schemas
+        if self.heard.reaches(schemas):
+            return False
+        for kind, versions in schemas.bound.items():
+            if 0 < (before := self.heard.newest(kind)) < (version := max(versions)):
+                own = self.codes.get(kind) or BYTES  # the stored text may have the class name of another kind
+                named = replace(schemas, texts=schemas.texts | {own.name: own.schema})
+                places = named.places(self.heard.in_force(kind).code, versions[version].code)
+                changes = listed(places or ["its rules"], "; ")
+                logger.warning(
+                    "version %d of %s is in force. Since version %d: %s", version, kind_title(kind), before, changes
+                )
+        self.heard = replace(schemas.with_texts({}, ()), stopped=self.heard.stopped, accepted=self.heard.accepted)
+        self._refusals = {}
+        self._find_lacking()
+        return True
+
+    def begin(self) -> None:
+        """Call this after the first group has restored its state. Raises SchemaDiffers if a kind does not fit."""
+        if self._hear():
+            self._check_open()
+
+    def follow(self, formed: bool) -> None:
+        """Call this after the agreed state of the first group has changed."""
+        if self._hear():
+            self._check_groups()
+        if formed and self._written is not self.heard:
+            self.write()
+
+    def update(self, group: Group) -> None:
+        """Call this after the agreed state of a group has changed. Holds its values back while this node could not apply them."""
+        agreed = group.agreed
+        if agreed.unbound or group.error is not None:
+            return
+        if group.kind in self.lacking or agreed.typed.waits:
+            group.proposals.hold(records=False)
+        else:
+            group.proposals.release()
+
+    def note_stop(self, group: Group) -> None:
+        """Call this for a group that has failed. If its code is the cause, ``accept-code`` may replace this code."""
+        agreed, stops = group.agreed, self.heard.stopped.get(group.kind, {})
+        instance = 0 if isinstance(group.error, Diverged) else group.applier.failures.failed_at
+        if (
+            instance is None
+            or not agreed.code.name
+            or isinstance(group.error, UnknownVersion)
+            or agreed.typed.stands_in
+        ):
+            return
+        stored = self.heard.schema(group.kind, agreed.in_force - agreed.typed.converting)
+        has_copies = {each[CODE] for each in stored.values()} <= {*agreed.code.copies()}
+        replayable = has_copies or not group.applier.machines.typed_in_memory
+        if stops.get(group.id) != (stop := Stop(agreed.in_force, agreed.typed.converting, instance, replayable)):
+            self.heard = replace(self.heard, stopped=self.heard.stopped | {group.kind: stops | {group.id: stop}})
+            self.write()
+
+    def forget_stops(self, kind: str, is_ready: bool) -> None:
+        """Forgets each stop that its group has passed. ``is_ready``: all groups of the kind have applied their logs."""
+
+        def has_passed(group: Group | None, stop: Stop) -> bool:
+            works = group is not None and group.error is None and not group.agreed.typed.waits
+            return is_ready or bool(group and works and 0 < stop.instance < group.applier.sure)
+
+        stops = self.heard.stopped[kind]
+        if (
+            left := {id_: each for id_, each in stops.items() if not has_passed(self._running.get(id_), each)}
+        ) != stops:
+            stopped = {each: some for each, some in (self.heard.stopped | {kind: left}).items() if some}
+            self.heard = replace(self.heard, stopped=stopped)
+            self.write()
+
+    def write(self) -> None:
+        """Writes the file, or sets ``unwritten``."""
+        self._written, files = self.heard, self._first.engine.files()
+        signature = self._signature or self._first.engine.node.signature()
+        try:
+            self.heard.write(files, signature)
+            self.unwritten = False
+        except OSError as error:  # other code is then refused when it hears of the schemas
+            if not self.unwritten:
+                logger.warning("the copy of the schemas in %s was not written: %s", files.path, error)
+            self.unwritten = True
+
+    def _check_groups(self) -> None:
+        for kind, code in self._kinds.codes.items():
+            if code is not None and (refusal := self._refusal(kind, code)) is not None:
+                self._sound(kind, refusal)
+        for group in self._running.values():
+            if group.id and (refusal := self._refusal(group.kind, group.agreed.code, True)) is not None:
+                if group.error is None:
+                    self._sound(group.kind, refusal)
+                    group.state.fail(refusal, str(refusal))
+            elif group.recovery.awaited:
+                group.engine.poke()
+
+    def stop(self, kind: str, refusal: PaxosError) -> None:
+        """Stops the groups of a kind whose code this node lacks."""
+        for group in [group for group in self._running.values() if group.kind == kind and group.error is None]:
+            self._sound(kind, refusal)
+            group.state.fail(SchemaDiffers(*refusal.args), str(refusal))
+
+    def _sound(self, kind: str, refusal: PaxosError) -> None:
+        if kind not in self._sounded:
+            self._sounded.add(kind)
+            self._first.alarms.sound(
+                "schema-differs", "%s. This node applies no values of %s, but still votes", refusal, kind_title(kind)
+            )
+
+    def admit(self, group: Group) -> None:
+        """Call this before a named group starts. Raises SchemaDiffers if its state machines do not fit."""
+        if (refusal := self._refusal(group.kind, group.agreed.code, True)) is not None:
+            if self._replays():
+                self._tasks.start(self._sound_unless_dropped(group.id, group.kind, refusal))
+            else:
+                self._sound(group.kind, refusal)
+            raise SchemaDiffers(*refusal.args)
+        group.agreed.follow(group.kind, self._present, group.id)
+
+    def _replays(self) -> bool:
+        return self._first.applied + 1 < self._logged and self._first.error is None
+
+    async def _sound_unless_dropped(self, group: int, kind: str, refusal: SchemaDiffers) -> None:
+        """The replay of the first group also starts the groups that it drops a moment later."""
+        await self._tasks.sleep(PAUSE)
+        while self._replays():
+            await self._tasks.sleep(AGAIN)
+        if group in self._running:
+            self._sound(kind, refusal)
+
+    async def bind(self) -> None:
+        """Gives the first group its first schema, if it has none. Start this after the node has caught up."""
+        first = self._first
+        if not first.leads():
+            await self._tasks.sleep(first.peers.stretch(AGAIN))  # one record is enough
+        while first.agreed.unbound and first.error is None:
+            record = Bind(
+                first.applied + 1, first.agreed.code.name, first.agreed.known[1], first.agreed.code.schema
+            ).encode()
+            with contextlib.suppress(PaxosError):  # the next round tries again
+                await first.proposals.commit_unheld(record, first.peers.deadline(AGAIN, 2))
+            await self._tasks.sleep(PAUSE)

@@ -1,0 +1,404 @@
+"""The groups that run on one node. This module starts and closes them as the table of groups says.
+
+The first group exists as long as the node. All others stand in its table; see :mod:`paxos.group.system.group_table`.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final, Protocol
+
+from paxos.alarm import ends_process
+from paxos.errors import NotAvailable, PaxosError, SchemaDiffers, UnknownGroup, error_repr
+from paxos.group.applying.applier import Applier
+from paxos.group.group import Group
+from paxos.group.life_cycle.state import Change, dropped
+from paxos.group.members.group_members import staying_voters, wanted_everywhere
+from paxos.group.system.group_table import GroupRow, GroupTable
+from paxos.logger import logger
+from paxos.native.engine._node_engine import NodeEngine
+from paxos.node.cluster.deploy.versions import Versions
+from paxos.node.cluster.dropped_files import DroppedFiles
+from paxos.status import GroupInfo
+
+#: After this many ns of work, other tasks of the event loop get their turn.
+SLICE: Final = 20_000_000
+
+
+class TableChanges:
+    """Remembers the changes of the table until :class:`Groups` follows them. The table may run on another thread."""
+
+    def __init__(self) -> None:
+        #: Each changed row, and whether its group still exists.
+        self.queue: deque[tuple[GroupRow, bool]] = deque()
+
+    def made(self, row: GroupRow, /) -> None:
+        self.queue.append((row, True))
+
+    def dropped(self, row: GroupRow, /) -> None:
+        self.queue.append((row, False))
+
+
+class Builder(Protocol):
+    """Returns groups that are not started yet."""
+
+    def named(self, row: GroupRow) -> Group: ...
+    def stand_in(self, row: GroupRow) -> Group: ...
+
+
+class Groups:
+    """All groups of a node. Use it on the applying thread only, except where a method says otherwise.
+
+    At first, ``running`` has only the first group. ``changes`` is the listener of its ``table``.
+    """
+
+    def __init__(
+        self,
+        engine: NodeEngine,
+        running: dict[int, Group],
+        table: GroupTable,
+        changes: TableChanges,
+        builder: Builder,
+        versions: Versions,
+        files: DroppedFiles,
+    ) -> None:
+        self._engine = engine
+        #: The groups that run on this node, by id.
+        self.running = running
+        self.first = running[0]
+        #: The appliers of these groups, for the fast path of the engine.
+        self.appliers: dict[int, Applier] = {0: self.first.applier}
+        self.table = table
+        self._changes = changes.queue
+        self._builder = builder
+        self._versions = versions
+        self._files = files
+        self._following = False  # whether a change has left the queue, but is not followed yet
+        self._restores = 0  # the restores of the first group that this object has followed
+        # The groups in a checkpoint that are not started yet. Meanwhile, the engine votes in them.
+        self._unstarted: dict[int, GroupRow] = {}
+        #: Why the state machine of a group could not be made, by id.
+        self.failed: dict[int, BaseException] = {}
+        self._lock = threading.Lock()  # protects `running` and `failed`, which other threads use
+        self._thread = threading.get_ident()  # the applying thread
+        self._logged = set(engine.group_ids())  # the log may still need a checkpoint of these groups
+        self._moved: dict[int, None] = {}  # groups that have moved away, or never were here
+        self._changed: dict[int, None] = {}  # groups whose rows have changed since `take_changed`
+        self._early = False  # whether the table has groups that must wait until this node has joined the cluster
+        self.first.state.watch(self._follow_own_place)
+        files.erase()  # an earlier process may have ended too soon
+
+    def claim_thread(self) -> None:
+        """Notes that the present thread is the applying thread. Another thread may have opened the node."""
+        self._thread = threading.get_ident()
+
+    # -- following the table
+
+    def follow_table(self, limit: int = SLICE) -> None:
+        """Starts and drops groups after the table has changed. The first group must not be applying.
+
+        A checkpoint may bring thousands of groups. After ``limit`` ns, leaves the rest of them to the next call.
+        """
+        self._follow_changes()
+        if self._early and self._engine.formed():
+            self._early = False
+            self._unstarted = self.table.rows.copy()
+        until = self._engine.now() + limit if self._unstarted else 0
+        while self._unstarted:
+            self._start(next(iter(self._unstarted.values())))
+            if self._unstarted and self._engine.now() >= until:
+                self._engine.group(0).poke()
+                return
+
+    def _follow_changes(self) -> None:
+        if self._restores != self.first.applier.restores:
+            self._restores = self.first.applier.restores
+            self._follow_checkpoint()
+        while self._changes:
+            self._following = True
+            try:
+                row, exists = self._changes.popleft()
+                if not exists:
+                    self._drop(row.id)
+                elif not self.table.was_dropped(row.id):  # the code may no longer have the kind of an old group
+                    self._start(row)
+            finally:
+                self._following = False
+
+    def _follow_checkpoint(self) -> None:
+        """Follows a table that was restored from a checkpoint.
+
+        The log may have newer groups than the checkpoint. They stay, because they hold the votes of this node.
+        """
+        for id_ in [id_ for id_ in self._engine.group_ids() if self.table.was_dropped(id_)]:
+            self._drop(id_)
+        self._unstarted = self.table.rows.copy()
+        self._files.erase()
+
+    def take_changed(self) -> dict[int, None]:
+        """Returns the ids of the groups that are new or have other hosts since the last call."""
+        changed, self._changed = self._changed, {}
+        return changed
+
+    @property
+    def starting(self) -> bool:
+        """Whether groups of the table wait for their start. May be read on any thread."""
+        return (
+            bool(self._unstarted or self._changes or self._following) or self._restores != self.first.applier.restores
+        )
+
+    def _lives_here(self, row: GroupRow) -> bool:
+        return row.everywhere or self.first.node_id in row.hosts
+
+    def has_moved(self, id_: int) -> bool:
+        """Returns whether a named group has left this node. It runs here until :meth:`free_moved` frees it."""
+        row = self.table.rows.get(id_)
+        return row is not None and not self._lives_here(row) and self.first.node_id not in row.voters
+
+    def _start(self, row: GroupRow) -> None:
+        """Starts the group if this node is to hold it."""
+        self._unstarted.pop(row.id, None)
+        self._changed[row.id] = None
+        if not self._lives_here(row):
+            self._moved[row.id] = None
+            # A node that the group is leaving may still lead it, and then has to change its members.
+            if self.first.node_id not in row.voters and row.id not in self._logged:
+                return
+        if row.id in self.running:
+            return
+        if row.restoring and (self.first.node_id, self._engine.incarnation) not in row.members:
+            return  # the group would take back this node after the loss of its disk, and the seed would undo that (rule 73)
+        self._engine.report_alive()  # one record, or a checkpoint, may bring thousands of groups
+        try:
+            self._engine.make_group(row.id, row.first_members())
+        except NotAvailable:  # this node knows the table from a checkpoint, but has not joined the cluster again yet
+            self._early = True
+            return
+        try:
+            self._run(self._builder.named(row))
+        except SchemaDiffers as error:  # the kind has raised one alarm for all its groups
+            self.failed[row.id] = error
+            self._run_stand_in(row, error)
+        except BaseException as error:
+            self.failed[row.id] = error
+            self.first.alarms.sound(
+                "group-failed",
+                "group %r cannot run on this node: its kind %r raised %r. This node votes in the group, but cannot read it "
+                "or apply its values. Remove the cause, or correct the kind. Then start the node again",
+                row.name, row.kind, error, error=error,
+            )  # fmt: skip
+            if ends_process(error):
+                raise
+            self._run_stand_in(row, error)
+
+    def _run(self, group: Group) -> None:
+        try:
+            self._versions.admit(group)
+            group.start(self._versions.add)
+        except BaseException:
+            group.close()
+            raise
+        group.members.after_each_read(partial(_check_place, self.first, group))
+        if self.first.state.outside is not None:
+            _check_place(self.first, group)
+        with self._lock:
+            self.running[group.id], self.appliers[group.id] = group, group.applier
+
+    def _follow_own_place(self, change: Change) -> None:
+        """Stops all groups after this node has lost its place in the cluster. It would never hear of a drop or a successor."""
+        if change is Change.LEAVE:
+            for group in self.snapshot().values():
+                if group.id:
+                    _check_place(self.first, group)
+
+    def _run_stand_in(self, row: GroupRow, error: BaseException) -> None:
+        """Starts a group that applies nothing, after its kind has raised ``error``.
+
+        The group does all other work on this node. For example, it fetches checkpoints, so that old log can be deleted.
+        """
+        try:
+            group = self._builder.stand_in(row)
+            group.state.fail(
+                error, f"the kind {row.kind!r} of group {row.name!r} has raised {error_repr(error)} on this node"
+            )
+            self._run(group)
+        except Exception as again:
+            logger.error("group %r holds back the deletion of old log, because this node cannot use its files: %s",
+                         row.name, again)  # fmt: skip
+
+    def _drop(self, id_: int) -> None:
+        self._unstarted.pop(id_, None)
+        if (group := self.running.get(id_)) is not None:
+            self._close(group, partial(dropped, group.name))
+            if (marked := group.applier.marked) is not None:
+                self._files.wait_for(id_, marked)
+        with self._lock:
+            self.failed.pop(id_, None)
+        self._engine.drop_group(id_)
+        self._files.erase()
+
+    def _close(self, group: Group, gone: Callable[[], PaxosError]) -> None:
+        with self._lock:
+            del self.running[group.id], self.appliers[group.id]
+        self._versions.timestamps.forget(group)
+        group.close(gone)
+
+    def free_moved(self) -> None:
+        """Frees the groups that have moved away, as soon as a checkpoint has all their values that this node knows.
+
+        If such a group returns, this node continues with the checkpoint.
+        """
+        oldest = self.table.rows.get(self._engine.oldest_log_user() or 0)
+        if oldest is not None and oldest.id not in self.running and oldest.id not in self.failed:
+            self._start(oldest)  # the engine has learned values of the group after the group was freed
+        for id_ in list(self._moved):
+            row, group = self.table.rows.get(id_), self.running.get(id_)
+            if row is None or group is None or self._lives_here(row):
+                del self._moved[id_]
+            elif (
+                self.first.node_id not in row.voters
+                and group.members.now.version >= self.table.versions.get(id_, 0)
+                and not (group.leads() or group.applier.applying)
+                and group.checkpoints.able
+                and group.checkpoints.may_make()
+            ):
+                if group.checkpoints.newest <= group.applied:
+                    group.checkpoints.make(lambda manifest, error: None)
+                    continue
+                if group.applied + 1 < group.engine.chosen():
+                    continue
+                del self._moved[id_]
+                group.engine.trim_log_below(group.checkpoints.newest)  # the checkpoint may be older than this process
+                self._logged.add(id_)
+                text = f"group {row.name!r} has moved away from this node: propose at another node of the group"
+                group.state.move_away()
+                self._close(group, partial(NotAvailable, text))
+                group.engine.pause_delivery()
+                if group.applier.marked is not None:
+                    group.applier.marked.discard()
+                    self._files.erase()
+
+    # -- any thread
+
+    def snapshot(self) -> dict[int, Group]:
+        """Returns a copy of ``running``."""
+        with self._lock:
+            return self.running.copy()
+
+    def find(self, name: str, id_: int = 0) -> Group | None:
+        """Like :meth:`get`, but returns None if the answer may change when this node has caught up with the first group."""
+        row = self.table.find(name)
+        usual = row is not None and row.id == id_ and row.everywhere and id_ not in self.failed
+        if row is not None and row.start and id_ in (0, row.id) and (row.restoring or self._lacks_seed(row)):
+            return None
+        if usual and (group := self.running.get(id_)) is not None:
+            return group
+        if not self.table.was_dropped(id_):
+            if row is None or id_ not in (0, row.id) or not self.has_followed(name):
+                return None
+            group = self.running.get(row.id)
+            if not id_ and (row.id in self.table.dropping or (group is not None and group.state.tombstoned)):
+                return None
+        try:
+            return self.get(name, id_)
+        except UnknownGroup:
+            if self.table.was_dropped(id_):
+                raise
+            return None  # the table has just changed on another thread
+
+    def has_followed(self, name: str) -> bool:
+        """Whether this node has tried to start the group with this name, if it has to."""
+        row = self.table.find(name)
+        if row is not None and (row.restoring or self._lacks_seed(row)):
+            return row.restoring  # a call fails at once during a restore, but waits for a node that is only late
+        if row is None or row.id in self.running or not self._lives_here(row):
+            return True
+        self._start_now(row)
+        return row.id in self.running or row.id in self.failed
+
+    def _lacks_seed(self, row: GroupRow) -> bool:
+        """Whether a restored group still has its empty state here. Not even a stale read may see that state (rule 73)."""
+        group = self.running.get(row.id)
+        return group is not None and group.error is None and group.applied + 1 < row.start
+
+    def _start_now(self, row: GroupRow) -> None:
+        """Starts a group before its turn, if this thread may do so."""
+        if row.id not in self.running and threading.get_ident() == self._thread and not self.first.applier.applying:
+            self._follow_changes()
+            if row.id in self._unstarted:
+                self._start(row)
+
+    def get(self, name: str, id_: int = 0) -> Group:
+        """Returns the group that has this name, as far as this node knows. With ``id_``, returns no other group than this one.
+
+        Raises UnknownGroup, or NotAvailable if the group does not run on this node.
+        """
+        row = self.table.find(name)
+        if row is not None and id_ not in (0, row.id):
+            # A restore gives each group a new id, and the table does not say why an id has ended.
+            behind = "" if self.table.was_dropped(id_) else ", or this node has not caught up"
+            raise UnknownGroup(
+                f"this handle is out of date: group {name!r} has been dropped and created again, or the cluster was restored "
+                f"or recovered{behind}. Call group({name!r}) for a new handle"
+            )
+        if self.table.was_dropped(id_):
+            raise dropped(name)
+        if row is None:
+            raise UnknownGroup(
+                f"there is no group {name!r} (groups known here: {len(self.table.rows)}). It was not created yet, or was "
+                "dropped, or this node has not caught up"
+            )
+        if row.restoring:
+            raise NotAvailable(f"group {name!r}: {row.taken()}")
+        self._start_now(row)
+        with self._lock:
+            group, failed = self.running.get(row.id), self.failed.get(row.id)
+        if not self._lives_here(row):
+            raise NotAvailable(f"group {name!r} is not on this node, but on the nodes {list(row.hosts)}: call them")
+        if failed is not None:
+            error = NotAvailable(
+                f"group {name!r} does not run on this node, because its kind raised {failed!r}. Use another node, or correct "
+                "the kind and start this node again"
+            )
+            error.__cause__ = failed
+            raise error
+        if group is None or self._lacks_seed(row):
+            raise NotAvailable(
+                f"group {name!r} does not run on this node yet, because the node has just got it: try again"
+            )
+        return group
+
+    def infos(self) -> list[GroupInfo]:
+        """Describes all groups of the table, ordered by id."""
+        return self.describe(row for _, row in sorted(self.table.rows.copy().items()))
+
+    def describe(self, rows: Iterable[GroupRow]) -> list[GroupInfo]:
+        """Describes the groups with these rows."""
+        members, leaving = self.first.members.now, self.table.leaving.copy()
+        staying, everywhere = staying_voters(members, leaving).difference(leaving), wanted_everywhere(members, leaving)
+        return [self._info(row, staying, everywhere if row.everywhere else row.wanted) for row in rows]
+
+    def _info(self, row: GroupRow, staying: Iterable[int], count: int) -> GroupInfo:
+        leader = instance = size = None
+        failed, hangs = row.id in self.failed, False
+        if (group := self.running.get(row.id)) is not None:
+            leader, instance, size = group.leadership.now, group.applied + 1, group.checkpoints.size
+            failed, hangs = group.error is not None, group.state.hangs
+        wanted = {node for node in staying if row.everywhere or node in row.hosts}
+        joining = tuple(sorted(wanted.difference(row.voters)))
+        leaving = tuple(sorted({*row.voters, *self.table.joining.get(row.id, ())} - wanted))
+        dropping = row.id in self.table.dropping
+        return GroupInfo(
+            row.name, row.kind, row.id, row.voters, leader, instance, size, joining, leaving, dropping, count,
+            failed, hangs, row.restoring,
+        )  # fmt: skip
+
+
+def _check_place(first: Group, group: Group) -> None:
+    """Notes whether a named group has left this node. The group may come back, so this is no reason for an alarm."""
+    gone = group.members.now.get(group.node_id) is None and group.engine.replaced()
+    moved = f"the group has moved away from node {group.node_id}" if gone else None
+    group.state.set_outside(first.state.outside or moved)

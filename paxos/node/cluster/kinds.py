@@ -1,0 +1,128 @@
+"""The user's code on a node: the state machines of the first group, and those of each kind of named groups."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping
+
+from paxos.errors import ConfigError
+from paxos.group.system.agreed import FIRST
+from paxos.group.system.deploy.schemas import BYTES, Code, code_of
+from paxos.group.system.group_names import checked_name
+from paxos.logger import logger
+from paxos.machine.inspection import known_versions
+from paxos.machine.statemachine import (
+    NoMachine,
+    StateMachine,
+    StateMachineFactory,
+    make_machines,
+)
+
+
+def _classes(factory: object) -> list[type[StateMachine] | None]:
+    """Returns the class of each state machine that a factory makes. None: only a call of a function can tell."""
+    if isinstance(factory, Mapping):
+        return [each for make in factory.values() for each in _classes(make)]
+    while isinstance(factory, functools.partial):
+        factory = factory.func
+    return [factory if isinstance(factory, type) and issubclass(factory, StateMachine) else None]
+
+
+def _data_of(machines: Mapping[int, StateMachine]) -> set[int]:
+    """Returns the id() of these objects, and of the containers in their attributes."""
+    values = [value for machine in machines.values() for value in [*getattr(machine, "__dict__", {}).values()]]
+    return {*map(id, machines.values()), *(id(value) for value in values if isinstance(value, list | dict | set))}
+
+
+class Kinds:
+    """The arguments ``state_machine`` and ``kinds`` of :meth:`paxos.Node.open`. Raises ConfigError if they are not valid."""
+
+    def __init__(
+        self, state_machine: StateMachineFactory | None, kinds: Mapping[str, StateMachineFactory] | None = None
+    ) -> None:
+        self.check_mapping(kinds)
+        if state_machine is None and not kinds:
+            raise ConfigError("a node needs state_machine=, or kinds= for its groups")
+        named = {checked_name("kinds=: kind", kind): make for kind, make in (kinds or {}).items()}
+        self._factories = {FIRST: NoMachine if state_machine is None else state_machine, **named}
+        #: The versions of the rules that this node knows, for each kind of named groups.
+        self.versions = {kind: known_versions(make) for kind, make in named.items()}
+        #: The schemas of each kind; see :meth:`learn`. None: the factory has raised an exception.
+        self.codes: dict[str, Code | None] = dict.fromkeys(named)
+        self._spare: dict[str, dict[int, StateMachine]] = {}
+        self._of_first: dict[int, StateMachine] = {}
+
+    def learn_all(self) -> None:
+        """Finds out the schemas of all kinds. Raises ConfigError if a typed class has a mistake."""
+        for kind in self.codes:
+            try:
+                self.learn(kind)
+            except Exception as error:
+                if isinstance(error, ConfigError) and None not in _classes(self._source(kind)):
+                    raise
+                logger.warning("the kind %r has raised %r, so its schema is not known", kind, error)
+
+    def learn(self, kind: str) -> None:
+        """Finds out the schemas of a kind, unless they are known. Raises each exception of the user's factory.
+
+        Only an object shows its schema. The first group of the kind gets this object, so the factory is not called in vain.
+        """
+        if self.codes[kind] is not None:
+            return
+        source = self._source(kind)
+        if all([each is not None and each.commands_of is None for each in _classes(source)]):
+            self.codes[kind] = BYTES
+            return
+        machines = make_machines(source)
+        self.check_versions(kind, self._factories[kind], machines)
+        self.codes[kind], self._spare[kind] = code_of(machines), machines
+
+    def objects(self, kind: str) -> Mapping[int, StateMachine]:
+        """Returns state machines of a kind that no group has. Raises each exception of the user's factory."""
+        if kind not in self._spare:
+            self._spare[kind] = make_machines(self._source(kind))
+        return self._spare[kind]
+
+    def _source(self, kind: str) -> StateMachineFactory:
+        """Returns the factory from which :meth:`learn` gets an object. The simulator replaces this method."""
+        return self._factories[kind]
+
+    @staticmethod
+    def check_mapping(kinds: object) -> None:
+        """Raises ConfigError if ``kinds`` is neither a mapping nor None."""
+        if not isinstance(kinds, Mapping | None):
+            raise ConfigError(f"kinds={kinds!r:.80} must give each state machine a name, as in kinds={{'shop': Shop}}")
+
+    def factory(self, kind: str) -> StateMachineFactory:
+        """Returns the user's factory for a kind. Raises ConfigError if this node does not know the kind."""
+        if kind not in self._factories:
+            raise ConfigError(f"kinds= has no {kind!r} on this node, only {sorted(self.versions)}")
+        return self._factories[kind]
+
+    def stand_in(self, kind: str) -> StateMachineFactory:
+        """Returns a factory of state machines that have the ids of this kind, but do nothing."""
+        factory = self._factories.get(kind)
+        return dict.fromkeys(factory, NoMachine) if isinstance(factory, Mapping) else NoMachine
+
+    def make(self, group: int, kind: str, factory: StateMachineFactory) -> dict[int, StateMachine]:
+        """Returns the state machines for the group with this id. The simulator replaces this method."""
+        spare = self._spare.pop(kind, None) if factory is self._factories.get(kind) else None
+        machines = spare or make_machines(factory)
+        if not group:
+            self._of_first = machines
+        elif kind == FIRST and _data_of(machines) & _data_of(self._of_first):
+            raise ConfigError(
+                "state_machine= must make a new object in each call, with its own lists, dicts and sets. Otherwise a copy "
+                "might overwrite the live state"
+            )
+        self.check_versions(kind, factory, machines)
+        return machines
+
+    def check_versions(self, kind: str, factory: StateMachineFactory, machines: Mapping[int, StateMachine]) -> None:
+        """Raises ConfigError if new state machines know other versions than this node has reported for their kind."""
+        made = known_versions({id_: type(machine) for id_, machine in machines.items()})
+        if factory is self._factories.get(kind) and made != self.versions.get(kind, made):
+            raise ConfigError(
+                f"kinds=: the function for {kind!r} must name the versions of its state machines before it is called. "
+                "Write `function.versions = YourClass.versions`, or use the class, or functools.partial"
+            )

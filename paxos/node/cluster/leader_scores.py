@@ -1,0 +1,138 @@
+"""Finds out whether this node is a bad place for a leader. The balancer acts on the result.
+
+The score of a node is its round trip to the nearest majority of some voters, plus the time of its log write. Each node judges
+only itself, and tells the others for which voters it declines to lead. So no node gets a group that it would hand back.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Collection
+from typing import Final, TypeAlias
+
+from msgspec.structs import replace
+
+from paxos.group.group import Group
+from paxos.group.tasks.messages import AskDelays, Delays
+
+Voters: TypeAlias = tuple[int, ...]
+
+#: A score beats another one if it is lower by this factor, and by this many seconds.
+FACTOR, MARGIN = 2, 0.01
+#: Seconds between two comparisons, and the number of comparisons in a row that a node must lose before it hands over.
+EVERY, LOSSES = 5, 4
+#: ns for which a node declines to lead after it has handed over. It may have been slow only because it was the leader.
+REST: Final = 600 * 10**9
+#: A rise of a round trip does not count while more bytes are queued. Any other leader would fill its links, too.
+FULL: Final = 8192
+
+
+def beats(score: float, other: float) -> bool:
+    return other > max(FACTOR * score, score + MARGIN)
+
+
+def _distance(delays: Delays, voters: Voters) -> float:
+    """Returns the round trip from a voter to its nearest majority. It is infinite if too few links are measured."""
+    return sorted([0.0, *(delays.round_trips.get(node, math.inf) for node in voters)])[len(voters) // 2]
+
+
+class Scores:
+    """Compares this node with the other nodes of its ``priority``. Use it on the applying thread."""
+
+    def __init__(self, first: Group, priority: int) -> None:
+        self._engine = first.engine.node
+        self._node_id = first.node_id
+        self._peers = first.peers
+        self._priority = priority
+        self._compare_at = 0
+        self._trips: dict[int, float] = {}  # by connected node, in seconds
+        self._written = 0, 0.0  # the number and the seconds of all log writes
+        self._writes: deque[float] = deque(maxlen=EVERY)  # the mean of each second; infinite without writes
+        self._heard: dict[int, tuple[int, Delays]] = {}  # by node: its newest message, and the time of arrival
+        self._losses: dict[Voters, list[Delays]] = {}  # the own delays in the last lost comparisons
+        self._rests: dict[Voters, tuple[int, int]] = {}  # the end and the length of the last rest
+        #: For the voters whose groups this node should hand over: the scores and ids of the better nodes, the best first.
+        self.better: dict[Voters, list[tuple[float, int]]] = {}
+        first.peers.on(AskDelays, self._receive)
+        first.peers.on(Delays, self._receive)
+
+    def measure(self) -> bool:
+        """Call this every second. Returns whether it is time for ``compare``."""
+        buckets, seconds = self._engine.histograms()[0]
+        count = buckets[-1][1] - self._written[0]
+        self._writes.append(max(seconds - self._written[1], 0.0) / count if count else math.inf)
+        self._written = buckets[-1][1], seconds
+        self._measure_links()
+        return self._engine.now() >= self._compare_at
+
+    def _measure_links(self) -> None:
+        before, self._trips = self._trips, {}
+        for node, link in self._engine.links().items():
+            if link.connected and (trip := link.round_trip / 1e9):
+                self._trips[node] = min(trip, before.get(node, trip)) if link.queued > FULL else trip
+
+    def compare(self, pools: Collection[Voters], willing: Collection[int]) -> None:
+        """Compares this node with the ``willing`` nodes among each set of voters, and asks for their next delays."""
+        now, own = self._engine.now(), self._own()
+        self._compare_at = now + EVERY * 10**9
+        self._heard = {node: heard for node, heard in self._heard.items() if now - heard[0] < 3 * EVERY * 10**9}
+        # No node can beat a low score, so nodes in a LAN send nothing.
+        doubtful = [voters for voters in pools if MARGIN < _distance(own, voters) + (own.log_write or 0) < math.inf]
+        lost = {voters: better for voters in doubtful if (better := self._better(own, voters, willing))}
+        self._losses = {voters: [*self._losses.get(voters, ()), own][-LOSSES:] for voters in lost}
+        self.better = {voters: better for voters, better in lost.items() if len(self._losses[voters]) == LOSSES}
+        question = self._own(AskDelays)
+        for node in sorted(set().union(*doubtful, *question.declines).intersection(own.round_trips)):
+            at, last = self._heard.get(node, (0, None))
+            if not isinstance(last, AskDelays) or now - at >= EVERY * 10**9:  # one question serves both nodes
+                self._peers.send(node, question)
+
+    def _better(self, own: Delays, voters: Voters, willing: Collection[int]) -> list[tuple[float, int]]:
+        # The probes of a leader follow its values, so they wait for log writes. The other end may know the link better.
+        theirs = {node: other.round_trips.get(self._node_id, math.inf) for node, (_, other) in self._heard.items()}
+        own = replace(
+            own, round_trips={node: min(trip, theirs.get(node, trip)) for node, trip in own.round_trips.items()}
+        )
+        found = []
+        for node, (_, other) in self._heard.items():
+            if node in voters and node in willing and other.priority == own.priority and voters not in other.declines:
+                mine, its = _distance(own, voters), _distance(other, voters)
+                if own.log_write is not None and other.log_write is not None:  # an idle disk may be fast or slow
+                    mine, its = mine + own.log_write, its + other.log_write
+                if beats(its, mine):
+                    found.append((its, node))
+        return sorted(found)
+
+    def present(self, voters: Voters) -> float:
+        """Returns the score of this node in seconds. Its disk counts even if it is idle."""
+        self._measure_links()  # this node may just have started
+        return _distance(self._own(), voters) + self._engine.log_write() / 1e9
+
+    def lost_with(self, voters: Voters) -> tuple[float, float]:
+        """Returns the round trip and the log write of this node, in the best of its last lost comparisons."""
+        return min([(_distance(own, voters), own.log_write or 0.0) for own in self._losses[voters]], key=sum)
+
+    def declining(self) -> set[tuple[int, Voters]]:
+        """Returns pairs of another node, and of voters whose groups it does not want."""
+        return {(node, voters) for node, (_, delays) in self._heard.items() for voters in delays.declines}
+
+    def rest(self, voters: Voters) -> None:
+        """Call this when this node hands over to a better one. A rest that soon follows another one is twice as long."""
+        now = self._engine.now()
+        end, length = self._rests.get(voters, (now, 0))
+        if now >= end:
+            length = 2 * length if now < end + length else REST
+            self._rests[voters] = now + length, length
+
+    def _own(self, kind: type[Delays] = Delays) -> Delays:
+        now = self._engine.now()
+        # Only the best second counts, because a burst or a busy processor does not make a disk slow.
+        write = min(self._writes, default=math.inf)
+        declines = {*self._losses, *(voters for voters, (end, _) in self._rests.items() if now < end)}
+        return kind(self._priority, self._trips, write if write < math.inf else None, sorted(declines))
+
+    def _receive(self, node: int, delays: Delays) -> None:
+        self._heard[node] = self._engine.now(), delays
+        if isinstance(delays, AskDelays):
+            self._peers.send(node, self._own())

@@ -1,0 +1,77 @@
+"""Finds the groups that can never elect a leader again, for the alarm ``majority-lost``.
+
+A voter that has lost its disk gets its vote back only from a majority of the group (rule 10). So does the successor of a
+removed voter. A group without such a majority has all its nodes running, and its errors alone would not tell the cause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from paxos.group.group import Group
+from paxos.group.system.group_table import GroupTable
+
+#: A group raises the alarm after this many ns. A node that has just got a group knows only its first members for a moment.
+PATIENCE: Final = 10 * 10**9
+#: The largest number of groups that one call checks again.
+MOST: Final = 200
+
+LOST: Final = (
+    "The group has lost its majority for good: of its voters {voters}, the nodes {lost} have lost their data directory or have "
+    "left the cluster. Keep all data directories. 'A group that has lost its majority' in docs/how-to/groups.md has the ways out"
+)
+
+
+class LostMajorities:
+    """Watches the named groups among the ``running`` ones. Use it while the ``first`` group is not applying."""
+
+    def __init__(self, first: Group, table: GroupTable, running: Mapping[int, Group]) -> None:
+        self._first = first
+        self._table = table
+        self._running = running
+        self._searched: object = None  # the state of the cluster at the last search
+        self._since: dict[int, int] = {}  # the groups that seem to have lost their majority, and since when
+
+    def check(self) -> None:
+        """Raises the alarms that are due. Call this every second."""
+        now, members = self._first.engine.now(), self._first.members.now
+        present = {(member.node_id, member.incarnation) for member in members.members}
+        if (state := (self._table.revision, members, len(self._running))) != self._searched:
+            self._searched = state
+            for id_, group in self._running.items():
+                if id_ and _lost_voters(group, present):
+                    self._since.setdefault(id_, now)
+        for id_ in list(self._since)[:MOST]:
+            since = self._since.pop(id_)  # the other groups come first the next time
+            if id_ not in self._running:
+                continue
+            group = self._running[id_]
+            if not (lost := _lost_voters(group, present)):
+                group.state.note_lost_majority(None)
+                continue
+            self._since[id_] = since = since if self._knows_members(group) else now
+            if now - since >= PATIENCE and group.state.lost_majority is None:
+                text = LOST.format(voters=list(group.members.now.voters), lost=lost)
+                group.state.note_lost_majority(text)
+                group.alarms.sound("majority-lost", "%s", text)
+
+    def _knows_members(self, group: Group) -> bool:
+        """Whether no other node is likely to know newer members of the cluster, or of the group."""
+        row, up = self._table.rows.get(group.id), self._first.engine.node.peers()
+        others = set(self._first.members.now.ids) - {group.node_id}
+        return (
+            row is not None
+            and self._first.leadership.now is not None
+            and group.state.outside is None
+            and (group.leadership.now is None or group.leads())
+            and group.members.now.version >= self._table.versions.get(group.id, 0)
+            and all(up.get(node) for node in others.intersection(row.voters))
+        )
+
+
+def _lost_voters(group: Group, present: Collection[tuple[int, str]]) -> list[int]:
+    """Returns the voters whose logs are not ``present`` in the cluster, if the other voters are no majority."""
+    voters = [member for member in group.members.now.members if member.role == "voter"]
+    lost = [member.node_id for member in voters if (member.node_id, member.incarnation) not in present]
+    return lost if 2 * len(lost) >= len(voters) else []

@@ -1,0 +1,75 @@
+"""Finds the groups that have fewer voters than they want, for the alarm ``few-voters`` and for the metrics."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final, NamedTuple
+
+from paxos.group.group import Group
+from paxos.group.members.group_members import staying_voters, wanted_everywhere
+from paxos.group.system.group_table import GroupTable
+
+#: A group raises the alarm after it has missed voters for this many ns, if the cluster has no node for it.
+WITHOUT_NODES: Final = 3 * 10**9
+#: The same if the cluster has enough nodes. A new voter needs some time to catch up.
+WITH_NODES: Final = 60 * 10**9
+#: The largest number of alarms in one second.
+MOST: Final = 50
+
+
+class Shortage(NamedTuple):
+    """The numbers of voters of a group."""
+
+    present: int
+    wanted: int
+
+
+class MissingVoters:
+    """Watches all groups of the ``table``, also those on other nodes. Use it while the ``first`` group is not applying."""
+
+    def __init__(self, first: Group, table: GroupTable) -> None:
+        self._first = first
+        self._table = table
+        #: The groups that miss voters, by id. Any thread may read this dictionary, because it is only replaced.
+        self.groups: dict[int, Shortage] = {}
+        self._counted: object = None  # the state of the cluster that `groups` describes
+        self._nodes = 0  # the number of nodes that can hold groups
+        self._since: dict[int, int] = {}  # the time since which a group misses voters, until it has raised its alarm
+
+    def check(self) -> None:
+        """Counts the voters after a change, and raises the alarms that are due. Call this every second."""
+        now = self._first.engine.now()
+        if (state := (self._table.revision, self._first.members.now)) != self._counted:
+            self._counted = state
+            self._count(now)
+        for id_ in [id_ for id_, since in self._since.items() if now - since >= self._patience(id_)][:MOST]:
+            del self._since[id_]
+            present, wanted = self.groups[id_]
+            advice = (
+                f"The cluster has only {self._nodes} voters: add a node, or give the group fewer voters with "
+                "admin.set_voters() or `paxos member voters`"
+                if self._nodes < wanted
+                else "`paxos status` shows what the group waits for"
+            )
+            self._first.alarms.of_group(self._table.rows[id_].name, id_).sound(
+                "few-voters", "it has %d of the %d voters that it wants, so it survives fewer failures. %s",
+                present, wanted, advice, level=logging.WARNING,
+            )  # fmt: skip
+
+    def _patience(self, group: int) -> int:
+        return WITHOUT_NODES if self._nodes < self.groups[group].wanted else WITH_NODES
+
+    def _count(self, now: int) -> None:
+        members, leaving = self._first.members.now, self._table.leaving
+        ids, everywhere = set(members.ids), wanted_everywhere(members, leaving)
+        self._nodes = len(staying_voters(members, leaving))
+        found = {}
+        for id_, row in self._table.rows.items():
+            # A group that was given up still lists voters that have left the cluster.
+            count = Shortage(len(ids.intersection(row.voters)), everywhere if row.everywhere else row.wanted)
+            if count.present < count.wanted:
+                found[id_] = count
+                if id_ not in self.groups or count.present < self.groups[id_].present:
+                    self._since.setdefault(id_, now)
+        self._since = {id_: since for id_, since in self._since.items() if id_ in found}
+        self.groups = found

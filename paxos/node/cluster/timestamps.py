@@ -1,0 +1,223 @@
+"""Tells the engine the wall clock and the version for its timestamps, and proposes a batch if an idle group needs a timestamp.
+
+Every node does this for all its groups, so a new leader stamps its first batch without waiting for Python (rule 37).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, NamedTuple, Protocol
+
+from paxos.errors import how_to_name
+from paxos.group.group import Group
+from paxos.group.leader_calls import has_majority, propose_timestamp
+from paxos.group.members.known_leader import Leader
+from paxos.group.system.agreed import PAUSED
+from paxos.group.tasks.messages import Closes
+from paxos.group.tasks.runner import Tasks
+from paxos.machine.inspection import UNVERSIONED
+
+#: The shortest wait for a timer, in seconds. It limits the instances of a state machine that always wants to be woken.
+SOON: Final = 0.01
+#: Seconds until a node looks again whether a due stamp was chosen.
+AGAIN: Final = 0.25
+#: The longest wait for a timer, in seconds. A longer one is repeated.
+LONGEST: Final = 3600
+#: Only the clocks of running processes know the time since the last timestamp, so restarts lose it. Therefore a leader writes
+#: it down after this share of the wait for a timer, but after at least so many seconds, and at most ``LONGEST``.
+SHARE, SAVE_AFTER = 1 / 20, 60
+#: A close writes no timestamp for a timer that is due within this many ns. It might wake the timer after the last checkpoint.
+SHORT: Final = 10**9
+#: A node that has begun to close counts as gone until its connection has ended, but at most for this many ns.
+CLOSE: Final = 5 * 10**9
+#: Seconds between the instances that bring a new version to idle groups.
+APART: Final = 0.002
+#: The engine is told again if the wall clock has moved by this many ns against the steady clock.
+MOVED: Final = 10**6
+#: An agreed time that is this many seconds ahead of the wall clocks raises an alarm.
+FAR_AHEAD: Final = 60
+#: The steady time advances by this share of the measured time; see native/engine/_timeline.pyx.
+RATE: Final = 0.999
+#: The arguments of the engine's ``set_timestamps`` with which each group begins.
+NO_VERSION: Final = (0, False)
+
+
+class _Seen(NamedTuple):
+    """The newest steady time of a group with a timer. This node has noticed it at ``at`` (ns), under this ``leader``."""
+
+    steady: int
+    at: int
+    leader: Leader | None
+
+
+class Rules(Protocol):
+    """The versions of the rules; see :class:`paxos.node.cluster.deploy.versions.Versions`."""
+
+    formed: bool
+
+    def wanted(self, kind: str) -> int: ...
+    def lacks(self, kind: str) -> bool: ...
+
+
+class Timestamps:
+    """The timestamps of all ``running`` groups of a node. Use it on the applying thread, except where a method says otherwise.
+
+    ``wall()`` reads the wall clock in ns.
+    """
+
+    def __init__(
+        self, first: Group, running: Mapping[int, Group], tasks: Tasks, versions: Rules, wall: Callable[[], int]
+    ) -> None:
+        self._engine = first.engine.node
+        self._tasks = tasks
+        self._versions = versions
+        self._running = running
+        self._wall = wall
+        self._wall_offset: int | None = None  # what the engine was told last
+        # These have the ids of groups as keys.
+        self._told: dict[int, tuple[int, bool]] = {}  # what the engine was told last
+        self._timers: dict[int, int] = {}  # the time in ns at which the timestamp is checked again
+        self._seen: dict[int, _Seen] = {}
+        #: The steady time is at most this number plus the clock of the node. group/calls/_batches.pyx uses and sets it, too.
+        self.bounds: dict[int, int] = {}
+        #: The groups whose state machines have ``wake_at``.
+        self.with_timers: dict[int, Group] = {}
+        self._ahead: dict[int, None] = {}  # the groups whose agreed time has raised the alarm
+        self._closing: dict[int, int] = {}  # by node: the time until which it counts as gone
+        first.peers.on(Closes, self._note_closing)
+
+    def _note_closing(self, node: int, message: Closes) -> None:
+        self._closing[node] = self._tasks.now() + CLOSE
+
+    def _forget_closed(self) -> None:
+        """The next connection of a node is that of a new process."""
+        if self._closing:
+            now, up = self._tasks.now(), self._engine.peers()
+            self._closing = {node: until for node, until in self._closing.items() if now < until and up.get(node)}
+
+    def forget(self, group: Group) -> None:
+        """Call this when a group is closed."""
+        for table in (self._told, self._timers, self._seen, self.bounds, self.with_timers, self._ahead):
+            table.pop(group.id, None)
+
+    # -- the wall clock
+
+    def check_clocks(self, changed: Iterable[int]) -> None:
+        """Tells the engine the wall clock. Raises an alarm for each ``changed`` group whose agreed time is far ahead.
+
+        Call this before the engine starts, and then once in a second.
+        """
+        self._forget_closed()
+        wall = self._wall()
+        offset = wall - self._tasks.now()  # in this order, a pause cannot make the wall clock seem later
+        if self._wall_offset is None or abs(offset - self._wall_offset) > MOVED:
+            self._wall_offset = offset
+            self._engine.set_wall_clock(offset)
+        for id_ in changed:
+            if (group := self._running.get(id_)) is None:
+                continue
+            # An old stamp does not raise the alarm, and neither does the clock of this node alone.
+            ahead = (group.agreed.times.time - max(group.agreed.times.wall, wall)) / 1e9
+            if ahead <= FAR_AHEAD / 2:
+                self._ahead.pop(id_, None)
+            elif ahead > FAR_AHEAD and id_ not in self._ahead:
+                self._ahead[id_] = None
+                option, owner = how_to_name(group.name)
+                group.alarms.sound(
+                    "time-ahead",
+                    "the agreed time is %.0f s ahead of the wall clocks of a majority. Leases, timers and the keys of "
+                    "execute are not affected. Dates are, such as the deadlines of Redis keys. Correct the clocks if "
+                    "they are still wrong. Then set the time back: paxos admin reset-time%s --at ADDRESS, or "
+                    "%s.admin.reset_time() in your own service",
+                    ahead, option, owner, level=logging.ERROR,
+                )  # fmt: skip
+
+    # -- the steady time, as callers need it
+
+    def note_answer(self, group: Group, proposed_at: int) -> None:
+        """Call this when a record is applied that this node has proposed at ``proposed_at`` (ns, by its own clock)."""
+        self.bounds[group.id] = group.agreed.times.steady - proposed_at
+
+    def steady_bound(self, group: Group) -> int | None:
+        """Returns a time in ns that the steady time of a group has not passed yet. May be called on any thread.
+
+        None: ``note_answer`` was not called yet. The log alone gives no bound, because its last instance may be old.
+        """
+        offset = self.bounds.get(group.id)
+        return None if offset is None else self._tasks.now() + offset
+
+    # -- versions and timers
+
+    def update_all(self) -> None:
+        """Call this after the version of a kind has changed."""
+        for number, group in enumerate(self._running.values()):
+            self.update(group, SOON + number * APART)
+
+    def update(self, group: Group, least: float = SOON) -> None:
+        """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
+        agreed, formed = group.agreed, self._versions.formed
+        version = PAUSED if self._pauses(group) else self._versions.wanted(group.kind)
+        timestamps = version if version > agreed.in_force else 0, agreed.known != UNVERSIONED and not formed
+        if timestamps != self._told.get(group.id, NO_VERSION):
+            self._told[group.id] = timestamps
+            group.engine.set_timestamps(*timestamps)
+        if agreed.has_timers:
+            self.with_timers[group.id] = group
+        if agreed.due is None:
+            self._seen.pop(group.id, None)
+        elif (seen := self._seen.get(group.id)) is None or seen.steady != agreed.times.steady:
+            self._seen[group.id] = _Seen(agreed.times.steady, self._tasks.now(), group.leadership.now)
+        if (left := self._left(group)) is not None:
+            self._set_timer(group, max(min(left, LONGEST), least))
+
+    def save_time(self, group: Group) -> None:
+        """Call this when the node begins to close. Otherwise a timer could lose the time that it has waited."""
+        due, seen = group.agreed.due, self._seen.get(group.id)
+        if due is not None and seen is not None and due - seen.steady - (self._tasks.now() - seen.at) > SHORT:
+            propose_timestamp(group)
+
+    def _loses_majority(self, group: Group) -> bool:
+        """Whether a timestamp might be chosen only after a restart. Its timer would then need the old code."""
+        self._forget_closed()
+        return group.agreed.due is not None and not has_majority(group, without=self._closing)
+
+    def _pauses(self, group: Group) -> bool:
+        """Whether a group waits for new code. One that has missed the last upgrade must first get that, or say why it cannot."""
+        agreed, versions = group.agreed, self._versions
+        return versions.lacks(group.kind) and not (agreed.typed.begun and agreed.in_force < versions.wanted(group.kind))
+
+    def _left(self, group: Group) -> float | None:
+        """Returns the seconds until a group needs a timestamp, or None if it needs none."""
+        agreed, seen = group.agreed, self._seen.get(group.id)
+        if group.closed or group.error is not None or self._pauses(group):
+            return None
+        if self._versions.wanted(group.kind) > agreed.in_force or (
+            agreed.typed.waits and not agreed.typed.begun and group.id
+        ):
+            return 0
+        if agreed.due is None or seen is None:
+            return None
+        if group.leads() and group.leadership.now != seen.leader:
+            return 0  # a new leader writes down what it has measured, because a restart would lose that
+        wait = (agreed.due - seen.steady) / RATE / 1e9
+        spread = 1 - group.id * 37 % 256 / 1024  # many groups must not wake together
+        return min(wait, min(max(wait * SHARE, SAVE_AFTER), LONGEST) * spread) - (self._tasks.now() - seen.at) / 1e9
+
+    def _set_timer(self, group: Group, seconds: float) -> None:
+        at = self._tasks.now() + int(seconds * 1e9)
+        if at < self._timers.get(group.id, at + 1):
+            self._timers[group.id] = at
+            self._tasks.background.later(seconds, lambda: self._stamp_if_due(group, at))
+
+    def _stamp_if_due(self, group: Group, timer: int) -> None:
+        if group.closed or self._timers.get(group.id) != timer:
+            return  # an earlier timer has replaced this one
+        del self._timers[group.id]
+        left = self._left(group)
+        if left is None:
+            return
+        if left <= 0 and not self._loses_majority(group):
+            # A leader whose live code is in force does not know that this node waits for the first timestamp.
+            propose_timestamp(group, as_follower=group.agreed.typed.waits and not group.agreed.typed.begun)
+        self.update(group, group.peers.stretch(AGAIN) if left <= 0 else SOON)

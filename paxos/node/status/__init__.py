@@ -1,0 +1,1 @@
+"""Collects the facts for ``paxos status``, the status page, the metrics and the health checks."""

@@ -1,0 +1,94 @@
+"""A copy of the figures of a running node, for its metrics and its health checks. Any thread may take a snapshot.
+
+The node does not pause for a snapshot. So two figures may be from slightly different moments.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
+
+from paxos.group.group import Group
+from paxos.native.engine.engine_status import EngineLink, EngineStatus
+from paxos.node.runtime import NodeRuntime
+from paxos.node.status.state_machine_figures import Reports
+from paxos.status import NodeStatus
+
+if TYPE_CHECKING:
+    from paxos.native.engine._meter import _Histogram
+
+
+class GroupSnapshot:
+    """The figures of a group that are cheap enough to copy them for many thousand groups."""
+
+    def __init__(self, group: Group, reports: Reports) -> None:
+        self.name = group.name
+        #: Returns the figures of the state machines.
+        self.figures: Callable[[], Mapping[str, float]] = partial(reports.figures, group)
+        #: The number of applied instances.
+        self.applied = group.applied + 1
+        self.heard_chosen, self.pending, self.pending_bytes = group.engine.backlog()
+        self.lag = max(self.heard_chosen - self.applied, 0)
+        self.leads = group.leadership.leader_id == group.node_id
+        self.has_leader = group.leadership.settled
+        self.failed = group.error is not None
+        self.outside = group.state.outside is not None
+        self.needs_checkpoint = group.state.needs_checkpoint
+        self.limits = group.alarms.limits
+        self.members = group.members.now
+        self.reads = group.reads.answered
+        self.checkpoint, self.checkpoint_size = group.checkpoints.newest, group.checkpoints.size
+        self.checkpoint_failed = group.checkpoints.failures.last is not None
+        self.installed = group.checkpoints.installed
+        events = group.applier.machines.system.events
+        self.event_bytes, self.event_limit, self.subscribers = events.size, events.limit, len(group.publisher.feeds)
+        #: Reads the remaining figures, which cost more. Raises NodeClosed if the group was dropped meanwhile.
+        self.engine_status: Callable[[], EngineStatus] = group.engine.status
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSnapshot:
+    """The figures of a node and of its groups."""
+
+    status: NodeStatus
+    #: Whether the native thread, and whether the applying thread, has stood still for ``stuck_limit``.
+    stuck: tuple[bool, bool]
+    log_size: int
+    disk_free: int
+    links: dict[int, EngineLink]
+    #: The times of log writes, and the times from an ACCEPT until its instance is chosen.
+    histograms: tuple[_Histogram, _Histogram]
+    #: Whether this node has kinds of groups, and so may have named groups.
+    has_kinds: bool
+    #: Whether groups of the table wait for their start.
+    groups_starting: bool
+    #: By id. The first group has id 0.
+    groups: dict[int, GroupSnapshot]
+    #: The number of voters that groups miss, by id. It has only such groups, also those on other nodes.
+    missing_voters: dict[int, int]
+
+
+def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot | None:
+    """Returns the present figures, or None if the node is closed. Without ``named``, copies only the first group."""
+    if runtime.first.closed:
+        return None
+    # Read in this order: a group that is missing in the copy is then still starting, or is newer than `applied`.
+    first, starting = GroupSnapshot(runtime.first, runtime.reports), runtime.groups.starting
+    groups = runtime.groups.snapshot() if named else {}
+    others = {id_: GroupSnapshot(group, runtime.reports) for id_, group in groups.items() if id_}
+    return NodeSnapshot(
+        status=runtime.status(runtime.first),
+        stuck=runtime.engine.stuck(),
+        log_size=runtime.engine.log_used(),
+        disk_free=runtime.survey.disk_free(),
+        links=runtime.engine.links(),
+        histograms=runtime.engine.histograms(),
+        has_kinds=bool(runtime.cluster.kinds),
+        groups_starting=starting,
+        groups={0: first} | others,
+        missing_voters={
+            id_: wanted - present for id_, (present, wanted) in runtime.cluster.missing_voters.groups.items()
+        },
+    )

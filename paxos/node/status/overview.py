@@ -1,0 +1,372 @@
+"""The whole cluster as one node sees it, in plain data. ``paxos status`` and the status page show these data.
+
+docs/how-to/monitor.md describes their form in JSON. All texts are printable, but they are not escaped for HTML.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from typing import Final, Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from paxos.alarm import HELP, Help, Limit, kind_of
+from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, no_cluster_advice
+from paxos.group.calls.slow import CAUSES
+from paxos.group.members.member_table import Member, node_names
+from paxos.group.members.wait_reasons import waits_for
+from paxos.group.system.group_table import GroupRow
+from paxos.group.tasks.messages import MOST_FACTS, Facts, LinkFact
+from paxos.native.network.obstacles import explain
+from paxos.native.protocol.signatures import age_of, id_of
+from paxos.node.cluster.groups import Groups
+from paxos.node.runtime import NodeRuntime
+from paxos.node.status.survey import FAILED, HANGS, MAX_LAG, NO_VOTE, printable
+from paxos.status import GroupInfo
+
+#: Seconds to wait for the members that have a connection.
+WAIT: Final = 2.0
+#: A member counts as silent if it has answered no question of the last ns.
+FRESH: Final = 3 * 10**9
+#: Two wall clocks agree if they differ by at most this many ns, as for the alarm ``clock-wrong``.
+CLOCKS_AGREE: Final = 5 * 10**9
+#: A disk is slow if a log write takes more seconds on average. A fifth is enough if another member is ten times as fast.
+SLOW_DISK: Final = 0.05
+#: A disk has little room with fewer free bytes. These are four segments of the log, at their default size.
+LITTLE_ROOM: Final = 256 << 20
+_CHECK_NETWORK: Final = "Check the network and the firewall between them"
+
+
+class MemberView(Struct, frozen=True):
+    """A member. The fields from ``release`` on are None if it does not answer."""
+
+    node_id: int
+    role: str  #: as in :class:`paxos.Member`
+    address: str  #: the stored one, or else that in ``cluster=`` of the node that has made the overview
+    incarnation: str
+    replaces: int | None
+    connected: bool
+    answers: bool
+    release: str | None = None
+    lag: int | None = None  #: the most chosen instances that one of its groups has not applied
+    leads: int | None = None  #: the number of named groups that it leads
+    disk_free: int | None = None  #: bytes
+    log_write: float | None = None  #: mean seconds of its last log writes; also None after a minute without writes
+    certificate_expires: int | None = None  #: seconds since the epoch; also None without a certificate
+    code: list[str] | None = None  #: checksums of the code that its next start may need; also None if it cannot tell
+    links: list[LinkFact] | None = None  #: to the members that it reaches
+    archive_lag: float | None = None  #: seconds; also None without an archive
+    archive_id: int | None = None  #: equal for members that share an archive; also None until it has reached one
+    comparison_lag: float | None = None  #: seconds
+    limits: list[Limit] | None = None  #: each for the group that has used the largest part of it
+
+
+class GroupView(Struct, frozen=True):
+    """A named group."""
+
+    name: str
+    kind: str
+    id: int
+    here: bool  #: whether the group runs on the node that has made the overview; only then is its leader known
+    leader: int | None
+    voters: tuple[int, ...]
+    problems: list[str]  #: such as "has failed on node 2"
+    changes: list[str]  #: such as "node 4 joins"
+
+
+class AlarmView(Struct, frozen=True):
+    """The newest alarm of one cause, node and group."""
+
+    node_id: int
+    kind: str
+    group: str | None
+    text: str  #: may quote an exception of a state machine, and so its data
+    age: float  #: seconds
+    active: bool  #: False: its cause is gone
+    advice: str
+    cause: str
+
+
+class Problem(Struct, frozen=True):
+    """A reason why the cluster is not healthy, other than an alarm."""
+
+    text: str
+    advice: str
+
+
+class Overview(Struct, frozen=True):
+    """The cluster, as the node ``node_id`` sees it."""
+
+    health: Literal["healthy", "degraded", "down"]
+    node_id: int
+    leader: int | None  #: of the first group
+    version: int  #: of the members
+    pending: bool  #: whether a change of the voters is not in force yet
+    members: list[MemberView]
+    problems: list[Problem]
+    alarms: list[AlarmView]  #: the active ones come first
+    waiting: list[str]  #: what changes of the members, new versions of the rules and paused groups wait for
+    group_count: int  #: the number of named groups
+    attention: int  #: at least this number of them has problems or changes
+    groups: list[GroupView]  #: up to 100 of these, the worst first
+    slow: list[Problem]  #: the slow commands and calls of the last five minutes; they do not change the health
+    cluster_id: str | None = None  #: None while the node has no cluster
+    cluster_age: float | None = None  #: seconds since the cluster was formed, restored or recovered
+
+
+def take_overview(runtime: NodeRuntime, wait: float = WAIT, *, every_group: bool = False) -> Overview | None:
+    """Asks the other members, and returns the overview. Returns None if the node is closed. May be called on any thread.
+
+    Blocks up to ``wait`` seconds for their answers, which the applying thread receives. On that thread, and in the simulator,
+    give 0: the overview then has the answers to a call in the last 3 seconds. ``every_group``: list all groups.
+    """
+    if runtime.first.closed:
+        return None
+    try:
+        return _take(runtime, wait, every_group)
+    except NodeClosed:
+        return None
+
+
+def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
+    engine, own = runtime.engine, runtime.engine.node_id
+    native, python = engine.stuck()
+    answers = runtime.survey.ask(0 if native or python else wait)
+    status, members, now = runtime.first.engine.status(), runtime.first.members.now, engine.now()
+    mine = runtime.survey.own_facts(now)
+    reached = {own, *(node for node, up in status.peers.items() if up and node not in mine.obstacles)}
+    facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < FRESH}
+    facts = dict(sorted({**facts, own: mine}.items()))
+    leader = status.leader_id if status.established and status.leader_id in reached else None
+    configured = runtime.cluster.addresses
+    views = [
+        _member(member, configured.get(member.node_id, ""), member.node_id in reached, facts.get(member.node_id))
+        for member in members.members
+    ]
+    infos = runtime.groups.infos() if every_group else _notable(runtime.groups, facts, reached)
+    groups = _groups(infos, facts, reached)
+    attention = max(
+        sum(bool(group.problems or group.changes) for group in groups),
+        *(told.troubled - (0 in told.troubles) for told in facts.values()),
+    )
+    outages = list(_outages(runtime, leader, facts, reached, native))
+    problems = outages + list(_problems(own, views, facts, native, python))
+    alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
+    # Only an option can cause the alarm `insecure`, so the operator has chosen it.
+    degraded = problems or any(g.problems for g in groups) or any(a.active and a.kind != "insecure" for a in alarms)
+    kinds = {row.kind for row in runtime.groups.table.rows.copy().values()}  # a kind without groups needs no upgrade
+    waiting = list(waits_for(members, infos, reached)) if members.members else []
+    waiting += runtime.cluster.versions.waits_for({"", *kinds})
+    waiting += _paused(runtime.groups.table.rows.copy(), facts)
+    return Overview(
+        "down" if outages else "degraded" if degraded else "healthy", own, leader, members.version, members.pending,
+        views, problems, alarms, [*map(printable, waiting)],
+        len(runtime.groups.table.rows), attention, groups if every_group else groups[:MOST_FACTS], _slow(facts),
+        cluster_id=id_of(status.signature) if status.formed else None,
+        cluster_age=age_of(status.signature) if status.formed else None,
+    )  # fmt: skip
+
+
+def _paused(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]:
+    ids = sorted({id_ for told in facts.values() for id_ in told.paused})
+    if names := [rows[id_].name if id_ else "" for id_ in ids if not id_ or id_ in rows]:
+        titles = ", ".join(map(group_title, names[:10])) + " and others" * (len(names) > 10)
+        several = "--all" if "" in names else "--group NAME"  # a group beside its original would repeat its effects
+        option = several if len(names) > 1 else f"--group {shlex.quote(names[0])}"
+        yield f"timers, outbox and queues are paused in {titles}. To allow them: paxos admin resume {option}"
+
+
+def _slow(facts: dict[int, Facts]) -> list[Problem]:
+    # The first entry of each node comes first, so that a short list shows all nodes.
+    found = sorted((place, node, *each) for node, told in facts.items() for place, each in enumerate(told.slow))
+    return [
+        Problem(f"node {node}: {printable(text)}", CAUSES.get(cause, "Look at the problems and the log of this node"))
+        for _, node, cause, text in found
+    ]
+
+
+def _member(member: Member, configured: str, connected: bool, facts: Facts | None) -> MemberView:
+    address = printable(member.address or configured)
+    known = member.node_id, member.role, address, member.incarnation, member.replaces, connected
+    if facts is None:
+        return MemberView(*known, False)
+    return MemberView(
+        *known, True, printable(facts.release), facts.lag, facts.leads, facts.disk_free, facts.log_write,
+        facts.certificate_expires or None, facts.code and [*map(printable, facts.code)], facts.links, facts.archive_lag,
+        facts.archive_id, facts.comparison_lag,
+        [replace(limit, name=printable(limit.name), group=printable(limit.group)) for limit in facts.limits],
+    )  # fmt: skip
+
+
+def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
+    peer_clocks = {node: told.wall - told.asked for node, told in facts.items()}
+    for node, told in facts.items():
+        # The engine does not report that a clock is right again.
+        agreeing = sum(abs(wall - peer_clocks[node]) <= CLOCKS_AGREE for wall in peer_clocks.values())
+        ended = "clock-wrong" if 2 * agreeing > len(peer_clocks) else None
+        for alarm in told.alarms:
+            kind = kind_of(alarm.cause)
+            yield AlarmView(
+                node, printable(kind), alarm.group and printable(alarm.group), printable(alarm.text), alarm.age,
+                alarm.active and alarm.cause != ended, HELP.get(kind, Help("of a newer release")).advice,
+                printable(alarm.cause),
+            )  # fmt: skip
+
+
+def _outages(
+    runtime: NodeRuntime, leader: int | None, facts: dict[int, Facts], reached: Collection[int], stuck: bool
+) -> Iterator[Problem]:
+    """Yields the reason why the first group takes no writes, as far as this node can tell."""
+    own, voters = runtime.engine.node_id, runtime.first.members.now.voters
+    lost = [node for node in voters if node not in reached]
+    voteless = [node for node in voters if node in facts and facts[node].troubles.get(0) == NO_VOTE]
+    if stuck:  # this node is as good as cut off, and its knowledge of the leader and of its connections is old
+        yield Problem(
+            f"the native thread of node {own} stands still", "Check its disk. Ask another node about the rest"
+        )
+    elif not voters:
+        advice = no_cluster_advice(runtime.engine.knows_cluster())
+        yield Problem(f"node {own} has not formed or joined a cluster yet", f"{advice}. Its log may say more")
+    elif runtime.first.state.outside is not None:
+        yield Problem(f"node {own} is not a member of the cluster", "Ask a member")
+    elif 2 * len(lost) >= len(voters):
+        yield Problem(
+            f"node {own} reaches no majority of the voters",
+            "Mend the problems below"
+            if facts[own].obstacles.keys() & lost
+            else f"Ask another node. If it answers, node {own} is cut off: check its network. "
+            f"Otherwise start {node_names(lost)}. {IF_MAJORITY_LOST}",
+        )
+    elif full := _too_many_full(voters, facts):
+        yield Problem(
+            f"the cluster takes no writes, because the log cannot grow on {node_names(full)}", HELP["disk-full"].advice
+        )
+    elif leader is None and 2 * len(lost + voteless) >= len(voters):
+        yield Problem(
+            f"no majority can vote: {node_names(voteless)} lost data or must catch up",
+            (f"Bring back {node_names(lost)}. " if lost else "")
+            + f"Check that all volumes are mounted. {IF_MAJORITY_LOST}",
+        )
+    elif leader is None:
+        yield Problem(
+            f"node {own} knows no leader", "An election takes seconds. If this stays, mend the other problems"
+        )
+    elif all(node in facts and facts[node].troubles.get(0) in (FAILED, HANGS) for node in voters if node in reached):
+        yield Problem("no voter applies the values of the main state machine", "Follow the alarms")
+
+
+def _too_many_full(voters: Collection[int], facts: dict[int, Facts]) -> list[int]:
+    """Returns the voters whose disk is full, if the other voters are no majority. A leader refuses values then."""
+    full = [node for node in voters if node in facts and facts[node].disk_full]
+    return full if 2 * len(full) >= len(voters) else []
+
+
+def _problems(
+    own: int, members: list[MemberView], facts: dict[int, Facts], native: bool, python: bool
+) -> Iterator[Problem]:
+    if python:
+        yield Problem(
+            f"the event loop or apply() of node {own} is blocked", "Follow its alarm. Ask another node about the rest"
+        )
+    writes = [10 * told.log_write for told in facts.values() if told.log_write is not None]
+    slow_disk = max(SLOW_DISK / 5, min([SLOW_DISK, *writes]))
+    hindered: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
+    for node, its in facts.items():
+        for obstacle in its.obstacles.items():
+            hindered[obstacle].append(node)
+    for (peer, cause), nodes in sorted(hindered.items()):
+        why, advice = explain(node_names(nodes), cause)
+        yield Problem(f"{node_names(nodes)} cannot connect to node {peer}: {why}", advice)
+    # Something answers for these nodes, so nobody must be told to replace them.
+    alive = {peer for peer, _ in hindered} | {link.to for its in facts.values() for link in its.links}
+    for member in members:
+        node, told = member.node_id, facts.get(member.node_id)
+        if not member.connected and node in alive:
+            if node not in facts[own].obstacles:
+                yield Problem(f"node {own} cannot reach node {node}, but another node can", _CHECK_NETWORK)
+        elif not member.connected:
+            also = [other for other, its in facts.items() if node in its.unreached]
+            yield Problem(
+                f"node {node} is down or cut off: {node_names(also or [own])} cannot reach it",
+                "Start it. If it runs, check the network and the firewall, and read its log. "
+                "If its machine is lost, and a majority still votes, use `paxos member replace`",
+            )
+        elif told is None and not (native or python):
+            yield Problem(
+                f"node {node} has a connection, but does not answer",
+                f"It is paused, its event loop, apply() or disk hangs, or it cannot connect to node {own}. "
+                f"Ask it, or read its log. If node {own} has a new address: paxos member move {own} HOST:PORT",
+            )
+        elif told is not None:
+            yield from _problems_of(node, told, facts.keys() - {own}, slow_disk)
+
+
+def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk: float) -> Iterator[Problem]:
+    if apart := [other for other in facts.unreached if other in answering and other not in facts.obstacles]:
+        yield Problem(f"node {node} cannot reach {node_names(apart)}", _CHECK_NETWORK)
+    if facts.disk_free < LITTLE_ROOM and not facts.disk_full:  # a full disk has its alarm
+        yield Problem(f"the disk of node {node} has only {facts.disk_free >> 20} MiB free", HELP["disk-full"].advice)
+    if facts.log_write is not None and facts.log_write > slow_disk:
+        yield Problem(
+            f"the disk of node {node} is slow: a log write takes {facts.log_write * 1000:.0f} ms",
+            "Look for other load on this disk, or give the node a faster one",
+        )
+    if (trouble := facts.troubles.get(0)) in (FAILED, HANGS):
+        yield Problem(f"the main state machine {trouble} on node {node}", "Follow the alarm of this node")
+    elif facts.lag > MAX_LAG and not {FAILED, HANGS}.intersection(facts.troubles.values()):
+        yield Problem(
+            f"node {node} is {facts.lag} instances behind", "Wait. If the lag grows, check its processor and its disk"
+        )
+
+
+def _notable(groups: Groups, facts: dict[int, Facts], reached: Collection[int]) -> list[GroupInfo]:
+    """Describes the groups that need attention. Thousands of groups have the same voters, so one stands for the others."""
+    table, rows = groups.table, groups.table.rows.copy()
+    ids = {*table.dropping.copy(), *table.joining.copy(), *(id_ for told in facts.values() for id_ in told.troubles)}
+    ids.update(table.restoring.copy())
+    alike: defaultdict[object, list[GroupRow]] = defaultdict(list)
+    for id_, row in rows.items():
+        if id_ not in ids:
+            alike[row.voters, row.hosts, row.everywhere, row.wanted].append(row)
+    for info, same in zip(groups.describe(same[0] for same in alike.values()), alike.values(), strict=True):
+        if _changes(info) or _shortages(info, facts, reached):
+            ids.update(row.id for row in same)
+    return groups.describe(rows[id_] for id_ in sorted(ids) if id_ in rows)
+
+
+def _changes(group: GroupInfo) -> list[str]:
+    moves = [f"node {node} joins" for node in group.joining] + [f"node {node} leaves" for node in group.leaving]
+    return moves + ["is being dropped"] * group.dropping + ["is being restored"] * group.restoring
+
+
+def _shortages(group: GroupInfo, facts: dict[int, Facts], reached: Collection[int]) -> list[str]:
+    found = []
+    if 2 * len(lost := [node for node in group.voters if node not in reached]) >= len(group.voters):
+        found.append(f"has no majority without {node_names(lost)}")
+    if full := _too_many_full(group.voters, facts):
+        found.append(f"takes no writes, because the log cannot grow on {node_names(full)}")
+    if (missing := group.wanted - len(group.voters)) > len(group.joining):
+        found.append(f"misses {missing} of {group.wanted} voters")
+    return found
+
+
+def _groups(infos: list[GroupInfo], facts: dict[int, Facts], reached: Collection[int]) -> list[GroupView]:
+    troubles: defaultdict[int, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
+    for node, told in facts.items():
+        for id_, trouble in told.troubles.items():
+            troubles[id_][printable(trouble)].append(node)
+    views = [
+        GroupView(
+            printable(info.name), printable(info.kind), info.id, info.instance is not None,
+            None if info.leader is None else info.leader.node_id, info.voters,
+            [f"{what} on {node_names(nodes)}" for what, nodes in troubles.get(info.id, {}).items()]
+            + _shortages(info, facts, reached),
+            _changes(info),
+        )
+        for info in infos
+    ]  # fmt: skip
+    broken = {id_ for id_, found in troubles.items() if FAILED in found or HANGS in found}
+    return sorted(views, key=lambda view: (view.id not in broken, not view.problems, not view.changes))

@@ -1,0 +1,80 @@
+"""Estimates how much the states on disk may still grow. Only the status tells it, so no state machine can depend on it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.group import Group
+from paxos.group.tasks.messages import RoomLeft
+
+#: Bytes for further spare segments of the log, and for the small writes that ask nobody.
+RESERVE: Final = 64 << 20
+#: A sum over all groups is used for this many ns for each group. So thousands of groups take a small share of the time.
+_SUM_LASTS: Final = 500_000
+
+
+def largest_states(room: int, policy: CheckpointPolicy) -> int:
+    """Returns the bytes that all states on disk may have, if they share ``room`` bytes with their checkpoints and the log."""
+    # Besides the old checkpoints: the next one, the state, and its second copy during a large change or a long read.
+    copies, shared = policy.kept + 3, room - RESERVE
+    return max(shared // (copies + 1), (shared - policy.budget) // copies, 0)  # the log: one more, or its budget
+
+
+class Room:
+    """The room of this node, and the last report of each other one. Any thread may call :meth:`of`."""
+
+    def __init__(self, running: Mapping[int, Group], policy: CheckpointPolicy, free: Callable[[], int]) -> None:
+        self._running, self._policy, self._free = running, policy, free
+        self._engine, self._peers = running[0].engine.node, running[0].peers
+        self._sums, self._summed_until = (0, 0), 0
+        self._heard: dict[int, tuple[RoomLeft, int]] = {}  # each with the size of the own states at its arrival
+        self.has_states = False  # at the last sum
+        self._peers.on(RoomLeft, self._note)
+
+    def _stored(self) -> tuple[int, int]:
+        """Returns the bytes of all states on disk, and those of their checkpoints."""
+        if (now := self._engine.now()) >= self._summed_until:
+            groups = [group for group in list(self._running.values()) if group.applier.marked is not None]
+            found = [(group.checkpoints.stored_bytes(), group.checkpoints.retention.server.stored) for group in groups]
+            # A state that has shrunk still has its large checkpoints for a while. They count like foreign files.
+            saved = sum([min(stored, self._policy.kept * size) for size, stored in found])
+            self._sums = sum([size for size, _ in found]), saved
+            self.has_states = bool(self._sums[0])
+            self._summed_until = now + _SUM_LASTS * (len(self._running) - 2)
+        return self._sums
+
+    def _own(self) -> RoomLeft:
+        size, saved = self._stored()
+        free = self._free() + self._engine.log_used()  # the log gives way on a small volume
+        most = largest_states(free + size + saved, self._policy)
+        # A change takes room in the state and in the log. It may be a deletion, so it can use all reserves.
+        return RoomLeft(max(most - size, 0), free // 2)
+
+    def limit(self) -> tuple[int, int]:
+        """Returns the bytes of the states on the disk of this node, and up to how many they can grow. Both are 0 without any."""
+        size = self._stored()[0]
+        return size, size and size + self._own().grow
+
+    def _note(self, node: int, room: RoomLeft) -> None:
+        self._heard[node] = room, self._stored()[0]
+
+    def report(self) -> None:
+        """Tells the other nodes. Call this once in a second."""
+        if self._stored()[0]:
+            own = self._own()
+            for node in [node for node, up in self._engine.peers().items() if up]:
+                self._peers.send(node, own)
+
+    def of(self, group: Group) -> tuple[int, int]:
+        """Returns the bytes that a group can add and change: at a majority of its voters, and without filling this node."""
+        if not group.checkpoints.stored_bytes():
+            return 0, 0
+        own, size, up, voters = self._own(), self._stored()[0], self._engine.peers(), group.members.now.voters
+        heard = [self._heard.get(node, (own, size)) for node in voters if up.get(node, True)] or [(own, size)]
+        last = min(len(voters) // 2, len(heard) - 1)
+        # Since its report, the other node has probably added as many bytes as this one.
+        grow = sorted([room.grow - max(size - then, 0) for room, then in heard], reverse=True)[last]
+        change = min(sorted([room.change for room, _ in heard], reverse=True)[last], own.change)
+        return max(min(grow, change), 0), change

@@ -1,0 +1,280 @@
+"""Says what an archive has of each group, and which moments it can restore. It reads only names and heads."""
+
+from __future__ import annotations
+
+import glob
+import os
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, UnknownGroup, group_title, listed
+from paxos.group.system.epochs import epoch_at
+from paxos.group.system.group_table import GroupRow
+from paxos.group.system.skip_list import SkipList
+from paxos.native.log._log_tail import values_of_run
+from paxos.native.protocol.signatures import made_at
+from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive, Index, Notice, Run, Saved, Span, pack_name
+from paxos.node.archive.stores import in_parallel
+from paxos.offline.moments import time_text
+from paxos.offline.replay import known_name
+from paxos.offline.stopped_node import Progress, silent
+
+ArchivePlace = str | os.PathLike[str] | Archive
+
+
+def is_archive(place: object) -> bool:
+    """Returns whether this is the URL or the folder of an archive, and not a backup or a data directory."""
+    if not isinstance(place, str | os.PathLike):
+        return isinstance(place, Archive)
+    text = os.fspath(place)
+    if "://" in text or ("?" in text and not os.path.exists(text)):
+        return True
+    return os.path.isdir(text) and bool(glob.glob("[0-9a-f]" * 16, root_dir=text))
+
+
+@dataclass(frozen=True, slots=True)
+class Period:
+    """An archive can restore the state before each of the instances ``first`` to ``last``."""
+
+    first: int
+    last: int
+    first_time: int
+    last_time: int
+    """The times of the first and the last write, in ns since 1970. 0: there was none."""
+
+    def __str__(self) -> str:
+        times = f"{time_text(self.first_time)} to {time_text(self.last_time)}" if self.last_time else "no writes"
+        return f"{times} (instances {self.first} to {self.last})"
+
+
+@dataclass(frozen=True, slots=True)
+class ArchivedGroup:
+    """One group in an archive. A name may have belonged to several groups."""
+
+    id: int
+    name: str
+    kind: str
+    periods: list[Period]
+    """The oldest comes first. A gap lies between two of them."""
+    current: bool
+    """False: the group lives, and is known to have newer values than the last period."""
+    dropped: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ArchiveInfo:
+    """Describes one cluster in an archive."""
+
+    cluster_id: str
+    groups: list[ArchivedGroup]
+    damage: list[str]
+    """Names each object that was found to be damaged or missing."""
+    copy: bool
+    """Whether a restore has made the cluster as a copy of another one."""
+    made: int
+    """The time at which the cluster was made, in ns since 1970."""
+
+
+def list_archive(
+    archive: ArchivePlace, *, cluster_id: str | None = None, verify: bool = False, progress: Progress = silent
+) -> list[ArchiveInfo]:
+    """Describes each cluster in an archive, or one of them. With ``verify``, checks every byte. Changes nothing.
+
+    :raises ConfigError: the URL or the key cannot be used, or the archive has no such cluster.
+    :raises StorageError: the archive cannot be read.
+    """
+    archive, found = Archive.at(archive), []
+    ids = archive.clusters() if cluster_id is None else []
+    for id_ in ids or [choose_cluster(archive, cluster_id)]:
+        catalog = Catalog(archive, id_, progress)
+        if verify:
+            catalog.verify()
+        groups = [*map(catalog.describe, catalog.ids)]
+        found.append(ArchiveInfo(id_, groups, sorted({*catalog.damage}), catalog.copy, made_at(id_) * 10**9))
+    return found
+
+
+class Located(NamedTuple):
+    """A span, and the name of its volume."""
+
+    volume: str
+    span: Span
+
+    def packs(self) -> list[str]:
+        return [pack_name(self.volume, number) for number in self.span.numbers()]
+
+
+def has_cluster(archive: ArchivePlace, id_: str) -> bool:
+    return id_ in Archive.at(archive).clusters()
+
+
+def choose_cluster(archive: ArchivePlace, id_: str | None) -> str:
+    """Returns the id of the named cluster, or of the only one. Raises ConfigError."""
+    archive = Archive.at(archive)
+    ids, place = archive.clusters(), archive.store.place
+    if not ids:
+        raise ConfigError(
+            f"{place} has no archive. Give exactly the place that the nodes have as `archive`. They fill it while they run"
+        )
+    if id_ in ids or (id_ is None and len(ids) == 1):
+        return id_ or ids[0]
+    if id_ is not None:
+        raise ConfigError(f"the archive {place} has no cluster {id_!r}, but only {', '.join(ids)}")
+    raise ConfigError(
+        f"the archive {place} has the clusters {', '.join(ids)}, the oldest first: choose one with --cluster-id. "
+        "`paxos backup list` describes them, and says which are copies"
+    )
+
+
+class Catalog:
+    """The objects of one cluster that have not expired. The keys are ids of groups. For errors, see :func:`list_archive`."""
+
+    def __init__(self, place: ArchivePlace, cluster_id: str | None, progress: Progress) -> None:
+        whole = Archive.at(place)
+        self.archive = archive = ClusterArchive(whole, choose_cluster(whole, cluster_id))
+        self.progress, self.copy = progress, False
+        self._older = [id_ for id_ in whole.clusters() if id_ < archive.id]
+        self.damage: list[str] = []
+        self.rows: dict[int, GroupRow] = {}
+        self.skips: dict[int, SkipList] = defaultdict(SkipList)
+        #: See ``Index.reached``.
+        self.reached: dict[int, int] = defaultdict(int)
+        #: Both are ordered by instance.
+        self.spans: dict[int, list[Located]] = defaultdict(list)
+        self.checkpoints: dict[int, list[Saved]] = defaultdict(list)
+        self.signature = next(iter(archive.identities(self.damage).values()), "")
+        self._floors = next(reversed(archive.notices(self.damage).values()), Notice()).floors
+        progress("reading the index of the archive", 0, 1)
+        known = len(self.damage)
+        self._read_heads()
+        #: Whether the archive has values of which nothing is known. They may be the newest ones of any group.
+        self.lacks_heads = len(self.damage) > known
+        if not self.signature and self.damage:  # probably the key is wrong
+            raise DamagedBackup(self.damage[0])
+        self.schemas = archive.schemas(self.damage)  # last, because a node uploads them before the values
+        progress("reading the index of the archive", 1, 1)
+
+    def _read_heads(self) -> None:
+        archive = self.archive
+        # A node uploads a checkpoint after its values. In this order, a busy archive shows no gap before a checkpoint.
+        for saved in archive.checkpoints():
+            if saved.instance >= self._floors.get(saved.group, 0):
+                self.checkpoints[saved.group].append(saved)
+        for volume, index in archive.volumes(self.damage):
+            self._note(index)
+            for group, spans in index.spans.items():
+                self.spans[group] += [Located(volume, each) for each in spans if each.end > self._floors.get(group, 0)]
+        for located in self.spans.values():
+            located.sort(key=lambda each: each.span.first)
+        idle = [id_ for id_ in self.checkpoints if id_ and id_ not in self.rows]
+        unnamed = [f"checkpoints/{saved.name}" for id_ in idle for saved in self.checkpoints[id_]]
+        for head in in_parallel(archive.store, lambda name: archive.sound_head(name, Index, self.damage), unnamed):
+            self._note(head or Index())
+        for saved in self.checkpoints[0][-1:]:  # the values that have marked a copy may have expired
+            self.copy |= (archive.sound_head(f"checkpoints/{saved.name}", Index, []) or Index()).copy
+
+    def _note(self, index: Index) -> None:
+        self.copy |= index.copy
+        self.signature = self.signature or index.signature
+        self.rows |= {id_: row for id_, row in index.rows.items() if self._floors.get(id_) != GONE}
+        for group, end in index.reached.items():
+            self.reached[group] = max(self.reached[group], end)
+        for group, skips in index.skips.items():
+            for value, decided in skips:
+                self.skips[group].add(value, decided)
+
+    @property
+    def ids(self) -> list[int]:
+        return [0, *sorted(self.rows)]
+
+    def name_of(self, id_: int) -> str:
+        return self.rows[id_].name if id_ else ""
+
+    def find(self, name: str, time: int | None, id_: int | None = None) -> int:
+        """Returns the group that had this name at a time in ns, or the last one that had it. Raises UnknownGroup."""
+        if not name:
+            return 0
+        known_name({row.name for row in self.rows.values()}, name)
+        ids = [each for each in self.ids if self.name_of(each) == name and id_ in (None, each)]
+        if not ids:
+            raise UnknownGroup(f"the archive has no group {name!r} with the id {id_}")
+        return max([each for each in ids if time is None or self.rows[each].epoch <= epoch_at(time)], default=ids[0])
+
+    def starts(self, id_: int) -> list[Saved | None]:
+        """Returns the checkpoints from which a replay can begin, the oldest first. None stands for instance 0."""
+        usable = [each for each in self.checkpoints[id_] if not self.skips[id_].contains_skipped(each.instance)]
+        spans = self.spans[id_]
+        return [None, *usable] if spans and not spans[0].span.first and id_ not in self._floors else [*usable]
+
+    def following(self, id_: int, first: int) -> Iterator[Located]:
+        """Yields the spans with the instances from ``first`` on, up to the next gap. They may overlap."""
+        end = first
+        for each in self.spans[id_]:
+            if each.span.first <= end and first < each.span.end:
+                end = max(end, each.span.end)
+                yield each
+
+    def end_of(self, id_: int) -> int:
+        """Returns the highest chosen watermark of a group that the archive knows."""
+        return max(
+            [0, *(each.span.end for each in self.spans[id_]), *(each.instance for each in self.checkpoints[id_])]
+        )
+
+    def describe(self, id_: int) -> ArchivedGroup:
+        periods: list[Period] = []
+        for start in self.starts(id_):
+            first, time = (start.instance, start.time) if start else (0, 0)
+            if not periods or first > periods[-1].last:
+                period = Period(first, first, time, time)
+                for _, span in self.following(id_, first):
+                    if span.end > period.last:
+                        times = period.first_time or span.earliest, span.latest or period.last_time
+                        period = Period(first, span.end, *times)
+                periods.append(period)
+        dropped = self.reached[id_] == GONE
+        current = dropped or (bool(periods) and periods[-1].last >= max(self.end_of(id_), self.reached[id_]))
+        return ArchivedGroup(id_, self.name_of(id_), self.rows[id_].kind if id_ else "", periods, current, dropped)
+
+    def refusal(self, id_: int, why: str, advice: str = "") -> RecoveryRefused:
+        """Returns the error for a moment that cannot be restored. ``why`` ends before the name of the group."""
+        periods = "; ".join(map(str, self.describe(id_).periods[-10:])) or "nothing"
+        damage = f", as far as it is not damaged: {listed(self.damage, '; ')}" if self.damage else ""
+        if self._older and not advice:
+            advice = f". For a moment before this cluster was made, give --cluster-id with an older one: {', '.join(self._older)}"
+        return RecoveryRefused(f"{why} {group_title(self.name_of(id_))}. It can restore {periods}{damage}{advice}")
+
+    def runs(self, packs: set[str]) -> Iterator[tuple[str, Run]]:
+        """Yields the runs in these packs, each with the name of its pack. A pack that cannot be used goes to ``damage``."""
+
+        def read(name: str) -> list[tuple[str, Run]]:
+            try:
+                return [(name, run) for run in self.archive.body(name, list[Run])]
+            except DamagedBackup as error:
+                self.damage.append(str(error))
+                return []
+
+        for done, runs in enumerate(in_parallel(self.archive.store, read, sorted(packs)), 1):
+            self.progress("reading the values", done, len(packs))
+            yield from runs
+
+    def verify(self) -> None:
+        """Reads all objects, and adds to ``damage``. The chain checksums of values and checkpoints must fit each other."""
+        checkpoints = [saved for all_ in self.checkpoints.values() for saved in all_]
+        for done, saved in enumerate(checkpoints, 1):
+            try:
+                self.archive.checkpoint(saved, self.progress).verify()
+            except DamagedBackup as error:
+                self.damage.append(str(error))
+            self.progress("checkpoints", done, len(checkpoints))
+        chains = {(id_, each.span.end): each.span.chain for id_, all_ in self.spans.items() for each in all_}
+        chains |= {(saved.group, saved.instance): saved.chain for saved in checkpoints}
+        for name, run in self.runs({name for all_ in self.spans.values() for each in all_ for name in each.packs()}):
+            try:
+                own = [run.first_chain, *(each[3] for each in values_of_run(run.data, run.first, run.first_chain))]
+                fits = all(chains.get((run.group, at), chain) == chain for at, chain in enumerate(own, run.first))
+                if not fits or (run.first + len(own) - 1, own[-1]) != (run.end, run.chain):
+                    raise ValueError(f"its values from instance {run.first} on have another chain checksum")
+            except ValueError as error:
+                self.damage.append(str(self.archive.damaged(name, str(error))))

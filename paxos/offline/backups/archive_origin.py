@@ -1,0 +1,172 @@
+"""Takes all groups from an archive, as they were at one moment, for a new cluster."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from typing import IO
+
+from paxos.errors import RecoveryRefused, UnknownVersion, kind_title, listed
+from paxos.group.system.agreed import FIRST
+from paxos.group.system.deploy.schemas import Schemas, code_of
+from paxos.group.system.group_table import GroupRow, GroupTable
+from paxos.group.system.records import RARE, SKIPS, Skip
+from paxos.machine.deploy.schema import CODE
+from paxos.machine.statemachine import StateMachineFactory
+from paxos.native.log._python_files import Files
+from paxos.offline.backups.archive_catalog import Catalog
+from paxos.offline.backups.archive_reader import ArchiveSource, Limit, fetch_values, runs_of
+from paxos.offline.log_records import batch_value, membership_fields
+from paxos.offline.moments import Moment
+from paxos.offline.recovery.new_cluster import NewCluster, Origin, Recovered
+from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
+from paxos.offline.recovery.survivors import Checkpoint
+from paxos.offline.replay import OwnStorage, cluster_state, machines_of
+
+#: Returns the state machines that the new nodes will have for a kind, or None if they are not known.
+CodeOf = Callable[[str], StateMachineFactory | None]
+
+
+class ArchivedCluster:
+    """Fetches the groups to ``files`` and ``spool``. If ``before`` is an instance, it is one of the group ``name``, and all other
+    groups end at its time. Raises the errors of ``group_in_archive``."""
+
+    def __init__(
+        self, catalog: Catalog, before: Moment | None, name: str, code: CodeOf, files: Files, spool: IO[bytes]
+    ) -> None:
+        self._catalog, self._files, self._spool = catalog, files, spool
+        self._sources: dict[int, ArchiveSource] = {}
+        limit = Limit.of(before)
+        if isinstance(before, int):
+            named = self._fetch_needed(catalog.find(name, None), limit)
+            is_newest = named.end == catalog.end_of(named.id)
+            limit = Limit(time=math.inf if is_newest else named.next_time or named.time + 1)
+        first = self._sources.get(0) or self._fetch_needed(0, limit)
+        self._table, self._schemas, self._table_in_log = _cluster_after(first)
+        rows = [row for row in self._table.rows.values() if row.id not in self._table.dropping and not row.restoring]
+        # A group that is ahead of an upgrade in the first group would wait for its schema for ever.
+        self._fetch({
+            row.id: limit._replace(version=(self._schemas.newest(row.kind) or math.inf) + 1)
+            for row in rows if row.id in catalog.rows and row.id not in self._sources
+        })  # fmt: skip
+        #: The groups that the new cluster lacks. The creation of the newest ones may not have reached the archive.
+        self.lost: list[GroupRow] = [row for row in rows if row.id not in self._sources]
+        self.lost += [
+            row for id_, row in catalog.rows.items() if id_ > self._table.newest and self._had_begun(id_, limit)
+        ]
+        living = {0, *(row.id for row in rows)}
+        self._sources = {id_: each for id_, each in self._sources.items() if id_ in living and not each.dropped}
+        self._code = self._needed_code(code)
+
+    def _fetch(self, limits: dict[int, Limit]) -> None:
+        wanted = [ArchiveSource(self._catalog, id_, limit, self._files, self._spool) for id_, limit in limits.items()]
+        found = {each.id: each for each in wanted if each.begin_with_state()}
+        fetch_values(self._catalog, found.values(), self._spool)
+        self._sources |= found
+
+    def _fetch_needed(self, id_: int, limit: Limit) -> ArchiveSource:
+        self._fetch({id_: limit})
+        if id_ not in self._sources or not self._sources[id_].end:
+            raise self._catalog.refusal(id_, "the archive has no such early state of")
+        self._sources[id_].require_moment()
+        return self._sources[id_]
+
+    def _had_begun(self, id_: int, limit: Limit) -> bool:
+        wrote = any(0 < each.span.earliest < limit.time for each in self._catalog.spans[id_])
+        return id_ in self._sources or (wrote and not self._sources[0].complete)
+
+    def _versions(self) -> Iterator[tuple[str, int]]:
+        """Yields the typed kinds, with each version whose code the new nodes need for their replay."""
+        for kind in self._schemas.bound:
+            if sources := [each for each in self._sources.values() if each.kind == kind]:
+                newest = self._schemas.newest(kind)
+                oldest = min(min(each.versions, default=1 if each.time else newest) for each in sources)
+                yield from ((kind, version) for version in range(oldest, newest + 1))
+
+    def _needed_code(self, code_for: CodeOf) -> dict[str, dict[int, str]]:
+        """Returns the checksums of the needed code, by kind and version. Raises UnknownVersion if ``code_for`` lacks some."""
+        needed: dict[str, dict[int, str]] = {}
+        for kind, version in self._versions():
+            if not (stored := self._schemas.schema(kind, version)):
+                continue
+            checksums = needed.setdefault(kind, {})[version] = ", ".join(each[CODE] for each in stored.values())
+            if (factory := code_for(kind)) is None:
+                continue
+            try:
+                code = code_of(machines_of(factory))
+            except OwnStorage:  # the new nodes check this code at their start
+                continue
+            if stored.keys() != code.schema.keys() or code.lacks(stored):
+                raise UnknownVersion(
+                    f"this moment needs the code of version {version} of {kind_title(kind)} (checksum {checksums}), but "
+                    f"{code.title} differs from it: {self._schemas.changes(kind, version, code)}. Run the command with that "
+                    f"code, or add a copy of it with {code.freeze_command}. Nothing was changed"
+                )
+        return needed
+
+    def refuse_loss(self) -> None:
+        """Raises RecoveryRefused if the new cluster would lack something that the old one had at the moment."""
+        advice = ". Choose another moment, or accept the loss (--accept-loss)"
+        for each in self._sources.values():
+            if each.has_gap:
+                raise self._catalog.refusal(each.id, f"the archive has a gap from instance {each.end} on in", advice)
+        if self.lost:
+            names = listed([repr(row.name) for row in self.lost])
+            raise RecoveryRefused(
+                f"for this moment, the archive lacks the groups {names}; see `paxos backup list`{advice}"
+            )
+
+    def described(self, made: NewCluster) -> NewCluster:
+        sources = self._sources.values()
+        return replace(
+            made, lost_groups=tuple(row.name for row in self.lost), time=max(each.time for each in sources),
+            cut_short={each.name: each.time for each in sources if each.has_gap}, code=self._code,
+        )  # fmt: skip
+
+    def origin(self) -> Origin:
+        groups = {id_: _recovered(each) for id_, each in self._sources.items()}
+        members = _numbers(self._sources[0])["version"] + 1
+        return Origin(self._catalog.signature, groups.pop(0), groups, self._table, members, self._table_in_log)
+
+
+def _cluster_after(first: ArchiveSource) -> tuple[GroupTable, Schemas, bool]:
+    """Returns the table of groups and the schemas at the end of the first group, and whether its values change the table."""
+    cluster = cluster_state(first.store, next(iter(first.checkpoints), None))
+    assert cluster.table is not None
+    revision = cluster.table.revision
+    first.versions.add(cluster.agreed.versions.schemas.newest(FIRST) or 1)
+    for instance, value in first.values():
+        if RARE in value.data:
+            cluster.apply_cluster_records(instance, runs_of(value))
+            if cluster.torn:
+                raise UnknownVersion(f"instance {instance} has a record of a newer release of paxos. Use that release")
+    return cluster.table, cluster.agreed.versions.schemas, cluster.table.revision != revision
+
+
+def _numbers(source: ArchiveSource) -> dict[str, int]:
+    """Returns upper bounds for the versions of the members and of the leadership, and the length of leases."""
+    numbers = {"version": 1, "leadership": 0, "lease_ns": 0}
+    for manifest in source.checkpoints:
+        numbers = membership_fields(manifest.membership)
+    for value in source.changes:
+        if value.kind == "change":
+            numbers["version"] = max(numbers["version"], value.change()["version"] + 1)
+        elif value.kind == "leader":
+            fields = value.leader()
+            numbers["leadership"] = max(numbers["leadership"], fields.get("above", 0)) + 1
+            numbers["lease_ns"] = fields.get("lease_ns", numbers["lease_ns"])
+    return numbers
+
+
+def _recovered(source: ArchiveSource) -> Recovered:
+    # A value stays skipped even if the decision came after the moment.
+    skipped = [pair for each in source.skips.instances.values() for pair in each.items()]
+    late = [batch_value(SKIPS, [Skip(*value).encode()]) for value, at in skipped if value.instance < source.end <= at]
+    checkpoint = next((Checkpoint("the archive", source.store.files, each) for each in source.checkpoints), None)
+    numbers = _numbers(source)
+    return Recovered(
+        checkpoint, itertools.chain(source.values(), enumerate(late, source.end)), source.end + len(late),
+        beyond_lost_nodes(0), beyond_lost_nodes(numbers["leadership"]), numbers["lease_ns"],
+    )  # fmt: skip

@@ -1,0 +1,239 @@
+"""Fetches groups from an archive as they were at a moment: a checkpoint, and the values after it (rule 74)."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import os
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from datetime import datetime
+from typing import IO, Final, NamedTuple
+
+from paxos.errors import DamagedBackup
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.system.agreed import PAUSED
+from paxos.group.system.answers import Runs
+from paxos.group.system.records import SKIPS, Tombstone, decode
+from paxos.group.system.skip_list import skipped_by
+from paxos.native.log._log_tail import values_of_run
+from paxos.native.log._python_files import Files
+from paxos.node.archive.archive_format import Run, Saved, Span
+from paxos.offline.backups.archive_catalog import ArchivePlace, Catalog
+from paxos.offline.log_records import Value
+from paxos.offline.moments import SHOWN, Moment, require_past, wall_at
+from paxos.offline.replay import GroupSource, scratch_files
+from paxos.offline.stopped_node import Progress, silent
+
+_SKIPS: Final = SKIPS.to_bytes(4, "little")
+
+
+class Limit(NamedTuple):
+    """A history ends before the first instance that reaches this number, this time in ns, or this version; see ``Moment``."""
+
+    instance: float = math.inf
+    time: float = math.inf
+    version: float = math.inf
+
+    @classmethod
+    def of(cls, before: Moment | None) -> Limit:
+        if before is None:
+            return cls()
+        return cls(time=wall_at(before)) if isinstance(before, datetime) else cls(instance=before)
+
+    def allows(self, start: Saved | None) -> bool:
+        return not start or (
+            start.instance <= self.instance and start.time < self.time and start.version < self.version
+        )
+
+
+def runs_of(value: Value) -> Runs:
+    """Returns the values in an instance, as a node applies them."""
+    by_machine = itertools.groupby(value.values(), key=lambda each: each[1])
+    return [(machine, [data for _, _, data in run]) for machine, run in by_machine]
+
+
+class ArchiveSource(GroupSource):
+    """One group of an archive, up to ``limit``. Call one of the ``begin`` methods, and then :func:`fetch_values`."""
+
+    def __init__(self, catalog: Catalog, id_: int, limit: Limit, files: Files, spool: IO[bytes]) -> None:
+        self._catalog, self.id, self._limit, self._spool = catalog, id_, limit, spool
+        self.name, self.row, self.progress = catalog.name_of(id_), catalog.rows.get(id_), catalog.progress
+        self.schemas, self.skips = catalog.schemas, catalog.skips[id_]
+        # Even the first group gets a prefix, so no node can find a checkpoint here.
+        self.store, self.checkpoints = CheckpointStore(files.part(f"u{id_}-")), []
+        self.first = self.end = 0
+        self._chain: int | None = 0  # before `first`. None: the values may have gaps, and give no state
+        self._runs: list[tuple[int, int, int, int, int]] = []  # first, end, chain before, offset and size in the spool
+        self._chains: dict[int, set[int]] = defaultdict(set)  # by instance: the checksums of the runs that end there
+        #: The time of the last timestamp, and of the first one after the end, in ns. 0: none is known.
+        self.time = self.next_time = 0
+        #: The versions that are in force at the beginning, and come into force later.
+        self.versions: set[int] = set()
+        #: The changes of the members and of the leader.
+        self.changes: list[Value] = []
+        #: Whether the archive is known to have everything before the limit, and whether the group was dropped before it.
+        self.complete = self.dropped = False
+
+    def begin_with_state(self) -> bool:
+        """Fetches the newest intact checkpoint before the limit. Returns False if no replay can begin."""
+        for saved in filter(self._limit.allows, reversed(self._catalog.starts(self.id))):
+            if saved is not None:
+                try:
+                    for section in self._catalog.archive.checkpoint(saved, self.progress).sections():
+                        manifest = section.unpack(self.store)
+                except DamagedBackup as error:
+                    self._catalog.damage.append(str(error))
+                    continue
+                self.checkpoints, self.versions = [manifest], {saved.version} - {0}
+                self.first, self._chain, self.time = manifest.instance, manifest.chain, saved.time
+            return True
+        return False
+
+    def begin_with_values(self, since: Limit) -> None:
+        """Begins at ``since`` or a little earlier, without a state."""
+        spans = [each.span for each in self._catalog.spans[self.id]]
+        later = [span.first for span in spans if span.end > since.instance or span.latest >= since.time]
+        self.first, self._chain = min(later, default=self._catalog.end_of(self.id)), None
+
+    def packs(self) -> Iterator[str]:
+        """Yields the names of the packs that may be needed."""
+        catalog, enough = self._catalog, self._limit.instance + 1
+        early = max([span.end for span in self._early_spans()], default=0)
+        for each in catalog.spans[self.id] if self._chain is None else catalog.following(self.id, self.first):
+            if self.first < each.span.end and each.span.first < enough:
+                yield from each.packs()
+                if each.span.latest >= self._limit.time and each.span.first >= self.first and each.span.end >= early:
+                    enough = min(enough, each.span.end)
+
+    def _early_spans(self) -> list[Span]:
+        return [span for _, span in self._catalog.spans[self.id] if 0 < span.earliest < self._limit.time]
+
+    def _last_early(self) -> int:
+        """Returns the last instance with a time below the limit. If it lies after a gap, returns the beginning of its span."""
+        if self._limit.time == math.inf:
+            return 0
+        early = (instance for instance, each in self._linked() if 0 < each[4] < self._limit.time)
+        return max(itertools.chain(early, (span.first for span in self._early_spans())), default=0)
+
+    def add(self, run: Run) -> None:
+        if run.end > self.first:
+            self._runs.append((run.first, run.end, run.first_chain, self._spool.tell(), len(run.data)))
+            self._spool.write(run.data)
+            self._chains[run.end].add(run.chain)
+
+    def _linked(self) -> Iterator[tuple[int, tuple[int, int, bytes, int, int, int]]]:
+        """Yields the values whose chain checksums continue each other; see ``values_of_run``."""
+        at, chain = self.first, self._chain
+        for first, end, before, offset, size in sorted(self._runs):
+            if at < end and (first <= at or self._chain is None):
+                try:
+                    values = values_of_run(os.pread(self._spool.fileno(), size, offset), first, before)
+                except ValueError as error:
+                    raise self._catalog.archive.damaged(f"values (instance {first})", str(error)) from error
+                at = max(at, first)
+                if self._chain is None or chain == (values[at - first - 1][3] if at > first else before):
+                    yield from enumerate(values[at - first :], at)
+                    at, chain = end, values[-1][3] if values else before
+
+    def find_end(self) -> None:
+        limit, self.end, early = self._limit, self.first, self._last_early()
+        for instance, (kind, count, data, chain, time, version) in self._linked():
+            is_late = time >= limit.time and (instance >= early or time < limit.time + SHOWN)
+            if instance >= limit.instance or is_late or limit.version <= version < PAUSED:
+                self.complete, self.next_time = True, time
+                return
+            if instance + 1 in self._chains and self._chains[instance + 1] != {chain}:
+                self._catalog.damage.append(
+                    f"it has two histories of instance {instance}, perhaps because nodes ran on copied data directories"
+                )
+                return
+            if _SKIPS in data and self._is_tombstone(instance, Value(kind, count, data)):
+                self.complete = self.dropped = True
+                return
+            if not count and data:
+                self.changes.append(Value(kind, count, data))
+            if 0 < version < PAUSED:
+                self.versions.add(version)
+            self.end, self.time = instance + 1, time or self.time
+        self.complete = self.end == limit.instance
+
+    def _is_tombstone(self, instance: int, value: Value) -> bool:
+        """Also notes skips. The uploader may have read their record before its node had learned it."""
+        records = [data for _, machine, data in value.values() if machine == SKIPS]
+        for skipped in filter(None, map(skipped_by, records)):
+            if self.skips.decided(skipped) is None:
+                self.skips.add(skipped, instance)
+        return Tombstone(self.id) in map(decode, records)
+
+    @property
+    def has_gap(self) -> bool:
+        """Whether values before the limit may be missing, other than those that no node has uploaded yet."""
+        goes_on = self.end < self._catalog.end_of(self.id) or self.end < self._catalog.reached[self.id]
+        return not self.complete and (goes_on or self._catalog.lacks_heads)
+
+    def require_moment(self) -> None:
+        """Raises RecoveryRefused if the limit is before the first write, or is an instance that the archive never had."""
+        if not self.time and self.next_time >= self._limit.time:
+            raise self._catalog.refusal(self.id, "the archive has no such early state of")
+        if not (self.complete or self.has_gap) and self._limit.instance < math.inf:
+            raise self._catalog.refusal(self.id, f"the archive does not reach instance {self._limit.instance} of")
+
+    def values(self) -> Iterator[tuple[int, Value]]:
+        """Yields the instances from ``first`` to ``end - 1``."""
+        for instance, each in self._linked():
+            if instance >= self.end:
+                return
+            yield instance, Value(*each[:3])
+
+    def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
+        return ((instance, runs_of(value)) for instance, value in self.values() if instance >= first)
+
+
+def fetch_values(catalog: Catalog, sources: Iterable[ArchiveSource], spool: IO[bytes]) -> None:
+    """Gives the sources their values and their ends. It reads each pack once, however many groups share it."""
+    by_id = {source.id: source for source in sources}
+    for _, run in catalog.runs({name for source in by_id.values() for name in source.packs()}):
+        if run.group in by_id:
+            by_id[run.group].add(run)
+    spool.flush()
+    for source in by_id.values():
+        source.find_end()
+
+
+@contextmanager
+def group_in_archive(
+    archive: ArchivePlace,
+    name: str,
+    before: Moment | None = None,
+    *,
+    since: Moment | None = None,
+    cluster_id: str | None = None,
+    group_id: int | None = None,
+    progress: Progress = silent,
+) -> Iterator[ArchiveSource]:
+    """Yields a group as it was before a moment, or with its newest state. The group may be dropped by now.
+
+    With ``since``, the group has no state, but all archived values from about that moment on.
+
+    :raises ConfigError: the URL or the key cannot be used, the archive has several clusters, or the moment is in the future.
+    :raises UnknownGroup: the archive has no such group.
+    :raises StorageError: the archive cannot be read. Or the moment lies in a gap, or outside of the archive.
+    """
+    require_past(before if since is None else since, archive)
+    catalog, limit = Catalog(archive, cluster_id, progress), Limit.of(before)
+    id_ = catalog.find(name, int(limit.time) if isinstance(before, datetime) else None, group_id)
+    with scratch_files() as files, tempfile.TemporaryFile() as spool:
+        source = ArchiveSource(catalog, id_, limit, files, spool)
+        if since is not None:
+            source.begin_with_values(Limit.of(since))
+        elif not source.begin_with_state():
+            raise catalog.refusal(id_, "the archive has no such early state of")
+        fetch_values(catalog, [source], spool)
+        if since is None:
+            source.require_moment()
+            if source.has_gap:
+                raise catalog.refusal(id_, f"the archive has a gap from instance {source.end} on in")
+        yield source

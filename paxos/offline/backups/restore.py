@@ -1,0 +1,273 @@
+"""Checks backups, and makes a new cluster from them or from an archive.
+
+A stream can be read only once. So the checkpoints are first unpacked into the unfinished directory of the new cluster.
+:mod:`paxos.offline.recovery.new_cluster` then copies them to each node.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import shutil
+import struct
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO, Final, cast
+
+import msgspec
+
+from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError, listed
+from paxos.group.backups.backup_format import BackupReader, Section
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.files import PieceFile, StreamReader
+from paxos.group.checkpoints.manifest import Entry, Manifest
+from paxos.group.checkpoints.snapshot import TABLE_FILE, table_in
+from paxos.group.system.group_names import checked_name
+from paxos.group.system.group_table import MAX_GROUPS, GroupRow, GroupTable
+from paxos.group.system.records import SYSTEM
+from paxos.native.log._data_dir import DataDir
+from paxos.native.log._python_files import Files
+from paxos.native.protocol.signatures import id_of
+from paxos.node.mounts import has_log
+from paxos.offline.backups.archive_catalog import ArchivePlace, Catalog, is_archive
+from paxos.offline.backups.archive_origin import ArchivedCluster, CodeOf
+from paxos.offline.log_records import membership_fields
+from paxos.offline.moments import Moment, require_past
+from paxos.offline.recovery.new_cluster import NewCluster, Origin, Recovered, building, free_place, write_nodes
+from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
+from paxos.offline.recovery.survivors import Checkpoint
+from paxos.offline.stopped_node import Progress, silent
+from paxos.status import BackupInfo
+
+Backup = str | os.PathLike[str] | BinaryIO
+
+#: The numbers in a membership are below these limits; see native/protocol/_types.pxd. The new cluster needs room to count on.
+_LIMITS: Final = {"instance": 1 << 55, "version": (1 << 31) - 1, "leadership": 1 << 62, "lease_ns": 60 * 10**9 + 1}
+#: The table of groups has at most this size in bytes, and this size for each group in addition.
+_TABLE, _ROW = 4 << 20, 4 << 10
+
+
+def verify_backup(backup: Backup, progress: Progress = silent) -> BackupInfo:
+    """Checks every byte of a backup, and describes it. ``backup`` is a path, or a stream that is read to its end.
+
+    :raises StorageError: the backup is damaged or incomplete. The message names the offset.
+    :raises ConfigError: the file cannot be opened.
+    """
+    with opened_backup(backup, progress) as reader:
+        return reader.verify(partial(_check, reader))
+
+
+def restore(
+    *backups: Backup | ArchivePlace,
+    to: str | os.PathLike[str],
+    nodes: Sequence[int],
+    copy: bool,
+    before: Moment | None = None,
+    group: str = "",
+    cluster_id: str | None = None,
+    code: CodeOf = lambda kind: None,
+    accept_loss: bool = False,
+    progress: Progress = silent,
+) -> NewCluster:
+    """Makes a new cluster from an archive or a backup, with a data directory ``to``/<id> for each node id.
+
+    A backup is a path, or a stream that is read to its end. From several backups of one cluster, each group gets its newest
+    state. The directory ``to`` appears only after the new cluster is complete and verified. May be called on any thread.
+
+    :param copy: False: the new cluster replaces the old one, whose clients move to it. True: no client moves to it, and its
+        groups are paused until :meth:`paxos.Admin.resume`.
+    :param before: for an archive: a past time with a zone, or an instance of ``group``, at whose time all other groups end.
+        None: the newest state.
+    :param cluster_id: chooses one of several clusters in an archive.
+    :param code: returns the state machines of a kind, or None. The kind of the first group is empty.
+    :param accept_loss: leave out the groups that are missing, and end a group at a gap of the archive. The result names them.
+    :raises UnknownVersion: ``code`` cannot apply the values in the archive.
+    :raises ConfigError: a file cannot be opened, ``to`` is not empty, or the node ids cannot be used.
+    :raises StorageError: a backup is damaged or incomplete. Or groups are missing, or the backups belong to different clusters.
+        Or the disk is full or has failed, or another process makes a cluster in the same place.
+    """
+    if not backups:
+        raise ConfigError("no backup was named: name a file that `paxos backup create` has written")
+    place = free_place(to, nodes, filter(has_log, Path(os.path.realpath(to)).parents))
+    room = f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
+    with ExitStack() as stack:
+        catalog, readers = None, []
+        if len(backups) == 1 and is_archive(backups[0]):
+            require_past(before, backups[0])
+            catalog = Catalog(cast("ArchivePlace", backups[0]), cluster_id, progress)
+        elif before is not None or cluster_id is not None or any(map(is_archive, backups)):
+            raise ConfigError("name either one archive, or backups. Only an archive has several moments and clusters")
+        else:
+            readers = [stack.enter_context(opened_backup(cast("Backup", each), progress)) for each in backups]
+        with building(place, room) as folder:
+            with closing(DataDir(str(folder / "unpacked"))) as directory, tempfile.TemporaryFile(dir=folder) as spool:
+                directory.open()
+                found: _Unpacked | ArchivedCluster
+                if catalog is None:
+                    found = _Unpacked(directory.files(), readers)
+                else:
+                    found = ArchivedCluster(catalog, before, group, code, directory.files(), spool)
+                if not accept_loss:
+                    found.refuse_loss()
+                made = write_nodes(replace(found.origin(), copy=copy), folder, place, nodes, progress)
+            shutil.rmtree(directory.path)
+    return found.described(made)
+
+
+@contextmanager
+def opened_backup(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
+    """Yields the reader of a backup. Raises ConfigError if the file cannot be opened."""
+    with ExitStack() as stack:
+        try:
+            file = stack.enter_context(open(backup, "rb")) if isinstance(backup, str | os.PathLike) else backup
+        except OSError as error:
+            raise ConfigError(
+                f"{backup}: {error.strerror}. Name a file that `paxos backup create` has written, or an archive"
+            ) from error
+        name, at = str(getattr(file, "name", "the backup")), 0
+
+        def read(size: int) -> bytes:
+            nonlocal at
+            try:
+                data = file.read(size)
+            except OSError as error:  # the caller would blame the disk of the new cluster
+                raise DamagedBackup(f"{name}, offset {at}: it cannot be read ({error}). Use another copy") from error
+            at += len(data)
+            return data
+
+        yield BackupReader(read, name, progress)
+
+
+class _Unpacked:
+    """The newest checkpoint of each group in some backups."""
+
+    def __init__(self, files: Files, readers: Sequence[BackupReader]) -> None:
+        self._files = files
+        self._recovered: dict[int, Recovered] = {}
+        self._dropped: set[int] = set()
+        self._table = GroupTable()
+        self._membership = 0
+        self._signature = readers[0].head.signature
+        for reader in readers:
+            if reader.head.signature != self._signature:
+                raise RecoveryRefused(
+                    f"{readers[0].name} belongs to the cluster {id_of(self._signature)}, but "
+                    f"{reader.name} to the cluster {id_of(reader.head.signature)}: name backups of one cluster only"
+                )
+        for reader in readers:
+            self._add(reader)
+
+    def _add(self, reader: BackupReader) -> None:
+        for section in reader.sections():
+            id_, manifest = section.head.id, section.manifest
+            if section.head.state == "dropped":
+                self._dropped.add(id_)
+            if manifest is None or (id_ in self._recovered and self._recovered[id_].end >= manifest.instance):
+                continue
+            numbers = _numbers(reader, manifest)
+            # Even the first group gets a prefix, so no node can find a checkpoint here.
+            store = CheckpointStore(self._files.part(f"u{id_}-"))
+            section.unpack(store)
+            self._recovered[id_] = Recovered(
+                Checkpoint(reader.name, store.files, manifest), (), manifest.instance, beyond_lost_nodes(0),
+                beyond_lost_nodes(numbers["leadership"]), numbers["lease_ns"],
+            )  # fmt: skip
+            if id_ == 0:
+                self._table = _table(reader, manifest, partial(table_in, store, manifest))
+                self._membership = numbers["version"] + 1
+
+    def lost(self) -> list[GroupRow]:
+        known = {*self._recovered, *self._dropped, *self._table.restoring}
+        return [row for id_, row in self._table.rows.items() if id_ not in known]
+
+    def refuse_loss(self) -> None:
+        if lost := self.lost():
+            named = listed([f"{row.name!r} (on the nodes {list(row.voters)})" for row in lost])
+            raise RecoveryRefused(
+                f"the new cluster would lack these groups: {named}. Also name backups of the nodes that have them. If none "
+                "exist, accept the loss (--accept-loss)"
+            )
+
+    def described(self, made: NewCluster) -> NewCluster:
+        return replace(made, lost_groups=tuple(row.name for row in self.lost()))
+
+    def origin(self) -> Origin:
+        groups = {id_: recovered for id_, recovered in self._recovered.items() if id_ and id_ not in self._dropped}
+        return Origin(self._signature, self._recovered[0], groups, self._table, self._membership)
+
+
+def _check(reader: BackupReader, section: Section) -> None:
+    """Does the checks of a restore for one group, but needs no disk."""
+    if (manifest := section.manifest) is not None:
+        _numbers(reader, manifest)
+        if section.head.id == 0:
+            _table(reader, manifest, partial(_table_in_section, section, manifest))
+
+
+def _table_in_section(section: Section, manifest: Manifest) -> GroupTable:
+    """Like ``table_in``, for a checkpoint that is not unpacked."""
+    table = GroupTable()
+    if (found := _table_index(manifest)) is not None:
+        pieces = [data for index, _, data in section.pieces if index == found]
+        with io.BufferedReader(StreamReader(_InMemory(manifest.entries[found], pieces))) as stream:
+            table.restore(stream)
+    return table
+
+
+def _table_index(manifest: Manifest) -> int | None:
+    """Returns the index of the entry with the table of groups, or None."""
+    names = [(entry.machine, entry.path) for entry in manifest.entries]
+    return names.index((SYSTEM, TABLE_FILE)) if (SYSTEM, TABLE_FILE) in names else None
+
+
+class _InMemory(PieceFile):
+    """The verified pieces of the table of groups."""
+
+    def __init__(self, entry: Entry, pieces: list[bytes]) -> None:
+        self.name, self.entry, self._pieces = "the table", entry, pieces
+
+    def piece(self, index: int) -> bytes:
+        return self._pieces[index]
+
+    def close(self) -> None:
+        """Does nothing, because no file is open."""
+
+
+def _numbers(reader: BackupReader, manifest: Manifest) -> dict[str, int]:
+    """Returns the checked numbers from which the new cluster counts on."""
+    try:
+        fields = membership_fields(manifest.membership) | {"instance": manifest.instance}
+    except (struct.error, ValueError) as error:
+        raise reader.damaged(f"the members are not valid ({error})") from error
+    for name, limit in _LIMITS.items():
+        if fields[name] >= limit or (name == "instance" and not manifest.instance):
+            raise reader.damaged(f"{name} = {fields[name]} is not possible")
+    return {name: fields[name] for name in _LIMITS}
+
+
+def _table(reader: BackupReader, manifest: Manifest, read: Callable[[], GroupTable]) -> GroupTable:
+    """Returns the checked table of groups in the checkpoint of the first group."""
+    count = reader.head.groups
+    try:
+        if (index := _table_index(manifest)) is not None:
+            size = max(manifest.entries[index].raw_size, manifest.entries[index].stored)
+            if size > _TABLE + _ROW * count:
+                raise ValueError(f"it has {size} bytes for {count} groups")
+        table = read()
+        if not len(table.rows) == len(table.names) == count or not 0 <= table.newest < (1 << 31) - MAX_GROUPS:
+            raise ValueError("the number of groups is wrong")
+        for row in table.rows.values():
+            checked_name("group", row.name)
+            if row.kind or not row.start:  # a restored copy of the first group has the empty kind
+                checked_name("kind", row.kind)
+            if not row.hosts or not 0 < row.id <= table.newest:
+                raise ValueError(f"group {row.name!r} has no nodes, or a wrong id")
+    except DamagedBackup:
+        raise  # this error names its offset already
+    except (ValueError, RecursionError, msgspec.MsgspecError, StorageError) as error:
+        raise reader.damaged(f"the table of groups is not valid: {error!r:.200}") from error
+    return table

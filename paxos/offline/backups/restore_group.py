@@ -1,0 +1,187 @@
+"""Brings one group back under a new name, in a running cluster (rule 73). :mod:`paxos.node.cluster.restore_group` is the node's side."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Future
+from contextlib import closing
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+
+from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, Refused, group_title
+from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints
+from paxos.group.system.records import SYSTEM, NewEpoch
+from paxos.machine.statemachine import StateMachineFactory
+from paxos.node.cluster.restore_group import Plan
+from paxos.offline.rehearsal import Rehearsal, replayed
+from paxos.offline.replay import GroupSource, Replica, machines_of, scratch_files
+from paxos.remote.client.admin_calls import ask
+from paxos.remote.client.link import Link, Target
+from paxos.remote.client.link_thread import LinkThread
+from paxos.remote.rpc.cluster_identity import ClusterIdentity
+from paxos.remote.rpc.login import Login
+from paxos.remote.rpc.verbs import VERBS
+
+#: Seconds for one call.
+PATIENCE: Final = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class RestoredGroup:
+    """Describes the group that :func:`restore_group` has made."""
+
+    name: str
+    kind: str
+    epoch: int
+    instances: int
+    """The state is that after so many instances of the old group."""
+    unconfirmed: int
+    """The number of replayed instances whose results no checksum confirms."""
+    warning: str | None
+    """Names a call that has raised an exception in the replay, if the log does not say whether it did so on the nodes."""
+
+
+def restore_group(
+    source: GroupSource,
+    factory: StateMachineFactory,
+    name: str,
+    *,
+    at: str,
+    kind: str | None = None,
+    voters: Sequence[int] | None = None,
+    results_revision: int = 0,
+    timeout: float = 3600.0,
+    **login: Any,
+) -> RestoredGroup:
+    """Makes the group ``name`` in a running cluster, with the last state of ``source``. The group is paused.
+
+    ``factory`` is the code of the group. ``at`` is the address of one node, and ``login`` has the keywords of
+    :func:`paxos.connect`. After an error or an interrupt, the unfinished group is dropped. If that fails, the error has a note.
+
+    :param kind: the kind of the new group. Default: that of the old one. That of the first group is empty.
+    :param voters: the nodes of the new group. Default: those of the old one.
+    :param timeout: seconds for a majority of these nodes to fetch the state.
+    :raises ChangeRefused: the name is taken.
+    :raises ConfigError: the code does not fit, or has no checkpoints.
+    :raises UnknownVersion: the code of a version is missing.
+    """
+    with closing(LinkThread(_linked(at, Login(**login)))) as thread:
+
+        async def call(verb: str, seconds: float, /, **arguments: object) -> Any:
+            done: Future[Any] = Future()
+            thread.post(ask, done, Target(), verb, seconds, VERBS[verb].encode(arguments))
+            return done.result()
+
+        # No await suspends, so no event loop is needed. Under a loop, Ctrl-C would wait for the end of the replay.
+        try:
+            GroupRestore(call, source, name, kind, voters).run(factory, results_revision, timeout).send(None)
+        except StopIteration as ended:
+            made: RestoredGroup = ended.value
+    return made
+
+
+async def _linked(address: str, login: Login) -> Link:
+    return await Link(address, ClusterIdentity(), login, PATIENCE).reached(PATIENCE)
+
+
+class GroupRestore:
+    """One restore. ``call(verb, seconds, **arguments)`` makes a call of ``VERBS``, always at the same real or simulated node."""
+
+    def __init__(
+        self,
+        call: Callable[..., Awaitable[Any]],
+        source: GroupSource,
+        name: str,
+        kind: str | None = None,
+        voters: Sequence[int] | None = None,
+    ) -> None:
+        self._call, self._source, self._name, self._kind = call, source, name, kind or source.kind
+        if voters is None and source.row is not None and not source.row.everywhere:
+            voters = source.row.hosts  # the data may have to stay on these nodes
+        self._place = {"name": name, "kind": self._kind, "voters": None if voters is None else list(voters)}
+        self._ticket, self._group = secrets.token_hex(8), 0
+
+    async def run(self, factory: StateMachineFactory, revision: int = 0, timeout: float = 3600) -> RestoredGroup:
+        """See :func:`restore_group`."""
+        source, report = self._source, Rehearsal(self._source.name)
+        plan = msgspec.json.decode(await self._call("PLANRESTORE", PATIENCE, **self._place), type=Plan)
+        if not has_checkpoints(machines_of(factory)):  # only now, because the node may refuse a second object
+            raise ConfigError(f"{group_title(source.name)} cannot be brought back: give it snapshot() and restore()")
+        with scratch_files() as files, replayed(source, factory, revision, None, report) as copy:
+            store, end = CheckpointStore(files), copy.next
+            if source.row is not None and end < source.row.start:
+                raise ConfigError(f"{group_title(source.name)} had no state yet. Use a later moment, or another node")
+            start = ((end + 1) // plan.stride + 1) * plan.stride
+            copy.move(self._kind, plan.schemas, self._version_in(plan, copy), plan.version, start)
+            with Writing(store, Cut(start, 0, bytes(16), b"")) as writing:
+                source.progress("writing the checkpoint", 0, 1)
+                copy.write(writing)
+                source.progress("writing the checkpoint", 1, 1)
+                try:  # nothing has changed up to here
+                    epoch = await self._begin(plan, start, copy.state.agreed.epoch + 1)
+                    # The table of groups gives out the epoch. So the system state comes last.
+                    copy.state.agreed.begin_again(NewEpoch(epoch, paused=True))
+                    writing.take({SYSTEM: copy.state.system})
+                    await self._send(store, writing.commit())
+                    await self._finish(timeout)
+                except BaseException as error:
+                    if self._group or not isinstance(error, Refused | ConfigError):
+                        await self._cancel(error)
+                    raise
+        return RestoredGroup(self._name, self._kind, epoch, end, report.replayed - report.compared, report.problem)
+
+    def _version_in(self, plan: Plan, copy: Replica) -> int:
+        """Returns the number that the version of the state has in the new group's kind. Each cluster and kind counts alone."""
+        agreed, bound = copy.state.agreed, plan.schemas.bound.get(self._kind, {})
+        if (refusal := plan.schemas.refusal(self._kind, agreed.code, used=True)) is not None:
+            raise refusal
+        own = agreed.typed.bound(agreed.in_force)
+        if not agreed.typed.begun:
+            return plan.version
+        if same := [number for number, version in bound.items() if version == own]:
+            return same[-1]  # the state must not pass through a release that was taken back
+        if agreed.in_force <= plan.version and bound.get(agreed.in_force) == own:
+            return agreed.in_force
+        raise ConfigError(
+            f"the state has version {agreed.in_force} of {group_title(self._source.name)}, but no version of the kind "
+            f"{self._kind!r} in this cluster has that code. Add a kind with that code to kinds= on all nodes, and name it with "
+            "--kind or kind=. Or restore a new cluster"
+        )
+
+    async def _begin(self, plan: Plan, start: int, epoch: int) -> int:
+        self._group, epoch, version, code = await self._call(
+            "BEGINRESTORE", PATIENCE, ticket=self._ticket, **self._place, start=start, epoch=epoch
+        )
+        planned = plan.schemas.in_force(self._kind).code if self._kind in plan.schemas.bound else ""
+        if (version, code) != (plan.version, planned):  # a later upgrade converts the seed, like any checkpoint
+            raise ChangeRefused(f"the kind {self._kind!r} has got other code meanwhile. Repeat the restore")
+        return int(epoch)
+
+    async def _send(self, store: CheckpointStore, manifest: Manifest) -> None:
+        await self._call("SEEDMANIFEST", PATIENCE, ticket=self._ticket, data=manifest.encode())
+        places = manifest.pieces()
+        for done, (entry, piece) in enumerate(places, 1):
+            data = store.piece(manifest, entry, piece)
+            await self._call("SEEDPIECE", PATIENCE, ticket=self._ticket, entry=entry, piece=piece, data=data)
+            self._source.progress("sending the checkpoint", done, len(places))
+
+    async def _finish(self, timeout: float) -> None:
+        self._source.progress("waiting for a majority of the nodes", 0, 1)
+        while not await self._call("ENDRESTORE", min(timeout, PATIENCE), ticket=self._ticket, group=self._group):
+            if (timeout := timeout - PATIENCE) <= 0:
+                raise NotAvailable("no majority of the nodes has fetched the state in time. `paxos status` says why")
+
+    async def _cancel(self, error: BaseException) -> None:
+        try:
+            if await self._call("CANCELRESTORE", PATIENCE, ticket=self._ticket, group=self._group):
+                return
+        except PaxosError as again:
+            error.add_note(f"The restore could not be taken back: {again}.")
+        error.add_note(
+            f"The group {self._name!r} may exist. If `paxos status` says that it is being restored, drop it with "
+            f"`paxos admin drop {self._name}`, and repeat the restore."
+        )

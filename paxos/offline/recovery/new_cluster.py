@@ -1,0 +1,629 @@
+"""Makes the data directories of a new cluster from the data that a Recovery has found, or from a backup. Each node
+gets a log and a checkpoint.
+
+All files are written to ``<to>.unfinished`` and then verified. At the end, this directory is renamed to ``<to>``. The
+formation records are written last. No node starts with a log that lacks these records. So an unfinished log can do no
+harm, even if it was copied to another machine.
+"""
+
+from __future__ import annotations
+
+import copy
+import errno
+import fcntl
+import io
+import itertools
+import json
+import os
+import shutil
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import asdict, dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from paxos.config import MAX_ID, MAX_MEMBERS
+from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageError
+from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.manifest import PIECE, UNCOMPRESSED, Entry, Manifest
+from paxos.group.checkpoints.snapshot import TABLE_FILE
+from paxos.group.members.group_members import wanted_hosts
+from paxos.group.members.member_table import ALPHA, VOTER, Row, Table
+from paxos.group.system.epochs import epoch_at
+from paxos.group.system.group_table import GroupRow, GroupTable, files_of_group
+from paxos.group.system.records import (
+    SKIPS,
+    SYSTEM,
+    Check,
+    CreateGroup,
+    DropGroup,
+    KnownKinds,
+    NewEpoch,
+    NodeLeaving,
+    RestoreGroup,
+    TableRecord,
+    Verdict,
+    decode,
+)
+from paxos.group.system.skip_list import SkipList, ValueId, skipped_by
+from paxos.kernel import sync_all
+from paxos.native.log._data_dir import sync_directory
+from paxos.native.log._python_files import Files
+from paxos.native.log._segments import LogStore
+from paxos.native.protocol._codec import checksum
+from paxos.native.protocol.signatures import new_signature
+from paxos.offline.log_records import (
+    Value,
+    ballot_bytes,
+    base_bytes,
+    batch_value,
+    dropped_bytes,
+    formation_bytes,
+    incarnation_text,
+    leadership_values,
+    learn_bytes,
+    membership_bytes,
+    watermark_bytes,
+)
+from paxos.offline.recovery.recover import Recovery
+from paxos.offline.recovery.recoverable_values import Judgement
+from paxos.offline.recovery.survivors import Checkpoint
+from paxos.offline.stopped_node import Progress, StoppedNode, silent
+from paxos.offline.verify import verify
+
+#: Name of the file that marks a directory as made by this module. A process that writes to the directory holds a lock
+#: on this file.
+MARKER: Final = "paxos-recover"
+REPORT: Final = "recovered.json"
+FLUSH: Final = 1 << 20
+_SKIPS: Final = SKIPS.to_bytes(4, "little")
+FORMATION, FORMED, PROMISE, LEARN, WATERMARK, BASE, DROPPED = 3, 4, 5, 7, 8, 9, 11
+#: The largest number of records about groups in one instance.
+RECORDS: Final = 256
+NOTHING: Final = Value(0, 0, b"")
+
+Incarnations = dict[int, tuple[int, int]]
+
+
+@dataclass(frozen=True, slots=True)
+class NewCluster:
+    """Describes the new cluster after it was made."""
+
+    signature: str
+    directories: dict[int, str]
+    """The data directories, by node id."""
+    chosen: int
+    chain: int
+    lost_groups: tuple[str, ...] = ()
+    """The names of the groups whose loss was accepted."""
+    cut_short: dict[str, int] = field(default_factory=dict)
+    """The groups that end at a gap of the archive, each with the time of its last write in ns since 1970."""
+    time: int = 0
+    """From an archive: the time of the last write, in ns since 1970."""
+    code: dict[str, dict[int, str]] = field(default_factory=dict)
+    """From an archive: the checksums of the code that the nodes need, by kind and version."""
+
+
+@dataclass(frozen=True, slots=True)
+class Recovered:
+    """The data of one group for a new cluster."""
+
+    source: Checkpoint | None
+    values: Iterable[tuple[int, Value]]
+    """The instances after the checkpoint and below ``end``. The iterable can be read only once."""
+    end: int
+    round: int
+    leadership: int
+    """The new cluster uses only higher rounds and versions of the leadership than these."""
+    lease: int
+
+    @classmethod
+    def of(cls, judgement: Judgement) -> Recovered:
+        report = judgement.report
+        values = ((at, _unchecked(value) if at > report.certain else value) for at, value in judgement.values())
+        return cls(judgement.source, values, report.kept, report.round, report.leadership, judgement.lease)
+
+
+def _unchecked(value: Value) -> Value:
+    """Takes the checksums and verdicts out of a value. They may be those of other values than the kept ones (rules 19, 64)."""
+
+    def change(machine: int, data: bytes) -> bytes:
+        if machine == SYSTEM and data.startswith(Check.BEGINNING) and isinstance(record := decode(data), Check):
+            return msgspec.structs.replace(record, checksums=[]).encode().ljust(len(data))
+        if machine == SYSTEM and data.startswith(Verdict.BEGINNING):
+            return Verdict(0, 0).encode().ljust(len(data))
+        return data
+
+    return value.overwritten(change)
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """All that a new cluster is made from."""
+
+    signature: str
+    """The signature of the old cluster."""
+    first: Recovered
+    groups: dict[int, Recovered]
+    """The other groups, by their ids in ``table``."""
+    table: GroupTable
+    membership: int
+    """The version of the new membership."""
+    table_in_log: bool = False
+    """Whether ``first.values`` has records for the table. These records must never be applied to the new table."""
+    copy: bool = False
+    """Whether the old cluster lives on. Then no client moves to the new one, and all its groups are paused (rules 43 and 47)."""
+
+
+def check_place(recovery: Recovery, to: str | os.PathLike[str], nodes: Sequence[int]) -> Path:
+    """Returns the path for the new directories. Raises ConfigError if this path or the node ids cannot be used."""
+    return free_place(to, nodes, recovery.places)
+
+
+def free_place(to: str | os.PathLike[str], nodes: Sequence[int], old: Iterable[Path] = ()) -> Path:
+    """Like :func:`check_place`. The path must be outside the ``old`` directories."""
+    if not 1 <= len(nodes) <= MAX_MEMBERS or len(set(nodes)) != len(nodes):
+        raise ConfigError(
+            f"a cluster has 1 to {MAX_MEMBERS} nodes with different ids, not {', '.join(map(str, nodes)) or 'none'}"
+        )
+    if wrong := [node for node in nodes if not 1 <= node <= MAX_ID]:
+        raise ConfigError(f"node id {wrong[0]}: ids are from 1 to {MAX_ID}")
+    place = Path(os.path.realpath(to))
+    for directory in old:
+        if place == directory or directory in place.parents or place in directory.parents:
+            raise ConfigError(
+                f"{place} and {directory} overlap: name a place for the new directories outside the old ones"
+            )
+    if not place.parent.is_dir():
+        raise ConfigError(f"{place.parent} is not a directory: create it, or name a place in an existing directory")
+    if place.exists() and (not place.is_dir() or any(place.iterdir())):
+        raise ConfigError(
+            f"{place} exists already and is not empty: name a new directory. Existing files are never overwritten"
+        )
+    return place
+
+
+def make_cluster(
+    recovery: Recovery,
+    to: str | os.PathLike[str],
+    nodes: Sequence[int],
+    *,
+    accept_loss: bool = False,
+    progress: Progress = silent,
+) -> NewCluster:
+    """Makes a new cluster, with a data directory ``to``/<id> for each node id.
+
+    The directory ``to`` appears only after the new cluster is complete.
+
+    :raises ConfigError: the place or the node ids cannot be used.
+    :raises StorageError: another process is making a new cluster in the same place.
+        Or nothing would be kept, or chosen values would be lost and ``accept_loss`` is not set.
+        Or the disk is full or has failed. Files that were already written are removed. They are also
+        removed after an interrupt.
+    """
+    place = check_place(recovery, to, nodes)
+    if recovery.report.kept == 0:
+        raise RecoveryRefused(
+            "nothing would be kept, so the new cluster would be empty. Name more of the old directories. To begin "
+            "without any old data, start nodes with new directories"
+        )
+    for report in () if accept_loss else (recovery.report, *recovery.report.groups):
+        if (lost := report.certainly_lost) is not None:
+            raise RecoveryRefused(
+                f"{f'group {report.group!r}: ' if report.group else ''}instances {lost[0]} to {lost[1] - 1} were chosen, "
+                "and their values are in none of these directories: a checkpoint, or a part of a log, is missing. Name "
+                "the directory or the backup that has them. If none exists, accept the loss (--accept-loss)"
+            )
+    if recovery.report.lost_groups and not accept_loss:
+        gone = "; ".join(f"{group.name!r}: {group.why}" for group in recovery.report.lost_groups)
+        raise RecoveryRefused(
+            f"the new cluster would lack these groups: {gone}. Name the directories or the backups that have them. If "
+            "none exist, accept the loss (--accept-loss)"
+        )
+    report = recovery.report
+    groups = {id_: Recovered.of(judgement) for id_, judgement in recovery.groups.items()}
+    origin = Origin(
+        report.signature, Recovered.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log
+    )
+    with building(place, f"Each node needs about {report.bytes} bytes and one more segment of the log") as folder:
+        made = write_nodes(origin, folder, place, nodes, progress)
+        _write_report(recovery, made, folder, place)
+    return replace(made, lost_groups=tuple(group.name for group in report.lost_groups))
+
+
+def write_nodes(origin: Origin, folder: Path, place: Path, nodes: Sequence[int], progress: Progress) -> NewCluster:
+    """Writes the data directories into ``folder``, which will be renamed to ``place``, and verifies them."""
+    made = _Maker(origin, folder, sorted(nodes), progress).make()
+    return replace(made, directories={node: str(place / str(node)) for node in made.directories})
+
+
+@contextmanager
+def building(place: Path, needs: str) -> Iterator[Path]:
+    """Yields an empty directory, and renames it to ``place`` at the end. Removes it after an error.
+
+    Raises StorageError instead of OSError. If the disk is full, the message includes the sentence ``needs``.
+    """
+    try:
+        with _unfinished_folder(place) as folder:
+            yield folder
+            sync_directory(folder)
+            os.rename(folder, place)
+        sync_directory(place.parent)
+        (place / MARKER).unlink()
+    except OSError as error:
+        full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        room = f". {needs}" if full else ""
+        raise StorageError(
+            f"{error.filename or place}: {error.strerror or error}{room}. No new cluster was made. If {place} exists, "
+            "do not start nodes from it, and name another place for the next try"
+        ) from error
+
+
+@contextmanager
+def _unfinished_folder(place: Path) -> Iterator[Path]:
+    """Creates and locks the temporary directory for the new cluster. Removes it after an error. If an earlier run has
+    crashed, its directory is removed first."""
+    folder = place.with_name(place.name + ".unfinished")
+    if folder.exists():
+        marker = folder / MARKER
+        if marker.is_file():
+            with marker.open("rb") as old:
+                _lock(old.fileno(), folder)
+                _remove(folder)
+        elif any(folder.iterdir()):
+            raise ConfigError(f"{folder} exists, but this command did not make it: move it to another place")
+        else:
+            folder.rmdir()
+    folder.mkdir()
+    try:
+        with (folder / MARKER).open("xb") as mark:
+            _lock(mark.fileno(), folder)
+            yield folder
+    except BaseException:
+        # If the directory cannot be removed now, the next run removes it.
+        with suppress(OSError):
+            _remove(folder)
+        raise
+
+
+def _remove(folder: Path) -> None:
+    """Removes the directory. The marker is removed last, so that the next run recognizes the directory after a
+    crash."""
+    for path in folder.iterdir():
+        if path.is_dir():
+            shutil.rmtree(path)
+        elif path.name != MARKER:
+            path.unlink()
+    (folder / MARKER).unlink(missing_ok=True)
+    folder.rmdir()
+
+
+def _lock(handle: int, folder: Path) -> None:
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise DirectoryInUse(
+            f"another process is making a new cluster in {folder}: wait for it, or name another place"
+        ) from None
+
+
+def _write_report(recovery: Recovery, made: NewCluster, folder: Path, place: Path) -> None:
+    """Writes the report next to the data directories. It documents which instances were kept and which were lost."""
+    content = {
+        "new_signature": made.signature,
+        "nodes": sorted(made.directories),
+        "made": str(place),
+        **asdict(recovery.report),
+    }
+    with (folder / REPORT).open("x", encoding="utf-8") as file:
+        json.dump(content, file, indent=1)
+        file.write("\n")
+        file.flush()
+        sync_all(file.fileno())
+
+
+def renewed_groups(
+    origin: Origin, incarnations: Incarnations, epoch: int
+) -> tuple[list[bytes], GroupTable, list[tuple[GroupRow, Recovered]]]:
+    """Gives each group a new id, new members and an epoch from ``epoch`` on, in the table of groups.
+
+    Returns the records that do this, the table after them, and the new rows of the groups that are kept.
+    """
+    table = copy.deepcopy(origin.table)
+    records: list[bytes] = []
+    groups: list[tuple[GroupRow, Recovered]] = []
+
+    def add(record: TableRecord) -> GroupRow | None:
+        records.append(record.encode())
+        answer = table.change(origin.first.end, record)
+        assert not answer.refusal, answer.refusal
+        return answer.group
+
+    old = sorted(table.rows.values(), key=lambda row: row.id)
+    kinds = tuple(sorted({row.kind for row in old}))
+    for node in sorted(table.leaving):
+        add(NodeLeaving(node, None))
+    for node in incarnations if old else ():
+        add(KnownKinds(node, kinds))  # each node reports its own kinds after its start
+    cluster = Table(rows=tuple(Row(node, VOTER) for node in sorted(incarnations)))
+    load: Counter[int] = Counter()
+    for row in old:
+        add(DropGroup(row.name))
+    for row in old:
+        if (recovered := origin.groups.get(row.id)) is not None:
+            hosts = cluster.voters if row.everywhere else wanted_hosts(cluster.voters, row.hosts, row.wanted, load)
+            load.update(hosts)
+            members = [(node, incarnation_text(*incarnations[node])) for node in sorted(hosts)]
+            make = partial(RestoreGroup, start=row.start, restoring=False) if row.start else CreateGroup
+            new = add(
+                make(
+                    row.name,
+                    row.kind,
+                    members,
+                    row.everywhere,
+                    wanted=row.wanted,
+                    epoch=epoch,
+                    first_epoch=row.first_epoch,
+                    owner=row.owner,
+                )
+            )
+            assert new is not None
+            groups.append((new, recovered))
+    return records, table, groups
+
+
+def group_values(records: list[bytes]) -> list[Value]:
+    """Returns values that contain these records for the system state machine."""
+    return [batch_value(SYSTEM, records[at : at + RECORDS]) for at in range(0, len(records), RECORDS)]
+
+
+def _table_file(table: GroupTable) -> tuple[Entry, list[bytes]]:
+    """Returns the entry and the pieces of a checkpoint's file with this table."""
+    table.snapshot(out := io.BytesIO())
+    data = out.getvalue()
+    pieces = [data[at : at + PIECE] for at in range(0, len(data), PIECE)]
+    return Entry(
+        SYSTEM, TABLE_FILE, len(data), len(data), UNCOMPRESSED, checksum(data), tuple(map(checksum, pieces))
+    ), pieces
+
+
+class _Maker:
+    """Writes the directories.
+
+    The groups of the old cluster get new ids. So the history of a group in the new cluster begins like that of any new
+    group: the table of groups names its first members, and a node that joins later learns all changes of the members from
+    the group's log.
+    """
+
+    def __init__(self, origin: Origin, folder: Path, nodes: Sequence[int], progress: Progress) -> None:
+        self.origin = origin
+        self.folder = folder
+        self.nodes = nodes
+        self.progress = progress
+        self.signature = new_signature()
+        self.incarnations: Incarnations = {}
+        self.written: dict[int, _Written] = {}
+
+    def make(self) -> NewCluster:
+        """Writes the data directories of all nodes. Then reads and verifies these directories."""
+        with ExitStack() as stack:
+            logs: dict[int, LogStore] = {}
+            for node in self.nodes:
+                log = LogStore(self.folder / str(node), node, least=1 << 20)
+                stack.callback(log.close)
+                logs[node] = log
+                # Write a promise for a ballot that belongs to no node. The first election will use a higher ballot.
+                # Without this record, nodes that are started too early would find empty logs, and could form a new,
+                # empty cluster.
+                log.append(PROMISE, 0, 0, ballot_bytes(self.origin.first.round))
+                log.flush()
+            self.incarnations = {node: (log.incarnation_hi, log.incarnation_lo) for node, log in logs.items()}
+            before = self.origin.table.newest
+            epoch = epoch_at(time.time_ns())
+            records, table, groups = renewed_groups(self.origin, self.incarnations, epoch)
+            parent = "" if self.origin.copy else self.origin.signature
+            raised = [NewEpoch(epoch, parent, self.origin.copy, self.signature.hex()).encode()]
+            recovered = self.origin.first
+            if records and not self.origin.table_in_log:
+                # With the old table in the checkpoint, a node would hand out the old groups until it applies the records.
+                self._write_group(0, recovered, logs, self._membership(), group_values(raised), table)
+            else:
+                self._write_group(0, recovered, logs, self._membership(), group_values(raised + records))
+            if before:
+                for log in logs.values():
+                    log.append(DROPPED, 0, 0, dropped_bytes(1, before))
+            for row, recovered in groups:
+                there = {node: logs[node] for node in row.hosts}
+                self._write_group(
+                    row.id,
+                    recovered,
+                    there,
+                    self._members_of(row, recovered),
+                    group_values([NewEpoch(row.epoch, paused=self.origin.copy).encode()]),
+                )
+            self._write_formation(logs)
+        for node in self.nodes:
+            self._remove_spares(self.folder / str(node))
+            self._verify_node(node)
+        first = self.written[0]
+        return NewCluster(
+            self.signature.hex(), {node: str(self.folder / str(node)) for node in self.nodes}, first.end, first.chain
+        )
+
+    def _membership(self) -> bytes:
+        """Returns the encoded membership of the new cluster. It includes the leadership and the length of leases.
+
+        The kept instances may contain old changes of the members. Replaying these changes must not bring the old
+        members back. So the version of the new membership is higher than all versions of the old cluster. The
+        membership is also marked as newer than all kept instances.
+
+        The leadership version continues from the highest version found. This version is also marked as newer than all
+        kept instances, so that the old take-overs are not counted again.
+        """
+        first = self.origin.first
+        return membership_bytes(
+            self.origin.membership, self.incarnations, leadership=first.leadership, leader_as_of=first.end,
+            lease=first.lease, settled=first.end,
+        )  # fmt: skip
+
+    def _members_of(self, row: GroupRow, recovered: Recovered) -> bytes:
+        """Returns the encoded first membership of another group. Its log has no earlier changes of the members."""
+        return membership_bytes(
+            1, {node: self.incarnations[node] for node in row.hosts}, leadership=recovered.leadership,
+            leader_as_of=recovered.end, lease=recovered.lease, settled=0,
+        )  # fmt: skip
+
+    def _write_group(
+        self,
+        group: int,
+        recovered: Recovered,
+        logs: dict[int, LogStore],
+        membership: bytes,
+        more: list[Value],
+        table: GroupTable | None = None,
+    ) -> None:
+        """Writes everything that is kept of a group. The values in ``more`` follow the kept ones. ``table`` replaces
+        the table of groups in the checkpoint.
+
+        The leadership is also written as values. A node that joins before the first checkpoint learns all values from
+        the log, and never sees the BASE record.
+        """
+        more = leadership_values(recovered.leadership, recovered.lease) + more
+        places = [files_of_group(log.files(), group) for log in logs.values()]
+        chain = self._copy_checkpoint(recovered, places, membership, table)
+        first, end = recovered.source.manifest.instance if recovered.source else 0, recovered.end
+        # Every log needs a BASE record, even a log that begins at instance 0. This record contains the members and the
+        # leadership of the new cluster.
+        base = base_bytes(ballot_bytes(recovered.round), chain, membership)
+        for log in logs.values():
+            log.append(BASE, group, first, base)
+        values: Iterator[tuple[int, Value]] = itertools.chain(recovered.values, enumerate(more, end))
+        if group:
+            # Old changes of the members would bring old members back.
+            values = ((instance, NOTHING if value.kind == "change" else value) for instance, value in values)
+        chain, skips = self._write_values(group, values, chain, (first, end), list(logs.values()))
+        for files in places:
+            known = SkipList(files)
+            for skipped, decided in skips.items():
+                known.add(skipped, decided)
+        self.written[group] = _Written(first, end + len(more), chain, sorted(logs))
+
+    def _write_values(
+        self, group: int, values: Iterator[tuple[int, Value]], chain: int, span: tuple[int, int], logs: list[LogStore]
+    ) -> tuple[int, dict[ValueId, int]]:
+        """Writes the values to the logs. Returns the chain checksum after them, and the values to skip."""
+        first, end = span
+        size = 0
+        skips: dict[ValueId, int] = {}
+        for instance, value in values:
+            if _SKIPS in value.data:
+                for skipped in filter(
+                    None, [skipped_by(data) for _, machine, data in value.values() if machine == SKIPS]
+                ):
+                    # If the checkpoint may contain a skipped value, all new nodes keep it.
+                    skips.setdefault(skipped, instance if skipped.instance >= first else skipped.instance)
+            learned = learn_bytes(instance, chain, value)
+            for log in logs:
+                log.append(LEARN, group, instance, learned)
+            chain = value.chained(chain, instance)
+            size += len(learned)
+            if size >= FLUSH:
+                size = 0
+                for log in logs:
+                    log.flush()
+                self.progress("writing the logs", instance - first, end - first)
+        self.progress("writing the logs", end - first, end - first)
+        return chain, skips
+
+    def _copy_checkpoint(
+        self, recovered: Recovered, places: list[Files], membership: bytes, table: GroupTable | None
+    ) -> int:
+        """Copies the checkpoint to each new node. The copy gets the new signature, the new members, and ``table`` if there is
+        one. Returns the chain checksum after the checkpoint."""
+        if (source := recovered.source) is None:
+            return 0
+        old = source.manifest
+        new, pieces = _table_file(table) if table is not None else (None, [])
+        entries = tuple(
+            new if new and (each.machine, each.path) == (SYSTEM, TABLE_FILE) else each for each in old.entries
+        )
+        manifest = Manifest(old.instance, old.chain, self.signature, membership, entries)
+        read = CheckpointStore(source.files)
+        done, total = 0, manifest.stored * len(places)
+        for files in places:
+            store = CheckpointStore(files)
+            with store.incoming(manifest) as incoming:
+                for entry, piece in incoming.missing():
+                    data = pieces[piece] if entries[entry] is new else read.piece(old, entry, piece)
+                    incoming.put(entry, piece, data)
+                    done += len(data)
+                    self.progress("copying the checkpoint", done, total)
+                incoming.finish()
+        return old.chain
+
+    def _write_formation(self, logs: dict[int, LogStore]) -> None:
+        """Writes the formation records. Nodes cannot start with logs that lack them."""
+        form = formation_bytes(self.signature, ALPHA, self.incarnations)
+        for log in logs.values():
+            log.append(FORMATION, 0, 0, form)
+            log.append(FORMED, 0, 0, b"")
+            log.flush()
+        for node, log in logs.items():
+            # Recovery cannot notice that the last write of a log is missing. So the last write contains only
+            # watermarks, and its loss does no harm.
+            for group, written in self.written.items():
+                if node in written.nodes:
+                    log.append(WATERMARK, group, 0, watermark_bytes(written.end, written.chain))
+            log.flush()
+
+    @staticmethod
+    def _remove_spares(directory: Path) -> None:
+        """Removes spare segments, which would only take time to copy. A node makes new spare segments when it
+        starts."""
+        log = directory / "log"
+        for file in log.glob("*.tmp"):
+            file.unlink()
+        sync_directory(log)
+        sync_directory(directory)
+
+    def _verify_node(self, node: int) -> None:
+        """Verifies a new directory, and compares its content with the data that was written."""
+        directory = self.folder / str(node)
+        checked = verify(directory, self.progress)
+        found: dict[str, Any] = {"good": checked.good, "checkpoints": checked.checkpoints, "groups": {}}
+        wanted: dict[str, Any] = {"good": True, "checkpoints": [], "groups": {}}
+        with StoppedNode(directory) as stopped:
+            for group in (0, *stopped.groups()):
+                system = stopped.system(group=group)
+                members = [(member["node"], member["incarnation"]) for member in system.members]
+                found["groups"][group] = (
+                    system.contradiction, system.formed, system.signature, system.first_instance, system.chosen,
+                    system.chain, members,
+                )  # fmt: skip
+        for group, written in self.written.items():
+            if node in written.nodes:
+                members = [(id_, incarnation_text(*self.incarnations[id_])) for id_ in written.nodes]
+                wanted["groups"][group] = (
+                    None, True, self.signature.hex(), written.first, written.end, written.chain, members
+                )  # fmt: skip
+        if first := self.written[0].first:
+            wanted["checkpoints"] = [first]
+        if found != wanted:
+            raise StorageError(
+                f"{directory}: the disk returns other data than was written ({found}, not {wanted}): check the disk"
+            )
+
+
+@dataclass(frozen=True, slots=True)
+class _Written:
+    """The part of the new logs that belongs to one group."""
+
+    first: int
+    end: int
+    chain: int
+    nodes: list[int]

@@ -1,0 +1,1 @@
+"""Other processes: the clients of a node, and the ports that serve them."""

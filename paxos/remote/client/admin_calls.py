@@ -1,0 +1,133 @@
+"""The client's side of :mod:`paxos.remote.rpc.verbs`: single calls, and the wait for changes of the leader or the members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, Final
+
+from paxos.alarm import ends_process
+from paxos.errors import ConfigError, NodeClosed, NotAvailable, Overloaded, PaxosError, UnknownGroup
+from paxos.group.members.member_table import Members
+from paxos.group.tasks.callbacks import ENDED
+from paxos.group.tasks.completion import NOBODY, Completion, Then, complete, complete_with
+from paxos.group.tasks.runner import Future, run_call
+from paxos.logger import logger
+from paxos.remote.client.link import Call, Link, Target
+from paxos.remote.rpc.rights import FOR_PROGRAMS
+from paxos.remote.rpc.verbs import VERBS, Effect
+from paxos.status import Leader
+
+#: ``post(begin, done, *arguments)`` calls ``begin(link, done, *arguments)`` in the event loop of a link.
+Post = Callable[..., None]
+
+#: Seconds within which a watch must reach a node. Afterwards the client knows no leader.
+_REACH: Final = 1.0
+#: Seconds before a watch asks again, after no node could answer.
+_PAUSE: Final = 0.25
+
+
+def ask(link: Link, done: Completion, group: Target, name: str, timeout: float, arguments: bytes) -> None:
+    """Sends the call ``VERBS[name]``. Raises ConfigError if the client cannot tell which node the caller means."""
+    verb = VERBS[name]
+    if verb.effect is Effect.NODE and len(link.addresses) > 1:
+        raise ConfigError(
+            f"this call concerns one node, but the client may use any of {link.addresses}. Nothing was sent. Connect "
+            "another client with only the address of the node that you mean"
+        )
+    # An operator has decided by what was true in the old cluster, so even a first attempt must not follow a move (rule 47).
+    moves = link.cluster_identity.moves if verb.right not in FOR_PROGRAMS else None
+    changes = verb.effect is not Effect.NONE
+    link.begin(Call(Then(done, verb.decode), group, name, timeout, (arguments,), changes, moves=moves, hold=verb.hold))
+
+
+class Watch:
+    """Follows the leader, the members or the groups, for one iteration or callback. The call ``name`` waits for a change.
+
+    While no node answers, the leader is None, and the members stay as they are.
+    """
+
+    def __init__(self, group: Target, name: str) -> None:
+        self._group, self._name = group, name
+        self._newest = 0, 0  # the moves of the client, and the version of the value
+
+    def next_change(self, post: Post, done: Completion, known: object) -> Callable[[], None]:
+        """Is a :data:`paxos.group.tasks.callbacks.NextChange`, once it has ``post``."""
+        values: list[object] = [known] if isinstance(known, Leader | Members | int | None) else []
+        return _start(post, lambda link: self._next(link, values, may_refuse=not values), done)
+
+    def on_change(self, post: Post, call: Callable[[Any], object]) -> Callable[[], None]:
+        """Calls ``call`` after each change, in the event loop of the link. Returns a function that ends these calls."""
+        return _start(post, lambda link: self._call_after_changes(link, call), NOBODY)
+
+    async def _call_after_changes(self, link: Link, call: Callable[[Any], object]) -> None:
+        try:
+            value = await self._next(link, [])  # as at a node, the first value is no change
+            while value is not ENDED and (value := await self._next(link, [value])) is not ENDED:
+                try:
+                    call(value)
+                except BaseException as error:
+                    if ends_process(error):
+                        raise
+                    logger.exception("a callback for changes has raised an error. The client continues")
+        except Exception as error:
+            logger.error("a client no longer calls %r after changes: %s", call, error)
+
+    async def _next(self, link: Link, known: list[object], *, may_refuse: bool = False) -> object:
+        """Asks nodes until the value is not in ``known``. Returns it, or ENDED.
+
+        With ``may_refuse``, raises the refusal of the last node, for example of one that does not hold the group.
+        """
+        verb, heard = VERBS[self._name], known
+        while True:
+            reply: Future[Any] = Future()
+            done, words = Then(reply, verb.decode), (verb.encode({"known": heard}),)
+            link.begin(call := Call(done, self._group, self._name, _REACH, words, False, hold=verb.hold, watches=True))
+            try:
+                value, failed = await reply, False
+            except PaxosError as error:
+                if link.closed or (known and isinstance(error, UnknownGroup)):
+                    return ENDED
+                if not isinstance(error, NotAvailable | NodeClosed | Overloaded) or (may_refuse and call.refused):
+                    raise
+                value, failed = None, True
+            if (taken := self._taken(value, link.cluster_identity.moves)) and taken != known:
+                return taken[0]
+            heard = known if failed else [value]
+            if failed:
+                pause: Future[None] = Future()
+                link.later(_PAUSE, partial(complete, pause, None))
+                await pause
+
+    def _taken(self, value: Leader | Members | int | None, moves: int) -> list[object]:
+        """Returns a list with the value for the caller, or an empty one. ``value`` is None if no node has told one.
+
+        The next node of a client may lag behind, but the versions of one cluster must not go back.
+        """
+        if isinstance(value, int):  # the marks of the groups have no order
+            return [value]
+        if value is not None and (moves, value.version) >= self._newest:
+            self._newest = moves, value.version
+            return [value]
+        return [None] if self._name == "NEXTLEADER" else []
+
+
+def _start(post: Post, watch: Callable[[Link], Coroutine[Any, Any, object]], done: Completion) -> Callable[[], None]:
+    """Runs ``watch`` in the event loop of the link. Returns a function that cancels it, on any thread."""
+    outcome: Future[object] = Future()
+    stopped: Future[None] = Future()
+
+    async def report() -> None:
+        try:
+            complete(done, await outcome)
+        except NodeClosed:
+            complete(done, ENDED)
+        except Exception as error:
+            complete_with(done, error.with_traceback(None))
+
+    try:
+        post(lambda link, _: run_call(watch(link), outcome), outcome)
+    except NodeClosed as error:
+        outcome.set_exception(error)
+    run_call(report(), stopped)
+    return partial(complete, stopped, None)

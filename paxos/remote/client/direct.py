@@ -1,0 +1,267 @@
+"""Lets a waiting thread make its call on a second connection, without a hand-over to the thread of the link (rule 39).
+
+That connection, the *line*, leads to the present node of the link, and carries one call at a time. It makes only the first
+attempt, and takes only a result. The link gets every other outcome, and goes on as if it had made that attempt itself.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+import ssl
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from time import monotonic
+from typing import Any, Final
+
+import hiredis
+
+from paxos.errors import PaxosError
+from paxos.group.tasks.completion import NOBODY, Completion, Then, nanoseconds
+from paxos.kernel import keep_alive
+from paxos.logger import logger
+from paxos.machine.codec.classes import type_name
+from paxos.remote.client import writes
+from paxos.remote.client.link import GRACE, KEEPALIVE, Call, Link, Sent, Target, Wire, Word
+from paxos.remote.client.write_attempts import Attempts
+from paxos.remote.rpc.addresses import parse_endpoint
+from paxos.remote.rpc.cluster_identity import Identity
+from paxos.remote.rpc.replies import VERSION, decode_error
+
+#: A client opens its line after so many calls. Most short programs thus need no second connection.
+WARM: Final = 16
+#: Seconds for which all calls use the link after two of them have met. There they share requests.
+SHARED: Final = 0.05
+_DIAL: Final = 2.0  # seconds for each step of a connection, and between two connections
+_LOOK: Final = 50  # ms between two looks at the link and at the time, while a call waits
+
+_Form = Callable[[Any], object] | None
+
+
+class _Line:
+    """A connection beside ``wire``. Only the thread that has taken it may use it."""
+
+    def __init__(self, link: Link, wire: Wire) -> None:
+        self._link, self.wire, self.moves = link, wire, link.cluster_identity.moves
+        self._parser: Any = hiredis.Reader(replyError=decode_error)
+        self._buffer = bytearray(1 << 16)  # more than a record of TLS, so no bytes wait where `poll` does not see them
+        self._number = 0
+        self._last: tuple[object, bytes] = None, b""  # what the last request says, and its bytes
+        self.poller = select.poll()
+        self.socket = socket.socket(wire.transport.get_extra_info("socket").family)
+        #: The most bytes of a value. Its request fits the empty buffer of the socket, so sending never waits.
+        self.room = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2
+
+    def __del__(self) -> None:
+        if hasattr(self, "socket"):  # Ctrl-C may drop a line at any step
+            self.socket.close()
+
+    def connect(self) -> None:
+        """Raises OSError or PaxosError unless the node of ``wire`` lets this line in."""
+        place, login = parse_endpoint(self.wire.address), self._link.login
+        self.socket.settimeout(_DIAL)
+        self.socket.connect(place)
+        if not isinstance(place, str):
+            keep_alive(self.socket, *KEEPALIVE)
+            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if (context := login.context()) is not None:
+                self.socket = context.wrap_socket(self.socket, server_hostname=place[0], do_handshake_on_connect=False)
+                self.socket.do_handshake()  # a step of its own, so that a fork finds the socket
+        self.socket.setblocking(False)
+        self.poller.register(self.socket, select.POLLIN)
+        if not isinstance(place, str) and (words := login.words()):
+            self._greet("PING")  # a port that needs TLS must not get the password without it
+            self._greet("AUTH", *words)
+        node = Identity.of(self._greet("HELLO", VERSION))
+        # One address may lead to several nodes. A stale read at another one could miss what the link has seen.
+        if node.signature != self.wire.cluster or node.node_id != self.wire.node_id or node.crowded:
+            raise PaxosError(f"this is another node, or it has many connections: {node}")
+
+    def _greet(self, name: str, *words: Word) -> object:
+        outcome = self.exchange(Call(NOBODY, Target(), name, _DIAL, words, False))
+        if isinstance(outcome, Exception):
+            raise PaxosError(f"{name} has failed: {outcome!r}")
+        return outcome
+
+    def exchange(self, call: Call) -> Any:
+        """Makes a call, and returns its outcome as in :class:`Sent`."""
+        # A database repeats one read all the time. It may keep its number, because a line ends unless it gets the reply.
+        request = call.words, call.name, call.group.word, call.timeout
+        if call.changes or request != self._last[0]:
+            self._number += 1
+            self._last = request, call.packed(self._number, call.timeout)
+        parser, link, more, number, data = self._parser, self._link, call.more, self._number, self._last[1]
+        begun = received_at = monotonic()
+        try:
+            if self.socket.send(data) < len(data):
+                return ConnectionError("the socket has not taken the request")
+            while True:
+                if self.poller.poll(_LOOK):
+                    try:
+                        if not (size := self.socket.recv_into(self._buffer)):
+                            return ConnectionError("the node has closed it")
+                        parser.feed(self._buffer, 0, size)
+                    except (BlockingIOError, ssl.SSLWantReadError):
+                        pass  # a part of a record of TLS
+                    while (reply := parser.gets()) is not False:
+                        if type(reply) is list and len(reply) > 1 and reply[0] == number:
+                            return reply[1]
+                        if type(reply) is not int:
+                            return ConnectionError(f"the node has sent {reply!r:.200}")
+                        if reply == number:  # see paxos.remote.server.life_signs
+                            more = 0.0
+                    received_at = monotonic()
+                if link.closed or link.cluster_identity.moves != self.moves:
+                    return ConnectionError("the client was closed, or has gone on in another cluster")
+                if monotonic() >= min(received_at, begun + more) + call.timeout + GRACE + self.wire.round_trip:
+                    return TimeoutError(received_at > begun and monotonic() < received_at + GRACE)
+        except (OSError, hiredis.ProtocolError) as error:
+            if isinstance(error, OSError) and error.errno is None:
+                raise  # from a signal handler, such as the TimeoutError of an alarm
+            return ConnectionError(str(error))
+
+
+class Direct:
+    """The line of one link, for any thread but that of the link. ``resume`` is :meth:`LinkThread.resume`.
+
+    A method for a call returns False if it has sent nothing. The caller then gives the call to the link.
+    """
+
+    def __init__(self, link: Link, resume: Callable[..., None]) -> None:
+        self._link, self._resume, self._pid = link, resume, os.getpid()
+        # `pop` takes the line. Unlike a lock, it cannot stay taken after Ctrl-C: the line is then gone, and a new one comes.
+        self._idle: list[_Line] = []
+        self._line: Callable[[], _Line | None] = lambda: None
+        self._calls = 0
+        self._shared_until = self._dial_at = 0.0
+
+    def _take(self, group: Target, size: int) -> _Line | None:
+        """Returns the line, if a call of so many bytes can use it now."""
+        # Only the link binds a handle (rule 41). A server that is written in C may fork without telling Python.
+        if monotonic() < self._shared_until or (group.word and "\0" not in group.word) or os.getpid() != self._pid:
+            return None
+        try:
+            line = self._idle.pop()
+        except IndexError:
+            self._missed()
+            return None
+        if line.wire is not self._link.wire or not line.wire.open:
+            line.socket.close()
+        elif size > line.room or group.moves != line.moves:
+            self._give_back(line)
+        else:
+            return line
+        return None
+
+    def _give_back(self, line: _Line) -> None:
+        self._idle.append(line)
+        if self._link.closed:
+            self.close()
+
+    def _missed(self) -> None:
+        self._calls += 1
+        if self.sockets():
+            self._shared_until = monotonic() + SHARED
+        elif self._calls >= WARM and monotonic() >= self._dial_at:
+            self._calls, self._dial_at = 0, monotonic() + _DIAL
+            with suppress(RuntimeError):  # the loop is closed
+                self._link.loop.call_soon_threadsafe(self._dial)
+
+    def _dial(self) -> None:
+        """Runs in the loop of the link. No call waits for the new line."""
+        wire, monkey = self._link.wire, sys.modules.get("gevent.monkey")
+        if monkey is not None and monkey.is_anything_patched():  # has_greenlets() would miss patched sockets
+            return  # greenlets share a thread with the link, so there is no hand-over to save
+        if wire is not None and wire.open and wire.node_id and not self.sockets():
+            with suppress(OSError, RuntimeError):  # without a further descriptor or thread, the link makes all calls
+                self._line = weakref.ref(line := _Line(self._link, wire))
+                threading.Thread(target=self._connect, args=[line], name="paxos-dial", daemon=True).start()
+
+    def _connect(self, line: _Line) -> None:
+        try:
+            line.connect()
+        except (OSError, PaxosError) as error:
+            line.socket.close()
+            self._dial_at = monotonic() + 30 * _DIAL
+            logger.debug("a client has no second connection to %s: %s", line.wire.address, error)
+        else:
+            self._shared_until = 0.0
+            self._give_back(line)
+
+    def _exchange(self, line: _Line, call: Call) -> Any:
+        try:
+            outcome = line.exchange(call)
+        except BaseException:
+            line.socket.close()  # a part of the reply may be lost
+            raise
+        if isinstance(outcome, OSError):
+            line.socket.close()
+        else:
+            self._give_back(line)
+        return outcome
+
+    def begin(self, call: Call) -> bool:
+        """Makes the call READ with one query."""
+        query: Any = call.words[-1]
+        if type(call.timeout) not in (int, float) or (line := self._take(call.group, len(query))) is None:
+            return False
+        begun = monotonic()
+        if isinstance(outcome := self._exchange(line, call), Exception):
+            self._resume(call, self._link.resume, call, Sent(line.wire, line.moves, monotonic() - begun, outcome))
+        else:
+            call.completion.set_result(outcome)
+        return True
+
+    def read(
+        self, done: Completion, group: Target, query: bytes, form: Callable[[Any], object], owner: type,
+        consistency: str, staleness: Word, timeout: float, machine: Word,
+    ) -> bool:  # fmt: skip
+        """Is :func:`writes.read`."""
+        if monotonic() < self._shared_until:
+            return False
+        words = machine, type_name(owner), consistency, staleness, 1, query
+        return self.begin(Call(Then(done, form), group, "READ", timeout, words, False))
+
+    def execute(
+        self, done: Completion, group: Target, value: bytes, key: bytes | None, form: _Form, owner: type | None,
+        timeout: float, machine: Word,
+    ) -> bool:  # fmt: skip
+        """Is :func:`writes.execute`."""
+        if (line := self._take(group, len(value))) is None:
+            return False
+        if line.poller.poll(0):  # probably its end. An attempt would be in doubt, although no node has seen it
+            line.socket.close()
+            return False
+        link, begun = self._link, monotonic()
+        attempts = Attempts(link, group, link.loop.time() + nanoseconds(timeout) / 1e9, key is not None, line.moves)
+        if not attempts.choose_expiry_now():
+            self._give_back(line)
+            return False
+        words = machine, type_name(owner) if owner else ""
+        try:
+            name, identity = ("BATCH", attempts.name()) if key is None else ("KEYED", key)
+            call = attempts.call(done, name, (attempts.expiry or 0, *words, identity, value), True)
+            outcome = self._exchange(line, call)
+        except BaseException:
+            attempts.close()
+            raise
+        if attempts.ends_with(outcome):
+            (done if form is None else Then(done, form)).set_result(outcome[1])
+        else:
+            attempts.go_on_after(call, Sent(line.wire, line.moves, monotonic() - begun, outcome))
+            self._resume(call, writes.resume, attempts, done, value, key, form, words)
+        return True
+
+    def sockets(self) -> list[object]:
+        """Returns the socket of the line, if it is open."""
+        return [line.socket] if (line := self._line()) is not None and line.socket.fileno() >= 0 else []
+
+    def close(self) -> None:
+        """Call this after the end of the link. A thread that has the line notices that end itself."""
+        with suppress(IndexError):
+            while True:
+                self._idle.pop().socket.close()

@@ -1,0 +1,220 @@
+"""The client's side of :mod:`paxos.remote.rpc.events`. All objects belong to the event loop of their link."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+
+from paxos.errors import NodeClosed, NotAvailable, Overloaded, UnknownGroup
+from paxos.group.events.cursors import cursor_text
+from paxos.group.events.feeds import Entry, Feed, size_of
+from paxos.group.tasks.completion import NOBODY, Completion, complete, copied
+from paxos.group.tasks.runner import Future, run_call
+from paxos.machine.codec.classes import type_name
+from paxos.machine.events import ClassNames, loaded_class
+from paxos.remote.client.link import Call, Link, Target
+from paxos.remote.rpc.events import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_news
+from paxos.remote.rpc.replies import decode_error
+
+#: Seconds within which a call must reach a node.
+_REACH: Final = 1.0
+#: Seconds before a channel begins again after an error.
+_PAUSE: Final = 0.1
+#: Seconds between two searches for closed feeds.
+_SWEEP: Final = 1.0
+
+
+def subscribe(link: Link, done: Completion, group: Target, feed: Feed) -> None:
+    """Attaches a feed to the channel of its group. Raises NodeClosed."""
+    if link.closed:
+        raise NodeClosed("this client was closed")
+    key = group.word, group.moves if group.bound else 0
+    if key not in link.channels:
+        link.channels[key] = _Channel(link, key)
+    link.channels[key].add(_Member(feed, group, link.loop.time()))
+    complete(done, None)
+
+
+@dataclass(slots=True)
+class _Member:
+    """A feed in a channel."""
+
+    feed: Feed
+    group: Target
+    """The group of the subscriber's handle."""
+    since: float | None
+    """The time of the loop since which no node serves the feed. None: a node does."""
+
+    def added(self, id_: int) -> Added:
+        feed, machine = self.feed, self.feed.machine
+        after = cursor_text(feed.origin, feed.reached()) if feed.origin else None
+        if isinstance(machine, type):
+            return Added(id_, feed.prefix, after, None, (type_name(machine),))
+        return Added(id_, feed.prefix, after, machine, ())
+
+
+class _Classes:
+    """Finds the classes of the state machines of a node in this process. Any thread may call it."""
+
+    def __init__(self, names: dict[int, Any]) -> None:
+        self._names: dict[int, ClassNames] = names
+        self._found: dict[int, type] = {}
+
+    def __call__(self, machine: int) -> type:
+        if machine not in self._found:
+            self._found[machine] = loaded_class(self._names.get(machine, ()))
+        return self._found[machine]
+
+
+class _Channel:
+    """The feeds of a client in one group, and their source. ``key`` has the word and the moves of the group."""
+
+    checks = 0
+
+    def __init__(self, link: Link, key: tuple[str, int]) -> None:
+        self._link, self._key = link, key
+        self._id = next(link.channel_ids)
+        self._group = Target(*key)
+        self._ids = itertools.count()
+        self._members: dict[int, _Member] = {}
+        self._class_of: Callable[[int], type] = _Classes({})
+        self._sending = False  # whether `_send` will be called
+        self._swept_at = link.loop.time()
+        self._reset()
+
+    def _reset(self) -> None:
+        """Forgets the node. The answers of its calls no longer count."""
+        self.number = 0
+        self._added = dict.fromkeys(self._members)  # the feeds that the node does not have yet
+        self._removed: list[int] = []
+        self._calls: set[Future[bytes]] = set()
+        self._first: Call | None = None  # the call that has begun the channel
+        self._begun = False  # whether the node has answered that call
+
+    def add(self, member: _Member) -> None:
+        id_ = next(self._ids)
+        self._members[id_] = member
+        self._added[id_] = None
+        if not self._sending:  # the feeds of one iteration of the event loop share a call
+            self._sending = True
+            self._link.loop.call_soon(self._send_due)
+
+    def _remove(self, id_: int, error: BaseException | None = None, *, at_node: bool = True) -> None:
+        if id_ in self._added:
+            del self._added[id_]
+        elif at_node:
+            self._removed.append(id_)
+        self._members.pop(id_).feed.detach(error)
+
+    # -- calls
+
+    def _send_due(self) -> None:
+        self._sending = False
+        self._send()
+
+    def _send(self) -> None:
+        """Sends a call, unless one waits at the node and there is nothing new to ask."""
+        if (now := self._link.loop.time()) >= self._swept_at + _SWEEP:
+            self._swept_at = now
+            for id_ in [id_ for id_, member in self._members.items() if member.feed.closed]:
+                self._remove(id_)
+        if self._calls and not (self._begun and self._added):
+            return
+        if not self._members and not self._begun:
+            if self._link.channels.get(self._key) is self:
+                del self._link.channels[self._key]
+            return
+        ids = [*itertools.islice(self._added, MOST_ADDED)]
+        request = Request(self._id, not self._begun, [self._members[id_].added(id_) for id_ in ids], self._removed)
+        for id_ in ids:
+            del self._added[id_]
+        self._removed = []
+        reply: Future[bytes] = Future()
+        call = Call(
+            reply, self._group, "EVENTS", _REACH, (msgspec.msgpack.encode(request),), False, hold=HOLD, watches=True,
+            follows=self._first,
+        )  # fmt: skip
+        self._first = self._first or call
+        self._calls.add(reply)
+        if not self._members:  # the node ends a channel without feeds, so the next feed must begin a new one
+            self._reset()
+            self._send()
+        self._link.begin(call)
+        run_call(self._receive(reply), NOBODY)
+
+    async def _receive(self, reply: Future[bytes]) -> None:
+        try:
+            data = await reply
+        except Exception as error:
+            if reply in self._calls:
+                self._fail(error)
+            return
+        if reply not in self._calls:
+            return
+        try:
+            self._take(read_news(data))
+        except (msgspec.DecodeError, IndexError, TypeError) as error:
+            self._fail(NotAvailable(f"a node has sent events that cannot be read: {error}"))
+            return
+        self._calls.remove(reply)
+        self._begun = True
+        self._send()  # at once, because a connection that the link has left ends with its last call
+
+    def _take(self, news: News) -> None:
+        if news.classes is not None:
+            self._class_of = _Classes(news.classes)
+        for each in news.feeds:
+            if (member := self._members.get(each.id)) is not None:
+                self._give(member, each, [news.entries[index] for index in each.events])
+        self.number = max(self.number, news.number)
+
+    def _give(self, member: _Member, news: FeedNews, entries: list[Entry]) -> None:
+        feed = member.feed
+        if feed.closed or feed.full:
+            self._remove(news.id)
+            return
+        if news.origin:
+            if member.since is not None:
+                member.since = None
+                self._group.pass_on([member.group])
+                feed.start(news.origin, news.before, self._class_of)
+            feed.put(entries, size_of(entries), news.reached)
+        if news.follows:
+            feed.follow(self)
+            feed.wake()
+        else:
+            self._remove(news.id, None if news.error is None else decode_error(news.error), at_node=False)
+
+    def _fail(self, error: BaseException) -> None:
+        """Ends the feeds that cannot go on. The others begin again, perhaps at another node."""
+        now, was_bound = self._link.loop.time(), self._group.bound
+        for member in self._members.values():
+            member.feed.unfollow()
+            member.since = now if member.since is None else member.since
+        self._reset()
+        passing = isinstance(error, NotAvailable | NodeClosed | Overloaded)
+        if isinstance(error, UnknownGroup):
+            self._group = Target(*self._key)
+        for id_, member in list(self._members.items()):
+            if self._link.closed:
+                self._remove(id_, NodeClosed("this client was closed"))
+            elif passing:
+                if member.since is not None and now - member.since >= member.feed.timeout:
+                    self._remove(id_, _gave_up(error, member.feed.timeout))
+            elif not (isinstance(error, UnknownGroup) and was_bound and not member.group.bound):
+                self._remove(id_, copied(error))  # else a new handle may mean a new group with this name
+        if self._link.closed:
+            self._send()
+        elif not self._sending:
+            self._sending = True
+            self._link.later(_PAUSE, self._send_due)
+
+
+def _gave_up(error: BaseException, seconds: float) -> BaseException:
+    return NotAvailable(
+        f"no node has served this subscription for {seconds:g} s. The last attempt has ended so: {error}"
+    )

@@ -1,0 +1,753 @@
+"""Connects a client to one of several nodes. When that node is gone, the client continues at another node.
+
+A call is tried again only if it was certainly not executed, or if it changes nothing. It is never tried again in another
+cluster (rule 47). All objects belong to one event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+import os
+import socket
+import ssl
+from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, NamedTuple
+
+import hiredis
+
+from paxos.errors import (
+    AccessDenied,
+    Applied,
+    ConfigError,
+    DiskFull,
+    NodeClosed,
+    NotAvailable,
+    OutcomeUnknown,
+    Overloaded,
+    PaxosError,
+    UnknownGroup,
+)
+from paxos.group.calls.caller_numbers import Numbers
+from paxos.group.tasks._pending import is_foreign
+from paxos.group.tasks.completion import Completion, complete, complete_raised, complete_with
+from paxos.group.tasks.runner import Future
+from paxos.kernel import keep_alive
+from paxos.logger import logger
+from paxos.remote.rpc.addresses import parse_endpoint
+from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity
+from paxos.remote.rpc.login import Login
+from paxos.remote.rpc.replies import VERSION, Limits, Raised, decode_error
+from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
+
+#: A call waits this number of seconds longer than its time limit, because the node knows best how the call has ended.
+GRACE: Final = 0.5
+_RECEIVED: Final = 1 << 16  # bytes that are received at once
+_CHECK_PERIOD: Final = 0.05  # seconds between two checks for late calls
+_DIAL: Final = 1.0  # seconds for each step of a connection to one node
+_PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
+#: A call may have no time limit, so TCP must notice a machine that has died. This takes 10 + 3 * 5 seconds.
+KEEPALIVE: Final = 10, 5, 3
+_MOST_KNOWN: Final = 10_000  # names whose groups a link remembers
+_THIN: Final = "has not answered in time, but data was still on its way. A slow network needs a longer timeout="
+_SILENT: Final = "no answer"
+_NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
+
+#: An argument of a call.
+Word = str | bytes | int | float
+
+
+class Heard(NamedTuple):
+    """The limits that a node has told. The client has asked at the time ``at`` of its loop, after so many ``moves``."""
+
+    limits: Limits
+    at: float
+    moves: int
+
+
+class Sent(NamedTuple):
+    """A call that has taken so many ``seconds`` on the line beside ``wire``; see :mod:`paxos.remote.client.direct`."""
+
+    wire: Wire
+    moves: int
+    seconds: float
+    outcome: object
+    """The answer of the node, or ConnectionError, or TimeoutError with whether data was still on its way."""
+
+
+@dataclass(slots=True, eq=False)
+class Target:
+    """The group of a handle. After the first result, the calls also name its id, so they never reach a later group."""
+
+    word: str = ""
+    """The name, and perhaps a zero byte and the id. The first group has no name."""
+    moves: int = 0
+    """The moves of the client at the last call. In a restored cluster, the id may be that of another group."""
+    heard: Heard | None = None
+    """The last limits of the group; see :mod:`paxos.remote.client.write_attempts`."""
+
+    @property
+    def bound(self) -> bool:
+        """Whether the calls name the id of the group."""
+        return "\0" in self.word
+
+    def pass_on(self, handles: Sequence[Target]) -> None:
+        """Binds the new handles for which this group has answered."""
+        for handle in handles if self.bound else ():
+            if "\0" not in handle.word:
+                handle.word, handle.moves, handle.heard = self.word, self.moves, self.heard
+
+    def fits(self, handles: Sequence[Target]) -> bool:
+        """Returns whether none of the handles is bound to another group."""
+        return all([(each.word, each.moves) == (self.word, self.moves) for each in handles if "\0" in each.word])
+
+    def bind(self, id_: int) -> None:
+        """Notes the group that has answered. 0: no group has."""
+        if id_ and "\0" not in self.word:
+            self.word += f"\0{id_}"
+
+    def hear(self, heard: Heard) -> None:
+        """Notes the limits in a reply."""
+        self.heard = heard
+
+    def follow(self, moves: int) -> UnknownGroup | None:
+        """Notes the moves of the client. Returns an error instead if the handle names a group of an earlier cluster."""
+        if self.moves != moves:
+            name, bound, _ = self.word.partition("\0")
+            if bound:
+                text = "this handle is out of date: the client has moved, because the cluster was restored or recovered"
+                return UnknownGroup(f"{text}. Call group({name!r}) for a new handle")
+            self.moves = moves
+        return None
+
+
+class KnownGroups:
+    """The targets of the last writes. New handles share them, so they need not ask for the id and the limits of their group.
+
+    The group of a name may have been dropped since. That is safe, because a write names its id (rule 41).
+    """
+
+    def __init__(self) -> None:
+        self._targets: OrderedDict[str, Target] = OrderedDict()
+
+    def of_name(self, name: str) -> Target:
+        """Returns the target for the writes of new handles. The first reply binds it."""
+        target = self._targets.setdefault(name, Target(name))
+        self._targets.move_to_end(name)
+        if len(self._targets) > _MOST_KNOWN:
+            self._targets.popitem(last=False)
+        return target
+
+    def of_handle(self, handle: Target) -> Target:
+        """Returns a target with the group of a bound handle, if possible one that has the limits."""
+        name = handle.word.partition("\0")[0]
+        if name not in self._targets or not self._targets[name].fits([handle]):
+            self._targets[name] = handle
+        target = self.of_name(name)
+        handle.heard = target.heard  # for its calls on the line
+        return target
+
+    def forget(self, name: str, target: Target) -> None:
+        """Call this if the group of a target is unknown."""
+        if self._targets.get(name) is target:
+            del self._targets[name]
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """A call of a node. ``changes`` says whether it may change something if it is executed."""
+
+    completion: Completion
+    group: Target
+    name: str
+    timeout: float
+    words: tuple[Word, ...] = field(repr=False)  # they may have a password
+    changes: bool
+    until: float = 0.0
+    tried: int = 0  # number of connections on which the call has failed
+    moves: int | None = None  # the moves of the client when the call, or an earlier attempt of it, was first sent
+    hold: float = 0.0  # seconds for which a node may keep the call after its time limit
+    # Seconds for which an attempt of a write goes on after its time limit, while the node sends bytes.
+    more: float = 0.0
+    watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
+    refused: bool = False  # whether the last node has answered that it cannot serve the call
+    follows: Call | None = None  # an earlier call; this one makes sense only on the connection that has answered it
+    wire: Wire | None = None  # the last connection on which a call that watches was sent
+
+    def packed(self, number: int, timeout: float) -> bytes:
+        """Returns the request. Raises TypeError."""
+        limit = b"%.3f %.3f" % (timeout, self.more) if self.more else timeout
+        words: Any = "CALL", number, self.group.word, self.name, limit, *self.words
+        data: bytes = hiredis.pack_command(words)
+        return data
+
+    def end(self, outcome: object) -> None:
+        if not isinstance(outcome, Exception):
+            complete(self.completion, outcome)
+        elif isinstance(outcome, Raised):
+            complete_raised(self.completion, outcome.unpacked())
+        elif isinstance(outcome, Applied) and not self.changes:  # the answer to a read cannot be sent
+            complete_with(self.completion, TypeError(str(outcome)))
+        elif type(outcome) is PaxosError:  # the node has not expected this error, so it may have come at any step
+            error = (OutcomeUnknown if self.changes else NotAvailable)(str(outcome))
+            error.__cause__ = outcome
+            complete_with(self.completion, error)
+        else:
+            complete_with(self.completion, outcome)
+
+
+class Link:
+    """Sends calls to one of the nodes at ``addresses``. Raises ConfigError if an address is not valid.
+
+    The link uses only nodes that ``cluster_identity`` allows, and keeps ``cluster_identity`` up to date.
+
+    ``patience`` is for the command line, where a person waits. The link then tries each address only once, but gives a node
+    these seconds for each step of a connection, and for an answer after its time limit.
+    """
+
+    def __init__(
+        self, addresses: str | Sequence[str], cluster_identity: ClusterIdentity, login: Login, patience: float = 0.0
+    ) -> None:
+        self.login, self._patience = login, patience
+        self.cluster_identity = cluster_identity
+        if isinstance(addresses, str) or not isinstance(addresses, Sequence):
+            addresses = [addresses]
+        self.addresses = list(addresses)
+        for address in self.addresses:
+            parse_endpoint(address)
+        if not self.addresses:
+            raise ConfigError("there is no address: name at least one node")
+        self.loop = asyncio.get_running_loop()
+        #: The numbers of the batches of ``execute``; see :mod:`paxos.remote.client.writes`.
+        self.numbers = Numbers()
+        self.known = KnownGroups()
+        #: Returns this many random bytes. In a simulated loop, they follow from the seed.
+        self.random_bytes: Callable[[int], bytes] = getattr(self.loop, "random_bytes", os.urandom)
+        #: The calls that will share a request, by what they have in common; see :meth:`collect`.
+        self.collected: dict[object, Any] = {}
+        #: The channels of :mod:`paxos.remote.client.events` by their groups, and the numbers for new ones.
+        self.channels: dict[tuple[str, int], Any] = {}
+        self.channel_ids = itertools.count()
+        self._senders: list[tuple[Completion, Callable[[], object]]] = []
+        self._next = 0  # the address to try next
+        self._aparts: list[Link] = []
+        self._later: dict[Callable[[], object], asyncio.TimerHandle] = {}
+        self._pausing = 0  # the number of calls in `pause`
+        self.wire: Wire | None = None  # the connection for new calls
+        self._wires: dict[Wire, None] = {}  # in order, so that a simulation can be repeated
+        self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
+        self._reasons: dict[str, str] = {}  # why there is no connection, by address
+        self._refusals: dict[str, str] = {}  # the last foreign cluster that was logged, by address
+        self._denied: set[str] = set()  # the addresses whose nodes have refused the login at the last attempt
+        self._dialling: asyncio.Task[None] | None = None
+        self._checking = False  # whether `_end_late_calls` will be called
+        self.closed = False
+
+    # -- calls
+
+    def begin(self, call: Call) -> None:
+        """Sends a call. Its completion receives the result or an error. Raises RuntimeError outside the loop."""
+        if _get_running_loop() is not self.loop:
+            self._check_loop()
+        if self.closed:
+            call.end(NodeClosed("this client was closed"))
+            return
+        try:
+            call.until = self.loop.time() + call.timeout
+        except TypeError:
+            call.end(TypeError(f"timeout={call.timeout!r} must be a number of seconds"))
+            return
+        if not self._checking:
+            self._check_soon()
+        if call.follows is not None:
+            self._send_after(call, call.follows.wire)
+        elif self.wire is not None:
+            self.wire.send(call, call.timeout)
+        else:
+            self._wait(call)
+
+    def _check_soon(self) -> None:
+        self._checking = True
+        self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
+
+    def resume(self, call: Call, sent: Sent) -> None:
+        """Goes on with a call as if this link had sent it."""
+        call.until, call.moves = self.loop.time() + call.timeout - sent.seconds, sent.moves
+        if not self._checking:
+            self._check_soon()
+        if isinstance(sent.outcome, TimeoutError):
+            self._end_late(sent.wire, call, *sent.outcome.args)
+        elif isinstance(sent.outcome, ConnectionError):
+            self._broken(sent.wire, [call], str(sent.outcome))
+        else:
+            self.answered(sent.wire, call, sent.outcome)
+
+    def _send_after(self, call: Call, wire: Wire | None) -> None:
+        if wire is not None and wire.open:
+            wire.send(call, call.timeout)
+        else:
+            call.end(NotAvailable("the connection to the node has ended"))
+
+    def post(self, begin: Callable[..., None], completion: Completion, *arguments: object) -> None:
+        """Calls ``begin(link, completion, *arguments)``. Raises RuntimeError outside the loop.
+
+        If ``begin`` raises an error, ``completion`` receives it.
+        """
+        if _get_running_loop() is not self.loop:
+            self._check_loop()
+        try:
+            begin(self, completion, *arguments)
+        except Exception as error:
+            complete_with(completion, error)
+
+    def collect(self, kind: object, calls: Completion, send: Callable[[], object]) -> None:
+        """Keeps ``calls`` in ``collected`` until the next iteration of the event loop, and then calls ``send``."""
+        if not self._senders:
+            self.loop.call_soon(self._send_collected)
+        self.collected[kind] = calls
+        self._senders.append((calls, send))
+
+    def _send_collected(self) -> None:
+        senders, self._senders, self.collected = self._senders, [], {}
+        for calls, send in senders:
+            try:
+                send()
+            except Exception as error:
+                complete_with(calls, error)
+
+    def later(self, seconds: float, then: Callable[[], object]) -> None:
+        """Calls ``then`` after some time, or when the link ends."""
+
+        def run() -> None:
+            self._later.pop(run).cancel()
+            then()
+
+        self._later[run] = self.loop.call_later(seconds, run)
+
+    async def pause(self, seconds: float) -> None:
+        """Waits between two attempts of a call, but not beyond the end of the link. The link is not idle meanwhile."""
+        if self.closed:
+            return
+        over: Future[None] = Future()
+        self.later(seconds, lambda: complete(over, None))
+        self._pausing += 1
+        try:
+            await over
+        finally:
+            self._pausing -= 1
+
+    def apart(self) -> Link:
+        """Returns another link, which begins at the present node and ends with this link. Raises NodeClosed."""
+        if self.closed:
+            raise NodeClosed("this client was closed")
+        # If the new link moves to a restored cluster, this one must still make its own move.
+        link = Link(
+            self.addresses[self._next :] + self.addresses[: self._next],
+            replace(self.cluster_identity),
+            self.login,
+            self._patience,
+        )
+        self._aparts = [*(each for each in self._aparts if not each.closed), link]
+        return link
+
+    @property
+    def connected(self) -> bool:
+        """Whether a new call is sent at once."""
+        return self.wire is not None and self.wire.open
+
+    def _check_loop(self) -> None:
+        """Raises RuntimeError unless the caller runs in the loop of this link, or between two runs of that loop."""
+        if is_foreign(self.loop):
+            raise RuntimeError(
+                "this client belongs to another event loop, so nothing was sent. Call paxos.connect() in each loop, or "
+                "share a client of paxos.connect_sync()"
+            )
+
+    def _wait(self, call: Call) -> None:
+        """Sends a call as soon as there is a connection."""
+        if self.wire is not None and self.wire.open:  # the call has failed on an earlier one
+            self.wire.send(call, max(call.until - self.loop.time(), 0))
+            return
+        self._waiting[call] = None
+        if self._dialling is None:
+            self._dialling = self.loop.create_task(self._dial())
+
+    def _end_late_calls(self) -> None:
+        """Ends calls after their time limit. A call that was sent gets a little more time, for the answer of the node."""
+        now = self.loop.time()
+        for call in [call for call in self._waiting if now >= call.until]:
+            del self._waiting[call]
+            call.end(NotAvailable(f"no node could be reached in time ({self.all_reasons()})"))
+        now -= self._patience
+        for wire in list(self._wires):
+            late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
+            for number in late:
+                self._end_late(wire, wire.calls.pop(number), now < wire.moved_at + GRACE)
+        self._checking = bool(self._waiting or any(wire.calls for wire in self._wires))
+        if self._checking:
+            self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
+
+    def _end_late(self, wire: Wire, call: Call, thin: bool) -> None:
+        kind = OutcomeUnknown if call.changes else NotAvailable
+        self._leave(wire)  # perhaps its machine has died; first, because the completion may try again at once
+        why = _THIN if thin else f"has not answered within {call.timeout:g} s"
+        call.end(kind(f"the node at {wire.address} {why}"))
+
+    def all_reasons(self) -> str:
+        """Says for each address why there is no connection."""
+        reasons = [f"{address}: {self._reasons.get(address, 'no connection yet')}" for address in self.addresses]
+        return "; ".join(reasons)
+
+    # -- events of connections
+
+    def opened(self, wire: Wire) -> None:
+        """Receives the start of a connection."""
+        self._wires[wire] = None
+        if self.closed:
+            wire.end()
+
+    def named(self, wire: Wire, node: Identity) -> None:
+        """Receives the cluster of a node. Ends the connection if the client must not use that node."""
+        if wire.cluster and not node.signature:
+            return  # the result of HELLO is older than the reply that has named the cluster
+        if refusal := self.cluster_identity.refusal(node):
+            if self._refusals.get(wire.address) != node.signature:
+                self._refusals[wire.address] = node.signature
+                logger.warning("a client does not use the node at %s: %s", wire.address, refusal)
+            wire.end(refusal)
+            return
+        self._refusals.pop(wire.address, None)
+        wire.cluster, wire.node_id = node.signature, node.node_id
+        self.cluster_identity.enter(node, wire.address)
+        for other in list(self._wires):
+            if other.cluster not in (None, node.signature):
+                if other is self.wire:
+                    self.wire = None
+                other.end(f"the client has gone on in the cluster {node.signature}")
+
+    def answered(self, wire: Wire, call: Call, result: object) -> None:
+        """Receives the result of a call, which may be an error."""
+        if call.follows is not None and type(result) is bytes:
+            wire.heard_at = self.loop.time()
+        # After these errors, the call was not executed, so another node may try. Most results are lists.
+        if type(result) is not list and isinstance(result, DiskFull | NodeClosed | NotAvailable):
+            closed = isinstance(result, NodeClosed)
+            if closed or len(self.addresses) > 1:
+                self._leave(wire)
+            call.tried += not closed
+            if call.tried < len(self.addresses) and self.loop.time() < call.until and not (self.closed or call.follows):
+                self._wait(call)
+                return
+            call.refused = not closed
+        call.end(result)
+
+    def lost(self, wire: Wire, why: str) -> None:
+        """Receives the end of a connection, and ends or repeats the calls on it."""
+        calls = list(wire.calls.values())
+        wire.calls.clear()
+        self._wires.pop(wire, None)
+        self._broken(wire, calls, why)
+
+    def _broken(self, wire: Wire, calls: list[Call], why: str) -> None:
+        self._leave(wire)
+        for call in calls:
+            call.tried += 1
+            if call.changes or self.closed or call.follows or call.tried > len(self.addresses):
+                kind = OutcomeUnknown if call.changes else NotAvailable
+                error = kind(f"the connection to the node at {wire.address} has ended during the call: {why}")
+                error.__cause__ = ConnectionError(why)
+                call.end(error)
+            else:
+                self._wait(call)
+
+    def _leave(self, wire: Wire) -> None:
+        """Makes a new connection for new calls, to the next node if there are several. Calls under way still get their
+        results."""
+        if self.wire is wire:
+            self.wire = None
+            self._next = (self._next + 1) % len(self.addresses)
+        wire.leave()
+
+    # -- connecting
+
+    async def reached(self, timeout: float) -> Link:
+        """Returns this link after it has reached a node. Otherwise closes it, and raises the error."""
+        try:
+            hello: asyncio.Future[object] = self.loop.create_future()
+            self.begin(Call(hello, Target(), "HELLO", timeout, (VERSION,), False))
+            await hello
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def _dial(self) -> None:
+        pause, longest = _PAUSE
+        try:
+            while self._waiting:
+                for _ in self.addresses:
+                    wire = await self._reach(self._next)
+                    if wire is not None:
+                        self.wire = wire
+                        waiting, self._waiting = self._waiting, {}
+                        for call in waiting:
+                            if call.name == "HELLO":  # the node has answered one just now
+                                call.end(None)
+                            elif not call.completion.done():  # the caller may have cancelled it
+                                wire.send(call, max(call.until - self.loop.time(), 0))
+                        return
+                    self._next = (self._next + 1) % len(self.addresses)
+                denied = self._denied.issuperset(self.addresses)  # waiting does not help
+                if denied or self._patience:
+                    waiting, self._waiting = self._waiting, {}
+                    for call in waiting:
+                        kind = AccessDenied if denied else NotAvailable
+                        call.end(kind(f"no node lets this client in ({self.all_reasons()})"))
+                    return
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, longest)
+        finally:
+            self._dialling = None
+
+    def _step(self) -> float:
+        """Returns the seconds for a step of a connection. Behind a proxy or a tunnel, one step takes two round trips."""
+        return self._patience or _DIAL * (2 if _SILENT in self._reasons.values() else 1)
+
+    async def _reach(self, index: int) -> Wire | None:
+        """Returns a connection to a node, or None."""
+        address = self.addresses[index]
+        place = parse_endpoint(address)
+        wire = Wire(self, address)
+        self._denied.discard(address)
+        try:
+            context, begun = None if isinstance(place, str) else self.login.context(), self.loop.time()
+            async with asyncio.timeout(self._step()):
+                if isinstance(place, str):
+                    await self.loop.create_unix_connection(lambda: wire, place)
+                else:
+                    await self.loop.create_connection(lambda: wire, *place)
+                    _keep_alive(wire.transport.get_extra_info("socket"))
+            wire.round_trip = self.loop.time() - begun
+            if context is not None:
+                async with asyncio.timeout(self._step() + 2 * wire.round_trip):  # TLS 1.2 needs two
+                    await wire.start_tls(context, place[0])
+            if not isinstance(place, str) and (words := self.login.words()):
+                # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
+                await self._greet(wire, "PING")
+                await self._greet(wire, "AUTH", *words)
+            begun = self.loop.time()
+            self.named(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
+            wire.round_trip = self.loop.time() - begun  # a near proxy may have accepted the connection
+        except TimeoutError:
+            self._reasons[address] = _SILENT
+        except ssl.SSLError as error:
+            self._reasons[address] = f"TLS has failed: {reason_of(error)}. Check tls_ca=, and access.tls of the node"
+        except OSError as error:
+            self._reasons[address] = os.strerror(error.errno) if error.errno else str(error)
+        except PaxosError as error:
+            self._reasons[address] = wire.why or str(error)
+            if isinstance(error, AccessDenied) or wire.why == _NO_TLS:
+                self._denied.add(address)
+        else:
+            if wire.open:
+                self._reasons.pop(address, None)
+                return wire
+            self._reasons[address] = wire.why or "the node has closed the connection"
+        finally:
+            if wire.cluster is None:
+                wire.end()
+        return None
+
+    async def _greet(self, wire: Wire, name: str, *words: Word) -> object:
+        """Makes a call on a new connection. Each call has its own time limit, because the node may be far away."""
+        reply: asyncio.Future[object] = self.loop.create_future()
+        # Without `until`, the call goes to no other node. With `hold`, the check for late calls leaves it alone.
+        wire.send(Call(reply, Target(), name, _DIAL, words, True, hold=math.inf), _DIAL)
+        async with asyncio.timeout(self._step() + wire.round_trip):
+            return await reply
+
+    def sockets(self) -> list[object]:
+        """Returns the sockets of all connections."""
+        own = [wire.transport.get_extra_info("socket") for wire in self._wires]
+        return own + [each for link in self._aparts for each in link.sockets()]
+
+    def when_idle(self, then: Callable[[], object]) -> None:
+        """Calls ``then`` as soon as nobody waits for a call."""
+        calls = [*self._waiting, *[call for wire in self._wires for call in wire.calls.values()]]
+        if not (self.collected or self._pausing) and all(call.watches or call.completion.done() for call in calls):
+            then()
+        else:
+            self.loop.call_later(_CHECK_PERIOD, self.when_idle, then)
+
+    async def close(self) -> None:
+        """Like ``end``, and waits until the sockets are closed. Raises RuntimeError in another loop."""
+        self._check_loop()
+        self.end()
+        if self._dialling is not None:
+            await asyncio.wait([self._dialling])
+        while self._wires:
+            await asyncio.sleep(0)
+        for link in self._aparts:
+            await link.close()
+
+    def end(self) -> None:
+        """Ends all connections. Proposals under way end with OutcomeUnknown."""
+        self.closed = True
+        self._send_collected()  # `begin` refuses them
+        if self._dialling is not None:
+            self._dialling.cancel()
+        waiting, self._waiting = self._waiting, {}
+        for call in waiting:
+            call.end(NodeClosed("this client was closed"))
+        for wire in list(self._wires):
+            wire.end()
+        for link in self._aparts:
+            link.end()
+        for run in list(self._later):
+            run()
+
+
+def _keep_alive(sock: socket.socket | None) -> None:
+    if sock is not None:  # a simulated connection has no socket
+        keep_alive(sock, *KEEPALIVE)
+
+
+class Wire(asyncio.BufferedProtocol):
+    """A connection to one node."""
+
+    def __init__(self, link: Link, address: str) -> None:
+        self._link = link
+        self.address = address
+        self.calls: dict[int, Call] = {}
+        self._number = 0  # of the newest call
+        self.transport: Any = None  # an asyncio.Transport after connection_made()
+        self._parser: Any = hiredis.Reader(replyError=decode_error)
+        self._buffer = memoryview(bytearray(_RECEIVED))  # the TLS transport writes into slices of it
+        self._out: list[bytes] = []  # calls that `_flush` will send
+        self._left = False
+        self.heard_at = -math.inf  # the time of the last result of a call that follows another one
+        self.moved_at = -math.inf  # the time of the last sign of life, or of the last part of an incomplete reply
+        self._received_at = -math.inf  # the time of the last byte
+        self.round_trip = 0.0
+        self.open = False
+        self.cluster: str | None = None  # the signature that the node has named; empty if it has no cluster yet
+        self.node_id = 0
+        self.why = ""  # why this side has ended the connection
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = transport
+        self.open = True
+        self._link.opened(self)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.open = False
+        self._link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
+
+    async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
+        """Makes the handshake. It is a step of its own, so that its time limit can follow the distance."""
+        try:
+            secure = self.open and await self._link.loop.start_tls(self.transport, self, context, server_hostname=host)
+            if not (secure and self.open):
+                raise ConnectionError("the node has closed the connection")
+            self.transport = secure
+        except BaseException:
+            self.connection_lost(None)  # the loop does not report the end of a connection during its handshake
+            raise
+
+    def is_late(self, call: Call, now: float) -> bool:
+        """Returns whether to give a call up. Progress restarts the time limits of the library, but never that of a caller."""
+        if call.watches or call.follows:  # the answer to one call that follows another speaks for all
+            until = max(self.moved_at, self.heard_at if call.follows else -math.inf) + call.timeout
+        else:
+            until = min(self._received_at + call.timeout, call.until + call.more)
+        return now >= max(until, call.until) + call.hold + GRACE + self.round_trip
+
+    def send(self, call: Call, timeout: float) -> None:
+        moves, group = self._link.cluster_identity.moves, call.group
+        if call.moves is None:
+            call.moves = moves
+        elif call.moves != moves:
+            kind = OutcomeUnknown if call.changes else NotAvailable
+            call.end(
+                kind(
+                    "during the call, the client has moved to a restored or recovered cluster. It is not repeated there"
+                )
+            )
+            return
+        if (outdated := group.follow(moves)) is not None:
+            call.end(outdated)
+            return
+        self._number += 1
+        try:
+            data = call.packed(self._number, timeout)
+        except TypeError as error:
+            call.end(TypeError(f"an argument has a wrong type: {error}"))
+            return
+        if not self.calls:
+            self.transport.write(data)
+        else:  # calls of the same iteration of the event loop share a write
+            if not self._out:
+                self._link.loop.call_soon(self._flush)
+            self._out.append(data)
+        self.calls[self._number] = call
+        if call.watches:
+            call.wire = self
+
+    def _flush(self) -> None:
+        out, self._out = self._out, []
+        if self.open:
+            self.transport.write(b"".join(out))
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._parser.feed(self._buffer, 0, nbytes)
+        self._received_at = self._link.loop.time()
+        while self.open and (reply := self._reply()) is not False:
+            if type(reply) is list and 2 <= len(reply) <= 3:
+                call = self.calls.pop(reply[0], None)
+                if call is not None:
+                    if len(reply) == 3:
+                        call.group.bind(reply[2])
+                    self._link.answered(self, call, reply[1])
+                elif reply[0] == 0:
+                    self._link.named(self, Identity.of(reply[1]))
+            elif type(reply) is int:  # see paxos.remote.server.life_signs
+                if reply == 0:
+                    self.moved_at = self._received_at
+                elif reply in self.calls:
+                    self.calls[reply].more = 0.0
+            elif isinstance(reply, AccessDenied | Overloaded):  # the node ends the connection
+                self.end(str(reply))
+            elif isinstance(reply, PaxosError) and str(reply) == NEEDS_TLS:
+                self.end(_NO_TLS)
+            else:
+                self.end(f"this is no node that was opened with serve=; its answer is {reply!r:.200}")
+        if self._parser.has_data():
+            self.moved_at = self._received_at
+        if self._left and not self.calls:
+            self.end()
+
+    def _reply(self) -> Any:
+        """Returns the next reply, or False if its last byte has not arrived."""
+        try:
+            return self._parser.gets()
+        except hiredis.ProtocolError as error:
+            return error
+
+    def leave(self) -> None:
+        """Ends the connection after the last answer."""
+        self._left = True
+        if not self.calls:
+            self.end()
+
+    def end(self, why: str = "") -> None:
+        self.open = False
+        self.why = self.why or why
+        if self.transport is not None:
+            self.transport.abort()

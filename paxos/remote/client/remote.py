@@ -1,0 +1,323 @@
+"""The calls of a client; see :mod:`paxos.api.backend`. They go to a node in another process."""
+
+from __future__ import annotations
+
+import io
+import math
+from collections.abc import Callable, Sequence
+from typing import Any, ClassVar, Final, Protocol
+
+from paxos.config import voter_ids
+from paxos.errors import PartialOutcome, ValueTooLarge
+from paxos.group.events.feeds import Feed
+from paxos.group.members.member_table import Members, MembershipChange
+from paxos.group.system.group_names import FIND_GROUP, checked_name
+from paxos.group.system.outcome import required_key
+from paxos.group.tasks.callbacks import NextChange
+from paxos.group.tasks.completion import Completion, Then, ThenEach, nanoseconds
+from paxos.machine.choice import class_names, machine_id
+from paxos.machine.commands import Command, Query, method_for, value_bytes
+from paxos.machine.statemachine import check_consistency
+from paxos.remote.client import writes
+from paxos.remote.client.admin_calls import Watch, ask
+from paxos.remote.client.backups import FetchedBackup
+from paxos.remote.client.events import subscribe
+from paxos.remote.client.link import Call, Target
+from paxos.remote.rpc.replies import LARGEST
+from paxos.remote.rpc.verbs import VERBS
+from paxos.status import Leader
+
+_MOST: Final = 90_000  # values in one call
+
+_Value = bytes | Command[Any]
+
+
+class Connection(Protocol):
+    """Brings calls to a link, which runs in the event loop of the caller or on a thread of its own.
+
+    The link ends when nothing refers to this object any more, and its last call has ended.
+    """
+
+    def begin(self, call: Call) -> None:
+        """Sends a call."""
+
+    def post(self, begin: Callable[..., None], done: Completion, /, *arguments: object) -> None:
+        """Calls ``begin(link, done, *arguments)`` in the event loop of the link."""
+
+    def post_from_threads(self) -> Callable[..., None]:
+        """Returns a function like :meth:`post` that every thread may call."""
+
+    def refuse_own_thread(self) -> None:
+        """Raises RuntimeError on the thread of the link."""
+
+
+def _outcomes(outcomes: list[object]) -> list[object]:
+    """Returns the results of ``propose_many``. Raises PartialOutcome if there are errors among them."""
+    failed = sum([isinstance(outcome, Exception) for outcome in outcomes])
+    if failed:
+        text = f"{failed} of {len(outcomes)} values are not known to be applied; .outcomes has each result"
+        raise PartialOutcome(text, outcomes)
+    return outcomes
+
+
+def _encoded(value: object) -> bytes:
+    """Returns the bytes of a value or a command."""
+    return value.data if isinstance(value, Command | Query) else value_bytes(value)
+
+
+def _query_bytes(query: object) -> bytes:
+    """Returns the bytes of a query. Raises TypeError if it cannot be sent to another process."""
+    if isinstance(query, Command):
+        raise TypeError(f"{query!r} is a command: give it to execute(), not to read()")
+    if not isinstance(query, Query | bytes | bytearray | memoryview):
+        raise TypeError(
+            f"read() of a client takes bytes or a query of a paxos.Replicated, not {query!r:.80}: nothing else is sent to "
+            "another process"
+        )
+    return _encoded(query)
+
+
+def _form(value: object) -> Callable[[Any], object]:
+    """Returns the function that decodes the result of a proposal. Raises TypeError for a query."""
+    return method_for(value, None).result if isinstance(value, Command | Query) else lambda result: result
+
+
+def _machine(machine: int | None) -> int | str:
+    """The word for the id of a state machine."""
+    return "" if machine is None else machine_id(machine)
+
+
+def _receiver(machine: int | None, values: Sequence[object]) -> tuple[int | str, str]:
+    """The words by which the node finds and checks the state machine: its id if it is known, and the classes of the calls."""
+    return _machine(machine), " ".join(sorted(class_names(values)))
+
+
+def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
+    # Each value after the first one also needs some bytes for its length.
+    if len(values) > _MOST or sum(map(len, values)) + 16 * (len(values) - 1) > LARGEST:
+        raise ValueTooLarge(
+            f"{len(values)} values with {sum(map(len, values))} bytes are too much for one call of another process: the "
+            f"limits are {_MOST} values and {LARGEST} bytes"
+        )
+    return values
+
+
+class RemoteGroup:
+    """The calls of one group. The first group has no name."""
+
+    in_process: ClassVar[bool] = False
+
+    def __init__(self, connection: Connection, target: Target) -> None:
+        self._connection = connection
+        self._target = target
+        self._begin, self._post = connection.begin, connection.post
+
+    def refuse_own_thread(self) -> None:
+        self._connection.refuse_own_thread()
+
+    # -- writes
+
+    def execute(
+        self, done: Completion, value: _Value, key: str | bytes | None, timeout: float, machine: int | None
+    ) -> None:
+        if isinstance(value, Command | Query):
+            method = value.method if type(value) is Command else method_for(value, None)
+            data, form, owner = value.data, method.result, method.owner
+        else:
+            data, form, owner = _encoded(value), None, None
+        if len(data) > LARGEST:
+            _sized((data,))
+        key = None if key is None else required_key(key)
+        self._post(writes.execute, done, self._target, data, key, form, owner, timeout, _machine(machine))
+
+    def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
+        values = list(values)  # the checks would use up an iterator
+        data = [_encoded(value) for value in values]
+        _sized([max(data, key=len, default=b"")])
+        done = ThenEach(done, [_form(value) for value in values])
+        self._post(writes.execute_many, done, self._target, data, timeout, _receiver(machine, values))
+
+    def abandon(self, done: Completion, key: str | bytes, timeout: float) -> None:
+        self._post(writes.abandon, done, self._target, required_key(key), timeout)
+
+    def propose(self, done: Completion, value: _Value, timeout: float, machine: int | None) -> None:
+        if type(value) is bytes and len(value) <= LARGEST:  # the fast path
+            words = _machine(machine), "", value
+        else:
+            (data,) = _sized((_encoded(value),))
+            done, words = Then(done, _form(value)), (*_receiver(machine, [value]), data)
+        self._begin(Call(done, self._target, "PROPOSE", timeout, words, True))
+
+    def propose_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
+        values = list(values)  # the checks would use up an iterator
+        machine_word, classes = _receiver(machine, values)
+        data = [_encoded(value) for value in values]
+        if classes:
+            done = ThenEach(done, [_form(value) for value in values])
+        words: tuple[Any, ...] = machine_word, classes, *_sized(data)
+        self._begin(Call(Then(done, _outcomes), self._target, "PROPOSEMANY", timeout, words, True))
+
+    # -- reads
+
+    def read(
+        self,
+        done: Completion,
+        queries: Sequence[Any],
+        single: bool,
+        consistency: str,
+        max_staleness: float | None,
+        timeout: float,
+        machine: int | None,
+        with_cursor: bool,
+    ) -> None:
+        check_consistency(consistency, max_staleness)
+        staleness = "" if max_staleness is None else float(max_staleness)
+        words: tuple[Any, ...]
+        fast_path = single and not with_cursor
+        if fast_path and type(query := queries[0]) is Query and len(query.data) <= LARGEST:
+            options = consistency, staleness, timeout, _machine(machine)
+            self._post(writes.read, done, self._target, query.data, query.method.result, query.method.owner, *options)
+            return
+        if fast_path and type(query) is bytes and len(query) <= LARGEST:  # the fast path
+            words = _machine(machine), "", consistency, staleness, 1, query
+            self._begin(Call(done, self._target, "READ", timeout, words, False))
+            return
+        queries = tuple(queries)  # the checks would use up an iterator
+        data = _sized([_query_bytes(query) for query in queries])
+        forms = [query.method.result if isinstance(query, Query) else None for query in queries]
+
+        def formed(results: Any) -> object:
+            pairs = zip(forms, [results] if single else results, strict=True)
+            answers = [result if form is None else form(result) for form, result in pairs]
+            return answers[0] if single else answers
+
+        if with_cursor:
+            done = Then(done, lambda pair: (formed(pair[0][0] if single else pair[0]), pair[1].decode()))
+        else:
+            done = Then(done, formed)
+        words = *_receiver(machine, queries), consistency, staleness, 3 if with_cursor else int(single), *data
+        self._begin(Call(done, self._target, "READ", timeout, words, False))
+
+    def subscribe(self, done: Completion, feed: Feed) -> None:
+        self._post(subscribe, done, self._target, feed)
+
+    # -- the leader, and the state of the node
+
+    def _ask(self, done: Completion, name: str, timeout: float, /, **arguments: object) -> None:
+        """Begins a call of :mod:`paxos.remote.rpc.verbs`."""
+        nanoseconds(timeout)
+        self._post(ask, done, self._target, name, timeout, VERBS[name].encode(arguments))
+
+    def wait_ready(self, done: Completion, timeout: float | None) -> None:
+        self._ask(done, "READY", math.inf if timeout is None else timeout)
+
+    def status(self, done: Completion, timeout: float) -> None:
+        self._ask(done, "STATUS", timeout)
+
+    def leader(self, done: Completion, timeout: float) -> None:
+        self._ask(done, "LEADER", timeout)
+
+    def on_leader_change(self, call: Callable[[Leader | None], object]) -> Callable[[], None]:
+        return Watch(self._target, "NEXTLEADER").on_change(self._post, call)
+
+    def leaders(self) -> NextChange:
+        return self._changes("NEXTLEADER")
+
+    def _changes(self, name: str) -> NextChange:
+        watch = Watch(self._target, name)
+        return lambda done, known: watch.next_change(self._post, done, known)  # `self` keeps the connection
+
+    # -- the calls of `admin`
+
+    def checkpoint(self, done: Completion) -> None:
+        self._ask(done, "CHECKPOINT", FIND_GROUP)
+
+    def skip(self, done: Completion, instance: int, index: int, checksum: str, timeout: float) -> None:
+        self._ask(done, "SKIP", timeout, instance=instance, index=index, checksum=checksum)
+
+    def transfer(self, done: Completion, node_id: int, timeout: float) -> None:
+        self._ask(done, "TRANSFER", timeout, node_id=node_id)
+
+    def set_lease(self, done: Completion, seconds: float, timeout: float) -> None:
+        self._ask(done, "SETLEASE", timeout, seconds=seconds)
+
+    def set_event_limit(self, done: Completion, size: int, timeout: float) -> None:
+        self._ask(done, "SETEVENTLIMIT", timeout, size=size)
+
+    def set_quota(self, done: Completion, size: int, timeout: float) -> None:
+        self._ask(done, "SETQUOTA", timeout, size=size)
+
+    def set_key_limit(self, done: Completion, keys: int, timeout: float) -> None:
+        self._ask(done, "SETKEYLIMIT", timeout, keys=keys)
+
+    def set_key_lifetime(self, done: Completion, seconds: float, timeout: float) -> None:
+        self._ask(done, "SETKEYLIFETIME", timeout, seconds=seconds)
+
+    def resume(self, done: Completion, timeout: float) -> None:
+        self._ask(done, "RESUME", timeout)
+
+    def reset_time(self, done: Completion, timeout: float) -> None:
+        self._ask(done, "RESETTIME", timeout)
+
+
+class RemoteNode(RemoteGroup):
+    """The calls of the first group, and those that concern the whole node or cluster."""
+
+    def __init__(self, connection: Connection) -> None:
+        super().__init__(connection, Target())
+
+    def named(self, name: str) -> RemoteGroup:
+        return RemoteGroup(self._connection, Target(checked_name("group", name)))
+
+    def create_group(
+        self, done: Completion, name: str, kind: str, voters: Sequence[int] | None, timeout: float
+    ) -> None:
+        def made(id_: int) -> RemoteGroup:
+            target = Target(name, self._target.moves)  # the call has noted its cluster there
+            target.bind(id_)
+            return RemoteGroup(self._connection, target)
+
+        self._ask(Then(done, made), "CREATEGROUP", timeout, name=name, kind=kind, voters=voter_ids(voters))
+
+    def groups(self, done: Completion, timeout: float) -> None:
+        self._ask(done, "GROUPS", timeout)
+
+    def drop_group(self, done: Completion, name: str, force: bool, timeout: float) -> None:
+        self._ask(done, "DROPGROUP", timeout, name=name, force=bool(force))
+
+    def members(self, done: Completion, timeout: float) -> None:
+        self._ask(done, "MEMBERS", timeout)
+
+    # -- the calls of `admin`
+
+    def on_members_change(self, call: Callable[[Members], object]) -> Callable[[], None]:
+        return Watch(self._target, "NEXTMEMBERS").on_change(self._post, call)
+
+    def memberships(self) -> NextChange:
+        return self._changes("NEXTMEMBERS")
+
+    def group_changes(self) -> NextChange:
+        return self._changes("NEXTGROUPS")
+
+    def change_members(self, done: Completion, change: MembershipChange, timeout: float) -> None:
+        self._ask(
+            done, "CHANGEMEMBERS", timeout, kind=change.kind.name, node_id=change.node_id, other=change.other,
+            address=change.address, give_up=sorted(change.given_up),
+        )  # fmt: skip
+
+    def set_voters(self, done: Completion, name: str, voters: Sequence[int] | None, timeout: float) -> None:
+        self._ask(done, "SETVOTERS", timeout, name=name, voters=voter_ids(voters))
+
+    def upgrade(self, done: Completion, kind: str | None, timeout: float) -> None:
+        self._ask(done, "UPGRADE", timeout, kind=kind)
+
+    def rollback(self, done: Completion, drop: list[str], timeout: float) -> None:
+        self._ask(done, "ROLLBACK", timeout, drop=drop)
+
+    def transfer_all(self, done: Completion, node_id: int, timeout: float) -> None:
+        self._ask(done, "TRANSFERALL", timeout, node_id=node_id)
+
+    def open_backup(self, partial: bool, timeout: float) -> io.RawIOBase:
+        nanoseconds(timeout)
+        words = ("BEGIN", "PARTIAL") if partial else ("BEGIN",)
+        return FetchedBackup(self._connection.post_from_threads(), self.refuse_own_thread, words, timeout)

@@ -1,0 +1,190 @@
+"""The attempts of a write at a client. The node repeats the proposal, and the client repeats the call if the node is gone.
+
+All attempts that may have an effect have the same expiry (rule 39). The expiry is a steady time of the group. Each reply tells
+that time, and the client counts on from there with its own clock. So only the first write in a group needs the call LIMITS.
+
+A wrong clock is harmless. The group applies nothing after the expiry, and a node refuses an expiry that is too far away. After
+such a refusal, the client asks for the time.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Container, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge, error_repr
+from paxos.group.calls.caller_numbers import LONGEST, MARGIN, Ticket
+from paxos.group.tasks.completion import BatchRefused, Completion
+from paxos.group.tasks.retry import Retry
+from paxos.group.tasks.runner import Future
+from paxos.remote.client.link import Call, Heard, Link, Sent, Target, Word
+from paxos.remote.rpc.replies import NAME, Limits
+
+#: Seconds for which the first attempt may make no progress. A node that hangs must leave time for the other nodes. After an
+#: attempt that has taken long, the next attempt gets twice as much time.
+FIRST: Final = 2.0
+
+_BAD_REPLY: Final = "the client cannot use the reply of the node"
+
+
+class Attempts:
+    """The shared state of a write's attempts. ``until`` is a time of the link's loop, in which the coroutines run.
+
+    A ``keyed`` write must expire within the lifetime of keys. With ``moves``, the write goes only to the cluster in which the
+    client was after that many moves. The coroutines raise the error for the caller if the write has failed.
+    """
+
+    def __init__(self, link: Link, group: Target, until: float, keyed: bool, moves: int | None = None) -> None:
+        self.link, self.group, self._keyed, self.moves = link, group, keyed, moves
+        self.retry = Retry(until)
+        #: None: no attempt can have an effect, and the next one needs ``choose_expiry``.
+        self.expiry: int | None = None
+        self._ticket: Ticket | None = None
+        self._renewed = False  # whether the write has given up an expiry
+        self._length = FIRST
+        self._begun = 0.0
+        self._made: tuple[Call, Sent] | None = None
+
+    def for_part(self) -> Attempts:
+        """Returns the attempts for a part of a write that has just got its expiry."""
+        part = Attempts(self.link, self.group, self.retry.until, self._keyed, self.moves)
+        part.expiry, part._renewed = self.expiry, self._renewed
+        return part
+
+    def anew(self, group: Target) -> Attempts:
+        """Returns the attempts in another group, for a write that was certainly not executed."""
+        return Attempts(self.link, group, self.retry.until, self._keyed)
+
+    async def choose_expiry(self) -> Limits:
+        """Sets ``expiry``, and returns the limits of the group. Asks a node for them if necessary."""
+        heard = self.group.heard
+        if heard is not None and (self._renewed or not self._is_current(heard)):
+            heard = None
+        while heard is None:
+            try:
+                reply = await self._request("LIMITS", (), False)
+            except Exception as error:
+                await self.failed(error)
+            else:
+                heard = self._hear(reply)
+        return self._set_expiry(heard)
+
+    def choose_expiry_now(self) -> bool:
+        """Sets the first ``expiry``, or returns False if that needs a node."""
+        if (heard := self.group.heard) is None or not self._is_current(heard):
+            return False
+        self._set_expiry(heard)
+        return True
+
+    def _set_expiry(self, heard: Heard) -> Limits:
+        limits, now = heard.limits, self.link.loop.time()
+        lasts = min(int(max(self.retry.until - now, 0) * 1e9) + MARGIN, LONGEST)
+        expiry = limits.now + int((now - heard.at) * 1e9) + lasts
+        self.expiry = min(expiry, limits.key_expiry) if self._keyed else expiry  # a later abandon() outlasts it
+        self.moves = heard.moves
+        return limits
+
+    def _is_current(self, heard: Heard) -> bool:
+        link, limits = self.link, heard.limits
+        # The next connection may lead to a restored cluster. A write that was never sent can still be executed there.
+        if not link.connected or heard.moves != link.cluster_identity.moves or self.moves not in (None, heard.moves):
+            return False
+        return not self._keyed or 2e9 * (link.loop.time() - heard.at) < limits.key_expiry - limits.now
+
+    async def send(
+        self, name: str, words: Sequence[Word], count: int, earlier: Container[int] = ()
+    ) -> list[Any] | None:
+        """Makes one attempt, and returns the outcomes of its ``count`` values. None: it is time for the next attempt.
+
+        The node may answer with the outcomes of an attempt whose length is in ``earlier``. Raises BatchRefused.
+        """
+        if self.expiry is None:
+            await self.choose_expiry()
+        assert self.expiry is not None
+        try:
+            reply = await self._request(name, (self.expiry, *words), True)
+        except Exception as error:
+            await self.failed(error)
+            return None
+        refused, outcomes = self._hear(reply).limits.refused, reply[1:]
+        if len(outcomes) != count and (refused or len(outcomes) not in earlier):
+            raise OutcomeUnknown(f"{_BAD_REPLY}: it has {len(outcomes)} results for {count} values")
+        if refused:
+            raise BatchRefused(*outcomes)
+        return outcomes
+
+    def _request(self, name: str, words: tuple[Word, ...], changes: bool) -> Future[list[Any]]:
+        reply: Future[list[Any]] = Future()
+        if self._made is None:
+            self.link.begin(self.call(reply, name, words, changes))
+        else:
+            (call, sent), self._made = self._made, None
+            self.link.resume(replace(call, completion=reply), sent)
+        return reply
+
+    def call(self, reply: Completion, name: str, words: tuple[Word, ...], changes: bool) -> Call:
+        """Returns the call of an attempt that begins now."""
+        self._begun = self.link.loop.time()
+        left = max(self.retry.until - self._begun, 0)
+        timeout = min(left, self._length)
+        return Call(reply, self.group, name, timeout, words, changes, moves=self.moves, more=left - timeout)
+
+    def ends_with(self, reply: Any) -> bool:
+        """Closes the write of one value, and returns True, if the reply has its result."""
+        try:
+            ends = type(reply) is list and len(reply) == 2 and not isinstance(reply[1], Exception)
+            if not ends or self._hear(reply).limits.refused:
+                return False
+        except OutcomeUnknown:
+            return False  # `send` raises it again
+        self.close()
+        return True
+
+    def go_on_after(self, call: Call, sent: Sent) -> None:
+        """Lets the next ``send`` take the outcome of this attempt, and make none."""
+        self._made = call, sent
+
+    def _hear(self, reply: list[Any]) -> Heard:
+        try:
+            limits = Limits.of(reply[0])
+        except (struct.error, TypeError, LookupError) as error:
+            raise OutcomeUnknown(f"{_BAD_REPLY}: {error_repr(error)}") from None
+        heard = Heard(limits, self._begun, self.link.cluster_identity.moves if self.moves is None else self.moves)
+        self.group.hear(heard)
+        return heard
+
+    async def failed(self, error: BaseException) -> None:
+        """Takes the error of an attempt, and waits until it is time for the next one."""
+        now = self.link.loop.time()
+        late = now >= self._begun + self._length / 2
+        self._length *= 2 if late else 1
+        moved = self.moves not in (None, self.link.cluster_identity.moves)
+        unexpected = type(error.__cause__) is PaxosError  # the next attempt would meet the same fault
+        broken = isinstance(error.__cause__, ConnectionError)  # no node has refused the call
+        # The node has its own Retry. So if it refuses early, it knows that waiting does not help.
+        early = not (late or broken or isinstance(error, OutcomeUnknown))
+        outdated = isinstance(error, ValueTooLarge) or (early and isinstance(error, NotAvailable))
+        if outdated and not (moved or unexpected) and self._may_renew(now):
+            self.close()
+            self._renewed, self.expiry = True, None
+        else:
+            await self.link.pause(self.retry.after(error, now, final=moved or unexpected or early))
+
+    def _may_renew(self, now: float) -> bool:
+        """Returns whether the write may begin again with new limits. The old ones may have caused a refusal."""
+        return not self.retry.doubt and not self._renewed and self.expiry is not None and now < self.retry.until
+
+    def name(self) -> bytes:
+        """Returns the name of a batch without keys, with the present watermark. The batch then needs ``close``."""
+        link = self.link
+        if self._ticket is None:
+            self._ticket = link.numbers.open(lambda: link.random_bytes(16))
+        return NAME.pack(*link.numbers.name(self._ticket))
+
+    def close(self) -> None:
+        """Call this when no more attempts follow. The group may then drop the results."""
+        if self._ticket is not None:
+            self.link.numbers.close(self._ticket)
+            self._ticket = None

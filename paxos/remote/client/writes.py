@@ -1,0 +1,386 @@
+"""Calls of ``execute``, ``execute_many`` and ``abandon`` at a client, and its typed reads.
+
+Calls that begin in the same iteration of the event loop share a request, if they have the same group, class and options. The
+client is the caller of :mod:`paxos.group.system.callers`. So a batch keeps its name when the client continues at another node.
+
+Handles share requests, too. A new handle has only a name. It is bound to a group when its call gets a result (rule 41).
+
+The public functions are for ``post`` of a link, which runs them in its event loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import pairwise
+from operator import methodcaller
+from typing import Any, Final
+
+from paxos.errors import NotAvailable, OutcomeUnknown, PartialOutcome, Refused, UnknownGroup, ValueTooLarge
+from paxos.group.calls._caller import deliver
+from paxos.group.calls.caller_numbers import MOST_BYTES
+from paxos.group.system.outcome import Outcome
+from paxos.group.tasks.completion import (
+    BatchRefused,
+    Completion,
+    complete_raised,
+    complete_with,
+    copied,
+    cuts,
+    in_batches,
+    nanoseconds,
+)
+from paxos.group.tasks.retry import Retry, in_doubt
+from paxos.group.tasks.runner import Future, run_call
+from paxos.machine.codec.classes import type_name
+from paxos.remote.client.link import Call, Link, Target, Word
+from paxos.remote.client.write_attempts import Attempts
+
+#: The bytes that a key adds to a batch in the log.
+_EACH_KEY: Final = 36
+#: The most queries in one request. The node answers them without a pause.
+_MOST_QUERIES: Final = 256
+_IS_DONE: Final = methodcaller("done")
+
+#: Makes the result of a command or a query from its bytes, or raises its exception. None: the result stays as it is.
+_Form = Callable[[Any], object] | None
+
+
+def _until(link: Link, timeout: float) -> float:
+    return link.loop.time() + nanoseconds(timeout) / 1e9
+
+
+def _has_errors(outcomes: list[Any]) -> bool:
+    return any(issubclass(kind, BaseException) for kind in set(map(type, outcomes)))
+
+
+class _Callers:
+    """The calls that share a request. It goes to ``group``. ``keys`` is empty without keys.
+
+    If the calls are those of new handles, ``name`` is their name, and ``handles`` has their targets. Otherwise both are empty.
+
+    As a completion, it stands for the calls that it still has. So a coroutine returns only the results of those.
+    """
+
+    __slots__ = ("completions", "forms", "group", "handles", "keys", "name", "values")
+
+    def __init__(self, group: Target, name: str) -> None:
+        self.group, self.name = group, name
+        self.handles: list[Target] = []
+        self.completions: list[Completion] = []
+        self.forms: list[_Form] = []
+        self.values: list[bytes] = []
+        self.keys: list[bytes] = []
+
+    def keep(self, indexes: Sequence[int]) -> None:
+        """Forgets all calls but those at ``indexes``."""
+        self.completions = [self.completions[index] for index in indexes]
+        self.forms = [self.forms[index] for index in indexes]
+        self.values = [self.values[index] for index in indexes]
+        self.keys = self.keys and [self.keys[index] for index in indexes]
+        self.handles = self.handles and [self.handles[index] for index in indexes]
+
+    def forget_cancelled(self) -> None:
+        if any(map(_IS_DONE, self.completions)):
+            self.keep([index for index, completion in enumerate(self.completions) if not completion.done()])
+
+    def parts(self, size: int, count: int) -> list[_Callers]:
+        """Divides the calls that nobody has cancelled into parts of at most ``count`` values and ``size`` bytes."""
+        self.forget_cancelled()
+        if len(self.values) <= count and sum(map(len, self.values)) + 4 * len(self.values) <= size:
+            return [self] if self.values else []
+        return self.split(cuts(self.values, size, count, size))
+
+    def split(self, ends: Sequence[int]) -> list[_Callers]:
+        """Moves all calls into parts that end at these indexes. Returns the parts for which somebody waits."""
+        parts = [self.part(start, end) for start, end in pairwise([0, *ends])]
+        self.keep(())
+        return [part for part in parts if not part.done()]
+
+    def each_alone(self) -> list[_Callers]:
+        """Moves each call into a part of its own. The part of a handle that is bound by now goes to the group of that handle."""
+        parts = self.split(range(1, len(self.values) + 1))
+        for part in parts:
+            if part.handles and part.handles[0].bound:
+                part.group, part.name = part.handles.pop(), ""
+        return parts
+
+    def part(self, start: int, end: int) -> _Callers:
+        part = _Callers(self.group, self.name)
+        part.handles = self.handles[start:end]
+        part.completions, part.forms = self.completions[start:end], self.forms[start:end]
+        part.values, part.keys = self.values[start:end], self.keys[start:end]
+        return part
+
+    def fail(self, outcomes: Sequence[object], retry: Retry) -> list[int]:
+        """Ends the calls whose outcome is an error, and forgets them. Returns the indexes that the other calls had."""
+        others = []
+        for index, outcome in enumerate(outcomes):
+            if isinstance(outcome, BaseException):
+                complete_with(self.completions[index], retry.for_caller(outcome))
+            else:
+                others.append(index)
+        self.keep(others)
+        return others
+
+    def done(self) -> bool:
+        return all(map(_IS_DONE, self.completions))
+
+    def set_result(self, results: list[object], /) -> None:
+        if self.handles:
+            self.group.pass_on(self.handles)
+        deliver(self.completions, self.forms, results, None)
+
+    def set_exception(self, error: BaseException, /) -> None:
+        for completion in self.completions:
+            complete_with(completion, copied(error))
+
+    def set_raised(self, error: BaseException, /) -> None:
+        (completion,) = self.completions  # only a query that was asked alone has such an outcome
+        self.group.pass_on(self.handles)
+        complete_raised(completion, error)
+
+
+# ---- execute ----
+
+
+def execute(
+    link: Link, completion: Completion, group: Target, value: bytes, key: bytes | None, form: _Form, owner: type | None,
+    timeout: float, machine: Word,
+) -> None:  # fmt: skip
+    """Begins a call of ``execute``. ``owner`` is the class of the command, or None for bytes."""
+    kind = group.word, group.moves, owner, timeout, machine, key is None
+    callers: _Callers | None = link.collected.get(kind)
+    if callers is None:
+        if group.word and not group.bound:
+            callers = _Callers(link.known.of_name(group.word), group.word)
+        else:
+            callers = _Callers(group if group.heard else link.known.of_handle(group), "")
+        words = machine, type_name(owner) if owner else ""
+        attempts = Attempts(link, callers.group, _until(link, timeout), keyed=key is not None)
+        link.collect(kind, callers, partial(_send_batch, attempts, callers, words))
+    if callers.name:
+        callers.handles.append(group)
+    callers.completions.append(completion)
+    callers.forms.append(form)
+    callers.values.append(value)
+    if key is not None:
+        callers.keys.append(key)
+
+
+def resume(
+    attempts: Attempts, completion: Completion, value: bytes, key: bytes | None, form: _Form, words: tuple[Word, ...]
+) -> None:
+    """Goes on with a call of ``execute`` whose first attempt :mod:`paxos.remote.client.direct` has made."""
+    callers = _Callers(attempts.group, "")
+    callers.completions, callers.forms, callers.values = [completion], [form], [value]
+    callers.keys = [] if key is None else [key]
+    _send_batch(attempts, callers, words)
+
+
+def _send_batch(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> None:
+    """Begins calls of ``execute``. ``words`` name the state machine and the class."""
+    call = (_execute_keyed if callers.keys else _execute)(attempts, callers, words)
+    run_call(_follow_name(call, attempts, callers, words) if callers.name else call, callers)
+
+
+async def _follow_name(
+    call: Awaitable[list[object]], attempts: Attempts, callers: _Callers, words: tuple[Word, ...]
+) -> list[object]:
+    """Awaits the batch of new handles. If their group turns out to be dropped, a new one may have its name (rule 42)."""
+    link = attempts.link
+    try:
+        return await call
+    except UnknownGroup:  # a refusal, so no attempt was executed (rule 18)
+        link.known.forget(callers.name, callers.group)
+        if not callers.group.bound:
+            raise  # the node has asked the first group for the name
+    if link.loop.time() >= attempts.retry.until:
+        raise NotAvailable(f"the client has not found the present group {callers.name!r} in time: try again")
+    callers.group = link.known.of_name(callers.name)
+    for part in callers.split([len(callers.values)]):
+        _send_batch(attempts.anew(part.group), part, words)
+    return []
+
+
+async def _prepare(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> None:
+    """Chooses the expiry of a batch. If the batch does not fit the group, new batches take over all its calls."""
+    limits = await attempts.choose_expiry()
+    if callers.handles and not callers.group.fits(callers.handles):
+        for part in callers.each_alone():
+            _send_batch(attempts.anew(part.group), part, words)
+    size, count = limits.size, limits.values
+    if callers.keys:
+        count = max(min(count, size // 2 // _EACH_KEY), 1)
+        size -= count * _EACH_KEY
+    for part in callers.parts(size, count):
+        if part is not callers:
+            _send_batch(attempts.for_part(), part, words)
+
+
+async def _execute(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> list[object]:
+    """Sends calls without keys until their outcome is known.
+
+    A node takes all values of a batch, or none. If it refuses some, the others are sent again under the same name, because an
+    earlier attempt may have been applied. The attempts differ in length, so the number of results shows which one was applied.
+    """
+    earlier: dict[int, list[int]] = {}  # the indexes of the calls in earlier attempts, by the length of those
+    outcomes = None
+    try:
+        while outcomes is None:
+            if attempts.expiry is None:
+                await _prepare(attempts, callers, words)
+            if not (values := callers.values):
+                return []
+            try:
+                outcomes = await attempts.send("BATCH", (*words, attempts.name(), *values), len(values), earlier)
+            except BatchRefused as refusal:
+                others = callers.fail(refusal.args, attempts.retry)
+                if callers.done():
+                    return []
+                if attempts.retry.doubt:
+                    earlier = {length: [old[index] for index in others] for length, old in earlier.items()}
+                    earlier[len(values)] = others
+    finally:
+        attempts.close()
+    if (indexes := earlier.get(len(outcomes))) is not None:
+        outcomes = [outcomes[index] for index in indexes]
+    if _has_errors(outcomes):
+        outcomes = [outcomes[index] for index in callers.fail(outcomes, attempts.retry)]
+    return outcomes
+
+
+async def _execute_keyed(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> list[object]:
+    """Sends calls with keys until each has its own outcome. Its key makes the next attempt safe."""
+    while True:
+        if attempts.expiry is None:
+            await _prepare(attempts, callers, words)
+        if not (values := callers.values):
+            return []
+        outcomes = await attempts.send("KEYED", (*words, *callers.keys, *values), len(values))
+        if outcomes is not None:
+            if not _has_errors(outcomes):
+                return outcomes
+            if (error := _settle(callers, outcomes, attempts.retry)) is not None:
+                await attempts.failed(error)
+        callers.forget_cancelled()  # their callers may have abandoned the keys
+
+
+def _settle(callers: _Callers, outcomes: list[Any], retry: Retry) -> BaseException | None:
+    """Ends the calls with keys whose outcome is final, and forgets them. Returns the error of the others, if any remain."""
+    doubt = any(isinstance(each, OutcomeUnknown) for each in outcomes)
+    transient = OutcomeUnknown if doubt else (NotAvailable, UnknownGroup)
+    again = []
+    for index, outcome in enumerate(outcomes):
+        if isinstance(outcome, transient):
+            again.append(index)
+        elif isinstance(outcome, BaseException):
+            complete_with(callers.completions[index], retry.for_caller(outcome))
+        else:
+            callers.part(index, index + 1).set_result([outcome])
+    callers.keep(again)
+    return outcomes[again[0]] if again else None
+
+
+# ---- execute_many ----
+
+
+def execute_many(
+    link: Link, completion: Completion, group: Target, values: list[bytes], timeout: float, words: tuple[Word, ...]
+) -> None:
+    """Begins a call of ``execute_many``. ``words`` name the state machine and the classes."""
+    if not completion.done():
+        run_call(_execute_many(link, group, values, _until(link, timeout), words), completion)
+
+
+async def _execute_many(
+    link: Link, group: Target, values: list[bytes], until: float, words: tuple[Word, ...]
+) -> list[object]:
+    first = Attempts(link, group, until, keyed=False)
+    limits = await first.choose_expiry()
+
+    async def send(batch: list[bytes]) -> list[object]:
+        # Later batches must go to the cluster that has executed the first one.
+        attempts, outcomes = Attempts(link, group, until, keyed=False, moves=first.moves), None
+        try:
+            while outcomes is None:
+                outcomes = await attempts.send("BATCH", (*words, attempts.name(), *batch), len(batch))
+        except BatchRefused as refusal:
+            if attempts.retry.doubt:
+                error = next(filter(None, refusal.args))
+                raise in_doubt(error) from error
+            raise
+        finally:
+            attempts.close()
+        if _has_errors(outcomes):
+            raise PartialOutcome("some values have no result; see .outcomes", outcomes)
+        return outcomes
+
+    return await in_batches(values, cuts(values, limits.size, limits.values, limits.size), send)
+
+
+# ---- abandon ----
+
+
+def abandon(link: Link, completion: Completion, group: Target, key: bytes, timeout: float) -> None:
+    """Begins a call of ``abandon``."""
+    if not completion.done():
+        run_call(_abandon(Attempts(link, group, _until(link, timeout), keyed=True), key), completion)
+
+
+async def _abandon(attempts: Attempts, key: bytes) -> Outcome:
+    outcomes = None
+    while outcomes is None:
+        outcomes = await attempts.send("ABANDON", (key,), 1)
+    return Outcome(*outcomes)
+
+
+# ---- typed reads ----
+
+
+def read(
+    link: Link, completion: Completion, group: Target, query: bytes, form: _Form, owner: type, consistency: str,
+    staleness: Word, timeout: float, machine: Word,
+) -> None:  # fmt: skip
+    """Begins the read of a query of the class ``owner``."""
+    kind = group.word, group.moves, owner, timeout, machine, consistency, staleness
+    callers: _Callers | None = link.collected.get(kind)
+    if callers is None:
+        callers = _Callers(group, "" if group.bound else group.word)
+        words = machine, type_name(owner), consistency, staleness
+        link.collect(kind, callers, partial(_send_reads, link, callers, _until(link, timeout), words))
+    if callers.name:
+        callers.handles.append(group)
+    callers.completions.append(completion)
+    callers.forms.append(form)
+    callers.values.append(query)
+
+
+def _send_reads(link: Link, callers: _Callers, until: float, words: tuple[Word, ...]) -> None:
+    for part in callers.parts(MOST_BYTES, _MOST_QUERIES):
+        run_call(_read(link, part, until, words), part)
+
+
+async def _read(
+    link: Link, callers: _Callers, until: float, words: tuple[Word, ...], moves: int | None = None
+) -> list[object]:
+    """Sends queries in one request. If one of them may have made it fail, or is for another group by now, each is asked alone."""
+    reply: Future[object] = Future()
+    left = max(until - link.loop.time(), 0)
+    if callers.name:
+        callers.group = Target(callers.name)  # a read needs no limits, so the node finds the group
+    link.begin(Call(reply, callers.group, "READ", left, (*words, 2, *callers.values), False, moves=moves))
+    try:
+        answers = await reply
+    except Exception as error:
+        common = isinstance(error, Refused) and not isinstance(error, ValueTooLarge)
+        if common or (len(callers.values) == 1 and callers.group.fits(callers.handles)):
+            raise
+    else:
+        if type(answers) is not list or len(answers) != len(callers.values):
+            raise NotAvailable(f"the client cannot use the reply of the node: {answers!r:.80}")
+        if not callers.handles or callers.group.fits(callers.handles):
+            return answers
+    for part in callers.each_alone():
+        run_call(_read(link, part, until, words, link.cluster_identity.moves), part)
+    return []

@@ -1,0 +1,140 @@
+"""Decides whether a node works, and whether it can serve."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from paxos.errors import NodeClosed
+from paxos.node.runtime import RUNTIMES, NodeRuntime
+from paxos.node.status.figures import GroupSnapshot, NodeSnapshot, take_snapshot
+from paxos.node.status.survey import MAX_LAG
+from paxos.node.stopping import STOPS
+
+__all__ = ["MAX_LAG", "Health", "health_in", "require_group"]
+
+#: After its start, a node stops waiting for its groups if none of them gets ready for this number of seconds.
+PATIENCE: Final = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class Health:
+    """The answers of ``/healthz`` and ``/readyz``."""
+
+    healthy: bool
+    """Whether the threads of the node work. This does not depend on other nodes."""
+    ready: bool
+    """Whether the node can serve proposals and reads. Named groups count only until the node is ready for the first time,
+    because one broken group must not keep clients away from all others."""
+    reason: str
+    """Why the node is not ready, or "". The text contains none of your data."""
+
+    @classmethod
+    def of(cls, node: object) -> Health:
+        """Checks a ``Node`` or a ``SyncNode``. Sends no message, and never waits. May be called on any thread."""
+        if (runtime := RUNTIMES.get(node)) is None:
+            return cls(False, False, "the node runs in the parent of this process")
+        return health_in(take_snapshot(runtime, named=not _starts.setdefault(runtime, _Start()).over), runtime)
+
+
+def health_in(snapshot: NodeSnapshot | None, runtime: NodeRuntime) -> Health:
+    """Judges a snapshot. ``runtime`` only identifies the node, because a node waits for its named groups only once."""
+    if snapshot is None:
+        return Health(False, False, "the node was closed")
+    native, python = snapshot.stuck
+    if native:
+        return Health(False, False, "the native thread has stood still for longer than stuck_limit: check the disk")
+    if python:
+        return Health(False, False, "the event loop or apply() has been blocked for longer than stuck_limit")
+    if (stop := STOPS.get(runtime)) is not None and stop.begun:
+        return Health(True, False, "the node is stopping")
+    reason = _why_not_ready(snapshot.groups[0])
+    if not reason and snapshot.has_kinds:
+        reason = _starts.setdefault(runtime, _Start()).why_not_over(snapshot)
+    if not reason and (name := _required.get(runtime)):
+        reason = _why_not_ready_in(name, runtime)
+    return Health(True, not reason, reason)
+
+
+def require_group(node: object, name: str) -> None:
+    """Lets a named group count for readiness like the first group. This is for a node that serves nothing else."""
+    if (runtime := RUNTIMES.get(node)) is not None:
+        _required[runtime] = name
+
+
+def _why_not_ready_in(name: str, runtime: NodeRuntime) -> str:
+    row = runtime.groups.table.find(name)
+    if row is not None and (group := runtime.groups.running.get(row.id)) is not None:
+        with suppress(NodeClosed):  # another thread has just dropped the group
+            reason = _why_not_ready(GroupSnapshot(group, runtime.reports))
+            return reason and f"group {name!r}: {reason}"
+    return f"group {name!r} does not run on this node"
+
+
+class _Start:
+    """Waits once for the groups of a node. They get their leaders and votes seconds after the first group."""
+
+    def __init__(self) -> None:
+        self._chosen: int | None = None  # the instances below this one may make groups
+        self._done: set[int] = set()
+        self._progress_at = 0.0
+        self.over = False
+
+    def why_not_over(self, snapshot: NodeSnapshot) -> str:
+        if self.over:
+            return ""
+        if self._chosen is None:
+            self._chosen, self._progress_at = snapshot.groups[0].heard_chosen, time.monotonic()
+        if snapshot.groups[0].applied < self._chosen or snapshot.groups_starting:
+            return "this node is catching up with the list of groups"
+        waiting = 0
+        for id_, group in snapshot.groups.items():
+            if id_ in self._done:
+                continue
+            if _is_awaited(group):
+                waiting += 1
+            else:
+                self._done.add(id_)
+                self._progress_at = time.monotonic()
+        if waiting and time.monotonic() - self._progress_at < PATIENCE:
+            return f"this node has started, and is not ready in {waiting} of its groups yet"
+        self.over = True
+        return ""
+
+
+_starts: WeakKeyDictionary[NodeRuntime, _Start] = WeakKeyDictionary()
+_required: WeakKeyDictionary[NodeRuntime, str] = WeakKeyDictionary()
+
+
+def _is_awaited(group: GroupSnapshot) -> bool:
+    if group.failed or group.outside:
+        return False
+    try:
+        return not group.has_leader or bool(_why_not_ready(group))
+    except NodeClosed:
+        return False  # another thread has just dropped the group
+
+
+def _why_not_ready(group: GroupSnapshot) -> str:
+    status = group.engine_status()
+    if group.failed:
+        return "this node has stopped applying values: see the alarm in its log"
+    if status.disk_full:
+        return "the log cannot grow: the disk is full, or too many files are open"
+    if not status.formed:
+        return "this node has not formed or joined a cluster yet"
+    if group.outside:
+        return "this node is not a member of the cluster"
+    if not status.leader_id or not status.established:
+        down = sorted(peer for peer, up in status.peers.items() if not up)
+        return "this node knows no leader" + (f", and has no connection to the nodes {down}" if down else "")
+    if group.lag > MAX_LAG or group.needs_checkpoint:
+        return f"this node is catching up: it is {group.lag} instances behind"
+    # A rolling restart stops the next node as soon as this one is ready. The majority then needs the vote of this node.
+    own = group.members.get(status.node_id)
+    if not status.votes and (own is None or own.role != "observer"):
+        return "this node has no vote yet"
+    return ""

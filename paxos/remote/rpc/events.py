@@ -1,0 +1,73 @@
+"""The messages of the call EVENTS. All subscriptions of a client to one group share a *channel*.
+
+A channel has one call under way, which the node keeps until it has news. Every ``HOLD`` seconds, the node answers at least one
+such call of the connection. So idle subscriptions cost almost nothing, however many they are. If the client has more to ask, it
+sends a second call, and the node answers the first one at once. All calls of a channel use one connection. After any error, the
+client begins a new channel with the cursors that it has. The bytes of both messages are MessagePack.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+from paxos.group.events.feeds import Entry
+
+#: The most seconds between two answers on a connection. They show the client that the node still works.
+HOLD: Final = 3.0
+#: The most new feeds in one call.
+MOST_ADDED: Final = 1000
+
+
+class Added(msgspec.Struct, array_like=True):
+    """A new feed of a channel."""
+
+    id: int
+    prefix: bytes
+    after: str | None
+    machine: int | None
+    classes: tuple[str, ...]
+    """The name of the class of the state machine, if the subscriber has given one."""
+
+
+class Request(msgspec.Struct, array_like=True):
+    """The argument of a call."""
+
+    channel: int
+    first: bool
+    """Whether this call begins the channel. The node answers it at once."""
+    added: Annotated[list[Added], msgspec.Meta(max_length=MOST_ADDED)]
+    removed: list[int]
+
+
+class FeedNews(msgspec.Struct, array_like=True):
+    """The change of one feed."""
+
+    id: int
+    events: list[int]
+    """Indexes in ``News.entries``."""
+    origin: str
+    """Empty if the node has not accepted the feed."""
+    before: int
+    """The feed had its events up to this number before these ones."""
+    reached: int
+    follows: bool
+    """Whether the feed gets the next events. Otherwise the node has removed it."""
+    error: str | None
+    """The name of the class of the error, a space, and its text."""
+
+
+class News(msgspec.Struct, array_like=True):
+    """The result of a call."""
+
+    entries: list[Entry] = []
+    feeds: list[FeedNews] = []
+    number: int = 0
+    """All feeds that follow have got their events up to this number."""
+    classes: dict[int, list[tuple[str, str]]] | None = None
+    """In the first result: the names of the classes of the state machines, by their ids."""
+
+
+read_request: Final = msgspec.msgpack.Decoder(Request).decode
+read_news: Final = msgspec.msgpack.Decoder(News).decode

@@ -1,0 +1,51 @@
+"""The means with which a client proves who it is, and checks the node."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from dataclasses import dataclass, field
+from typing import Final, TypeAlias
+
+from paxos.errors import ConfigError
+from paxos.remote.rpc.tls_contexts import client_context
+
+MAX_PASSWORD: Final = 4096
+File: TypeAlias = str | os.PathLike[str] | None
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """The arguments of :func:`paxos.connect` with the same names. Raises ConfigError if they are not usable."""
+
+    user: str | None = None
+    password: str | bytes | None = field(default=None, repr=False)
+    tls_ca: File = None
+    tls_cert: File = None
+    tls_key: File = None
+
+    def __post_init__(self) -> None:
+        # These messages show no value, because people swap the user and the password.
+        if self.user is not None and not (isinstance(self.user, str) and self.user.isascii() and self.user):
+            raise ConfigError("user= must be a name in ASCII")
+        if self.password is not None and not (
+            isinstance(self.password, str | bytes) and 1 <= len(self._password()) <= MAX_PASSWORD
+        ):
+            raise ConfigError(f"password= must be a str or bytes with 1 to {MAX_PASSWORD} bytes")
+        if self.tls_key is not None and self.tls_cert is None:
+            raise ConfigError("tls_key= needs tls_cert=")
+        if self.tls_cert is not None and self.tls_ca is None:
+            raise ConfigError("tls_cert= needs tls_ca=, to check the certificate of the node")
+        self.context()
+
+    def _password(self) -> bytes:
+        given = self.password or b""
+        return given.encode("utf-8", "surrogateescape") if isinstance(given, str) else given
+
+    def words(self) -> tuple[str | bytes, ...]:
+        """Returns the arguments of AUTH, or none if the client does not log in."""
+        return () if self.user is None and self.password is None else (self.user or "default", self._password())
+
+    def context(self) -> ssl.SSLContext | None:
+        """Reads the files for a new connection, so that a renewed certificate counts. Returns None without TLS."""
+        return None if self.tls_ca is None else client_context(self.tls_ca, self.tls_cert, self.tls_key)

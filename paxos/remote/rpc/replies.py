@@ -1,0 +1,194 @@
+"""The replies of a node to other processes, in the Redis protocol.
+
+A reply is ``bytes``, an ``int``, a ``bool``, ``None``, a ``list`` of replies, or an error. The first word of an error is
+the name of its class.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import hiredis
+
+from paxos import errors
+from paxos.config import BOUNDS
+from paxos.errors import Applied, Overloaded, PartialOutcome, PaxosError, error_repr, error_text
+from paxos.machine import outcomes
+from paxos.machine.codec.class_codec import ClassCodec
+
+#: Version of the calls in :mod:`paxos.remote.server.server`. A client sends it first.
+VERSION: Final = 7
+#: Largest total size of the values in one call, in bytes. It is the largest ``max_value`` that a node may have.
+LARGEST: Final = int(BOUNDS["max_value"].most)
+#: The name of a batch in the call BATCH: the id of the caller, the number, and the watermark.
+NAME: Final = struct.Struct("<16sQQ")
+
+_ERRORS: Final[dict[str, type[Exception]]] = {
+    **{
+        name: kind
+        for name, kind in vars(errors).items()
+        if isinstance(kind, type) and issubclass(kind, PaxosError) and kind is not PartialOutcome
+    },
+    "TypeError": TypeError,
+}
+_TABLE: Final = ClassCodec((), {})
+_WAIT: Final = "expected_wait="
+_LIMITS: Final = struct.Struct("<QQII?")
+_BYTES: Final = {bytes}
+_SHORT: Final = 256  # a result of this many bytes takes no more room than an error in its place
+
+
+class Limits(NamedTuple):
+    """The times and limits of a group, which a client needs for its next writes. Times are steady times in ns."""
+
+    now: int
+    """The steady time has not passed this."""
+    key_expiry: int
+    """The latest expiry for a call with a key."""
+    size: int
+    """The most bytes in a batch of several values."""
+    values: int
+    """The most values in a batch."""
+    refused: bool
+    """Whether the node has refused the batch of this reply, because of bad values."""
+
+    def encode(self) -> bytes:
+        return _LIMITS.pack(*self)
+
+    @classmethod
+    def of(cls, data: bytes) -> Limits:
+        return cls(*_LIMITS.unpack(data))
+
+
+def _only_bytes(replies: Sequence[Any]) -> bool:
+    """Returns whether a list needs no loop in Python. The results of typed calls are such a list."""
+    return set(map(type, replies)) == _BYTES
+
+
+def encode(reply: object) -> bytes:
+    """Returns the bytes of a reply. Raises Applied if the object is no reply."""
+    if type(reply) is bytes:
+        return b"$%d\r\n%b\r\n" % (len(reply), reply)
+    if reply is None:
+        return b"$-1\r\n"
+    if type(reply) is bool:
+        return b"#t\r\n" if reply else b"#f\r\n"
+    if type(reply) is int and -(1 << 63) <= reply < 1 << 63:
+        return b":%d\r\n" % reply
+    if isinstance(reply, list | range):
+        if _only_bytes(reply):
+            words: Any = tuple(reply)
+            data: bytes = hiredis.pack_command(words)
+            return data
+        return b"*%d\r\n%b" % (len(reply), b"".join(map(encode, reply)))
+    if isinstance(reply, BaseException):
+        return _encode_error(reply)
+    raise Applied(
+        f"the node has the result, but {type(reply).__name__} objects are not sent to other processes. Let apply() and "
+        "read() return bytes, an int, a bool, None or a list of these, or use a paxos.Replicated"
+    )
+
+
+def size_of(reply: object) -> int:
+    """Returns about how many bytes :func:`encode` would return. A list may have the same large object many times."""
+    if type(reply) is bytes:
+        return len(reply) + 8
+    if not isinstance(reply, list):
+        return 8
+    return sum(map(len, reply)) + 8 * len(reply) if _only_bytes(reply) else sum(map(size_of, reply))
+
+
+def unsent(error: Applied | RecursionError) -> Applied:
+    """Returns the error for a result for which :func:`encode` has raised ``error``."""
+    return error if isinstance(error, Applied) else Applied("the node has the result, but it is nested too deeply")
+
+
+def final(result: object) -> object:
+    """Returns what to send for a result. ``apply`` may return an exception, which a client must not take for a refusal."""
+    if isinstance(result, BaseException):
+        return Applied(f"the state machine has answered with {error_repr(result)}")
+    if type(result) is list:
+        return [final(each) if isinstance(each, BaseException) else each for each in result]
+    return result
+
+
+class Outcomes(list[object]):
+    """The outcomes of the values of one call. Unlike in a result, an exception in it is an error of the library."""
+
+    @classmethod
+    def of_results(cls, results: Sequence[object]) -> Outcomes:
+        """Returns the outcomes of values that were all applied."""
+        return cls(results if _only_bytes(results) else map(final, results))
+
+    @classmethod
+    def of_partial(cls, error: PartialOutcome) -> Outcomes:
+        """Returns the outcomes of values of which some have no result."""
+        return cls(each if isinstance(each, PaxosError) else final(each) for each in error.outcomes)
+
+    def encode(self, room: int, shown: Callable[[BaseException], BaseException]) -> bytes:
+        """Returns the reply. If a result cannot be sent, or needs more than the rest of ``room`` bytes, only it is lost.
+
+        ``shown`` returns what the client may see of an error.
+        """
+        words: Any = tuple(self)
+        if _only_bytes(words) and sum(map(len, words)) + 8 * len(words) <= room:
+            data: bytes = hiredis.pack_command(words)
+            return data
+        parts = [b"*%d\r\n" % len(self)]
+        for outcome in self:
+            try:
+                if (size := size_of(outcome)) > max(room, _SHORT):
+                    outcome = Applied(
+                        f"the node has a result of {size} bytes, but does not send it: too many bytes wait for this client. "
+                        "Have fewer such calls under way, or let them return less"
+                    )
+                parts.append(encode(shown(outcome) if isinstance(outcome, BaseException) else outcome))
+            except (Applied, RecursionError) as error:
+                parts.append(encode(unsent(error)))
+            room -= len(parts[-1])
+        return b"".join(parts)
+
+
+class Raised(Exception):
+    """Carries an exception that ``read`` of a state machine has raised, in the form of :mod:`paxos.machine.outcomes`.
+
+    That exception may have any class, even one of this library. So it stays packed until the call has ended.
+    """
+
+    @classmethod
+    def of(cls, error: BaseException) -> Raised:
+        """Packs an exception."""
+        return cls(outcomes.raised_by_query(error, _TABLE).hex())
+
+    def unpacked(self) -> BaseException:
+        """Returns the exception, or an error that says why it cannot be read."""
+        try:
+            outcomes.decoded(bytes.fromhex(str(self)), "the query", [_TABLE], None)
+        except BaseException as error:
+            return error
+        return TypeError("the query has run, but this process cannot read its exception")
+
+
+def _encode_error(error: BaseException) -> bytes:
+    name, text = type(error).__name__, error_text(error)
+    if _ERRORS.get(name) is not type(error) and type(error) is not Raised:
+        name, text = PaxosError.__name__, f"the node has raised {error_repr(error)}"
+    if isinstance(error, Overloaded) and error.expected_wait is not None:
+        text = f"{_WAIT}{error.expected_wait!r} {text}"
+    # A line break would end the error early.
+    return f"-{name} {' '.join(text.splitlines())}\r\n".encode("utf-8", "backslashreplace")
+
+
+def decode_error(text: str) -> Exception:
+    """Returns the error of a reply."""
+    name, _, words = text.partition(" ")
+    if name == Raised.__name__:
+        return Raised(words)
+    if name not in _ERRORS:
+        return PaxosError(text)
+    if words.startswith(_WAIT):
+        wait, _, words = words.removeprefix(_WAIT).partition(" ")
+        return Overloaded(words, float(wait))
+    return _ERRORS[name](words)

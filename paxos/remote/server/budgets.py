@@ -1,0 +1,404 @@
+"""The budgets for the clients of a node: connections, subscriptions, bytes, and time of the event loop.
+
+The port ``serve=`` and the port for Redis clients have the same :class:`Budgets`. Each connection has an :class:`Account`.
+
+A user that holds half of its share of the bytes is *tight*. The node then reads no more of its large requests, so its clients
+only get slower. The other half is for what the node cannot put off, such as the results of writes.
+
+While several users are active, each gets the same time in a *round*, which is an iteration of the event loop.
+A *heavy* step, such as a large write or many new subscriptions, fits no time slice, and most of its work comes later. So its user
+*rests* after it, while another user has light work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+import threading
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from paxos.errors import Overloaded
+from paxos.kernel import available_memory
+from paxos.node.runtime import RUNTIMES
+from paxos.remote.server.strangers import Stranger
+from paxos.remote.server.tls_transport import Tunnel
+from paxos.remote.server.users import NOBODY, User
+
+#: The totals of a node. Few descriptors lower the connections.
+CONNECTIONS: Final = 16_000
+SUBSCRIPTIONS: Final = 1 << 17
+BYTES: Final = min(max(available_memory() // 8, 256 << 20), 1 << 30)
+#: A connection with at most this many bytes goes on while its user is tight. So a status still gets its answer.
+SMALL: Final = 1 << 16
+#: Seconds for which a user may be tight. Its largest connections then end, because their clients may have stalled.
+PATIENCE: Final = 10.0
+#: A connection that takes more commands at once must call :meth:`Budgets.begin_rounds`.
+MANY: Final = 32
+#: Seconds: the least that a command counts, the shortest time slice of a user in a round, and the longest one.
+_COMMAND, _SHORTEST, _LONGEST = 10e-6, 40e-6, 0.01
+#: Seconds of work: for a byte of a large request or reply, for a new subscription, and the least for a heavy step.
+BYTE, SUBSCRIPTION, _HEAVY = 4e-9, 20e-6, 200e-6
+_REST: Final = 6  # times the work of the step
+#: Seconds for which a user counts as active, and between two looks at a tight user.
+_MOMENT: Final = 0.05
+#: Seconds for which others give way after a request. So a user with a few calls a second costs them little.
+_RECENT: Final = 0.005
+
+
+class Share:
+    """The state of one user of one port."""
+
+    def __init__(self, name: str = "without a login", operator: bool = False) -> None:
+        self.name, self.operator = name, operator
+        self.arriving = self.unread = 0  # bytes of requests that have not begun, and of replies
+        self.left_behind = 0  # bytes of calls that still wait, although their connections have ended
+        self.tight = False
+        self.clogged = False  # whether it is tight, and unread replies are a cause
+        self.tight_since = 0.0
+        self.watched = False  # whether `Budgets._look` will be called
+        self.finisher: Account | None = None
+        self.spent = 0.0  # seconds in this round, with the debt of earlier rounds
+        self.rests = False  # whether `Budgets._wake` will be called
+        self.wave: dict[bytes, Callable[[], bool]] = {}  # whether the last write to a group has ended; see `waves`
+        self.paused: dict[Callable[[], None], None] | None = None  # between two waves: what to call at the next one
+        self.for_time_slice: OrderedDict[Account, None] = OrderedDict()  # the connections that wait
+        self.for_room: OrderedDict[Account, None] = OrderedDict()
+
+    def pause(self) -> None:
+        """Makes new writes wait until :meth:`go_on`."""
+        self.paused = {}
+
+    def go_on(self) -> None:
+        """Ends the pause. The first connection comes last, because it has filled the last wave."""
+        waiting, self.paused = list(self.paused or ()), None
+        for take in waiting[1:] + waiting[:1]:
+            take()
+
+
+class Budget:
+    """A total, of which an eighth is only for operators. A user may have seven eighths of what the others leave."""
+
+    def __init__(self, what: str, total: int) -> None:
+        self._what, self.total = what, total
+        self.used = 0
+        self.held: Counter[Share] = Counter()
+
+    def resize(self, total: int) -> None:
+        """Changes the total."""
+        self.total = total
+
+    def add(self, share: Share, amount: int) -> None:
+        """Counts what a user takes. A negative amount gives it back."""
+        self.used += amount
+        self.held[share] += amount
+
+    def room(self, share: Share) -> int:
+        """Returns how much more a user may take. It is negative if the user has too much."""
+        total, own = self.total - (0 if share.operator else self.total // 8), self.held[share]
+        return (total - self.used + own) * 7 // 8 - own
+
+    def refusal(self, share: Share) -> Overloaded:
+        """Returns the error for a user without room."""
+        return Overloaded(
+            f"the user {share.name} has {self.held[share]:,} of the {self.total:,} {self._what} that this node allows, "
+            "and the rest is for other users: use fewer, or use another node"
+        )
+
+
+def connections_for(files: int) -> Budget:
+    """Returns the budget of a process that may open so many files.
+
+    Clients get half of them: 6/16 for this budget, 1/16 for connections that are starting, and 1/16 for the metrics.
+    """
+    return Budget("connections", CONNECTIONS if files < 0 else min(CONNECTIONS, files * 6 // 16))
+
+
+class Budgets:
+    """The budgets of one node. Use them in the event loop of its ports, but ``subscriptions`` on its applying thread."""
+
+    def __init__(self) -> None:
+        self.connections = connections_for(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+        self.subscriptions = Budget("subscriptions", SUBSCRIPTIONS)
+        self.bytes = Budget("bytes of requests, replies and events", BYTES)
+        self.strangers: dict[Stranger, None] = {}
+        #: The only active user, unless it is tight or sends much. Its connections need not ask for their time slice.
+        self.alone: Share | None = None
+        self._lock = threading.Lock()  # for `bytes`
+        self._accounts: dict[Account, None] = {}
+        self._shares: dict[tuple[str, bytes], Share] = {}
+        self._nobody = Share()
+        self._active: dict[Share, float] = {}  # with the time of the last request
+        self._time_slice = _LONGEST
+        self._in_round = False  # whether `_next_round` will be called
+
+    def crowded(self) -> bool:
+        """Whether a new stranger displaces the oldest one."""
+        return len(self._accounts) > self.connections.total
+
+    def full(self, starting: int) -> bool:
+        """Whether a port must refuse a connection before it knows the user."""
+        return len(self._accounts) + starting >= self.connections.total * 7 // 6
+
+    def has_rival(self, share: Share, work: float = 0.0) -> bool:
+        """Whether another user waits, or has asked just before so many seconds of work, and does not pause or rest itself."""
+        since = asyncio.get_running_loop().time() - work - _RECENT
+        return any(
+            other.for_time_slice
+            or self._active.get(other, since) > since
+            or not all(ended() for ended in other.wave.values())
+            for other in self._shares.values()
+            if other is not share and other.paused is None and not other.rests
+        )
+
+    def give_way(self, share: Share, seconds: float, then: Callable[[], None]) -> None:
+        """Calls ``then`` when a user has no rival any more, but at the latest after so many seconds."""
+        loop = asyncio.get_running_loop()
+        end = loop.time() + seconds
+
+        def look(had_rival: bool) -> None:
+            # One look is not enough. After a long step of the loop, a rival may only just have got its last reply.
+            if (left := end - loop.time()) > 0 and ((has_rival := self.has_rival(share)) or had_rival):
+                loop.call_later(min(left, _RECENT / 2), look, has_rival)
+            else:
+                then()
+
+        loop.call_later(0, look, share.rests)  # the loop first receives the requests that have arrived
+
+    def begin_rounds(self) -> None:
+        """Makes all connections ask for their time slice."""
+        if self.alone is not None:
+            self._active[self.alone], self.alone = asyncio.get_running_loop().time(), None
+        if not self._in_round:
+            self._in_round = True
+            asyncio.get_running_loop().call_soon(self._next_round)
+
+    def _next_round(self) -> None:
+        self._in_round = False
+        since = asyncio.get_running_loop().time() - _MOMENT
+        self._active = {share: at for share, at in self._active.items() if at > since or share.for_time_slice}
+        active, last = list(self._active), self._time_slice
+        # The most modest user sets the length of a time slice. So it waits little, and users that are all busy get large batches.
+        least = min([last, *[share.spent for share in active]])
+        self._time_slice = min(_SHORTEST + least, _LONGEST) if len(active) > 1 else _LONGEST
+        for share in active:
+            share.spent = max(share.spent - last, 0)
+            while share.for_time_slice and share.spent < self._time_slice and not share.rests:
+                share.for_time_slice.popitem(last=False)[0]._resume()
+        if any(share.for_time_slice and not share.rests for share in active):
+            self.begin_rounds()
+        elif len(self._active) == 1 and not (self._in_round or active[0].tight or active[0].rests):
+            self.alone = active[0]
+
+    def _wake(self, share: Share) -> None:
+        share.rests = False
+        self.begin_rounds()
+
+    def _judge(self, share: Share) -> None:
+        held = self.bytes.held[share]
+        share.tight = held > max(self.bytes.room(share), 0)
+        share.clogged = share.tight and 4 * share.unread > held
+        if not share.tight:
+            share.tight_since = 0.0
+
+    def _watch(self, share: Share) -> None:
+        if not share.watched:
+            share.watched = True
+            asyncio.get_running_loop().call_later(_MOMENT, self._look, share)
+        self.begin_rounds()
+
+    def _look(self, share: Share) -> None:
+        """Lets the connections of a tight user try again. Other users may have made room, too."""
+        share.watched, now = False, asyncio.get_running_loop().time()
+        self._judge(share)
+        while share.tight and now - (share.tight_since or now) >= PATIENCE:
+            self._end_largest(share)
+        if share.tight:
+            share.tight_since = share.tight_since or now
+            self._watch(share)
+        self._retry(share, len(share.for_room))
+
+    def _retry(self, share: Share, count: int) -> None:
+        for _ in range(count):
+            share.for_room.popitem(last=False)[0]._wait_for_time_slice()
+
+    def _end_largest(self, share: Share) -> None:
+        largest = max((one for one in self._accounts if one.share is share), key=lambda one: one.held)
+        largest._drop(self.bytes.refusal(share))
+
+
+_OF_NODES: Final[WeakKeyDictionary[object, Budgets]] = WeakKeyDictionary()
+
+
+def budgets_of(node: object) -> Budgets:
+    """Returns the budgets of a node, or of its runtime."""
+    return _OF_NODES.setdefault(RUNTIMES.get(node) or node, Budgets())
+
+
+class Account:
+    """One connection's use of the budgets. ``take`` goes on after a wait. ``drop`` must call :meth:`close`."""
+
+    def __init__(
+        self, budgets: Budgets, port: str, take: Callable[[], None], drop: Callable[[str | Overloaded], None]
+    ) -> None:
+        self._budgets, self._port, self._take, self._drop = budgets, port, take, drop
+        self._now = asyncio.get_running_loop().time
+        self.user, self.share = NOBODY, budgets._nobody
+        self.held = self._arriving = self._unread = self._events = 0
+        #: Whether the connection must not read until ``take`` is called.
+        self.waits = False
+        #: Whether the connection must end its step, and ask for its time slice even if its user is alone.
+        self.heavy = False
+        self._begun = self._owed = 0.0
+        self._left: tuple[Share, int] | None = None
+        #: The limits of a client that has not logged in.
+        self.stranger: Stranger | None = None
+        budgets._accounts[self] = None
+
+    def limit_stranger(self, user: User, tunnel: Tunnel | None, commands: int, port_is_full: bool = False) -> None:
+        """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
+        budgets, stranger = self._budgets, self.stranger
+        known = user is not NOBODY and (tunnel is None or tunnel.open)
+        # A client whose user has no room stays a stranger, because it may still log in as another user.
+        if (known and not self.enter(user)) or self not in budgets._accounts:
+            if stranger is not None:
+                stranger.leave()
+                self.stranger = None
+        elif stranger is None:
+            self.stranger = Stranger(budgets.strangers, port_is_full or budgets.crowded(), self._drop)
+        else:
+            stranger.count_commands(commands)
+
+    def enter(self, user: User) -> Overloaded | None:
+        """Counts the connection for a user, or returns why that user has no room for it."""
+        budgets, share = self._budgets, self._budgets._nobody
+        if user is not NOBODY and self in budgets._accounts:
+            share = budgets._shares.setdefault((self._port, user.name), Share(user.name.decode()))
+            share.operator = user.operator
+            if share is not self.share and budgets.connections.room(share) < 1:
+                return budgets.connections.refusal(share)
+        if share is not self.share:
+            budgets.connections.add(self.share, -(self.share is not budgets._nobody))
+            budgets.connections.add(share, share is not budgets._nobody)
+            with budgets._lock:
+                self._count(-self.held, -self._arriving, -self._unread)  # the next `hold` counts them for the new user
+                self.share = share
+        self.user = user
+        return None
+
+    def close(self) -> None:
+        """Gives everything back. You may repeat the call."""
+        self.share.for_time_slice.pop(self, None)
+        self.share.for_room.pop(self, None)
+        self.enter(NOBODY)
+        with self._budgets._lock:
+            self._count(-self.held, -self._arriving, -self._unread)
+            self._budgets._accounts.pop(self, None)
+
+    # -- bytes
+
+    def hold(self, arriving: int, calls: int, unread: int, events: int = 0) -> None:
+        """Reports the bytes of the connection. Beyond the share, connections of the user that holds the most end."""
+        budgets, share, self._events = self._budgets, self.share, events
+        with budgets._lock:
+            more = arriving + calls + unread + events - self.held
+            self._count(more, arriving - self._arriving, unread - self._unread)
+        if more < 0 and share.for_room:
+            budgets._retry(share, 1)
+        while share.tight and self.held and budgets.bytes.room(share) < 0:
+            budgets._end_largest(budgets.bytes.held.most_common(1)[0][0])
+        if share.tight:
+            budgets._watch(share)
+
+    def leave_behind(self, size: int) -> None:
+        """Reports the bytes of the calls that outlast the connection. The first report must come before ``close``."""
+        share, before = self._left or (self.share, 0)
+        share.left_behind += size - before
+        self._left = share, size
+
+    def left_too_much(self, small: bool) -> Overloaded | None:
+        """Returns why a call must not begin. The node cannot free what was left behind by ending a connection."""
+        if self.share.left_behind <= self._budgets.bytes.total // (6 if small else 8):
+            return None
+        return Overloaded(
+            f"calls of the user {self.share.name} with {self.share.left_behind:,} bytes still wait at this node, "
+            "although their clients have gone. Try again later, or use another node"
+        )
+
+    def add_reply(self, size: int) -> None:
+        """Counts a reply before the next ``hold``. May be called on any thread."""
+        with self._budgets._lock:
+            self._count(size, 0, size)
+        self.owe(size * BYTE)
+
+    def _count(self, more: int, arriving: int, unread: int) -> None:
+        if self not in self._budgets._accounts:
+            return
+        share = self.share
+        self.held += more
+        self._arriving += arriving
+        self._unread += unread
+        share.arriving += arriving
+        share.unread += unread
+        if arriving < 0 and share.finisher is self:
+            share.finisher = None
+        self._budgets.bytes.add(share, more)
+        self._budgets._judge(share)
+
+    def _may_finish(self) -> bool:
+        """Halves of requests would wait for each other for ever. So one connection at a time may receive its rest."""
+        share = self.share
+        if share.finisher is None and self._arriving and 2 * share.arriving > self._budgets.bytes.held[share]:
+            share.finisher = self
+        return share.finisher is self
+
+    # -- time slices
+
+    def time_slice(self, most: int) -> int:
+        """Returns how many commands the connection may take now. If that is 0, it ``waits``. Call ``spend`` after them."""
+        budgets, share = self._budgets, self.share
+        self._begun = budgets._active[share] = self._now()
+        budgets.begin_rounds()
+        if share.tight and self.held - self._events > SMALL and not self._may_finish():
+            self.wait_for_room()
+        elif (share.spent >= budgets._time_slice or share.rests) and not self.waits:
+            self._wait_for_time_slice()
+        if self.waits:
+            return 0
+        # A short pipeline stays whole, and the next rounds pay for it.
+        return 1 if share.tight else min(most, MANY // 2 + int((budgets._time_slice - share.spent) / _COMMAND))
+
+    def spend(self, commands: int) -> None:
+        """Counts the time since ``time_slice``, and what the connection owes."""
+        budgets, share, now = self._budgets, self.share, self._now()
+        share.spent += max(commands * _COMMAND, now - self._begun)
+        if self.waits:  # it pays when it goes on, so the waiting connections do not all receive in one round
+            return
+        if self.heavy and budgets.has_rival(share, work := min(self._owed + now - self._begun, _MOMENT)):
+            share.rests = True
+            budgets.give_way(share, _REST * work, lambda: budgets._wake(share))
+        else:
+            share.spent += min(self._owed, _MOMENT)
+        self._owed, self.heavy = 0.0, False
+
+    def owe(self, seconds: float) -> None:
+        """Counts work outside of the time slice. Other threads may call this, because a lost update is harmless."""
+        self._owed += seconds
+        self.heavy = self._owed >= _HEAVY
+
+    def wait_for_room(self) -> None:
+        """Makes the connection wait until its user may have room again."""
+        if not self.waits:
+            self.waits, self.share.for_room[self] = True, None
+            self._budgets._watch(self.share)
+
+    def _wait_for_time_slice(self) -> None:
+        self.waits, self.share.for_time_slice[self] = True, None
+        self._budgets._active[self.share] = self._now()
+        self._budgets.begin_rounds()
+
+    def _resume(self) -> None:
+        self.waits = False
+        self._take()

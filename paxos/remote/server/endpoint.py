@@ -1,0 +1,173 @@
+"""The port ``serve=`` of a node: its socket, and the gate that the options describe. Clients do not load this module."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import fcntl
+import os
+import socket
+import stat
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from paxos.errors import ConfigError
+from paxos.native.log._data_dir import make_directories
+from paxos.node.mounts import check_mount
+from paxos.remote.rpc.addresses import parse_endpoint
+from paxos.remote.rpc.rights import CREATE, FOR_PROGRAMS, READ, STATUS, WRITE
+from paxos.remote.rpc.verbs import VERBS
+from paxos.remote.server.access import Gate
+from paxos.remote.server.listener import Listener
+from paxos.remote.server.users import DEFAULT, Port, Right, User
+
+_FOR_ADMINS: Final = sorted({b"BACKUP", *(verb.right for verb in VERBS.values())} - FOR_PROGRAMS)
+_PORT: Final = Port(
+    rights={
+        READ: Right("read"),
+        WRITE: Right("write"),
+        CREATE: Right("write slow"),
+        b"PING": Right("fast connection"),
+        **dict.fromkeys(_FOR_ADMINS, Right("admin slow dangerous")),
+        b"ACL|LOAD": Right("admin slow dangerous", keys=True),
+        STATUS: Right("slow dangerous"),
+    },
+    read=READ,
+    has_groups=True,
+    clients="clients of serve=",
+    password_file="access.password_file",
+    acl_file="access.acl_file",
+    tls="access.tls",
+    client_ca="access.client_ca",
+    page="docs/how-to/other-processes.md",
+    commands_page="docs/how-to/other-processes.md",
+    waiver="If you trust everybody who reaches it, add insecure=True. ",
+)
+
+
+class ServeGate(Gate):
+    """The users and certificates of the port ``serve=``."""
+
+    port = _PORT
+
+
+class ShareGate(ServeGate):
+    """The gate of a socket of the option ``share``. Its only user may read and write one group."""
+
+    def __init__(self, group: str) -> None:
+        super().__init__()
+        rights = frozenset({READ, WRITE, b"PING"})
+        name = f"of share.{group}".encode()  # no user of an ACL file has a space, so none has the same budgets
+        self.users = {DEFAULT: User(name, True, True, commands=rights, unchecked=rights, patterns=frozenset({group}))}
+        self.source = f"at this socket, which is only for the data of {group!r}"
+
+
+class Endpoint:
+    """A socket that listens at an address. Clients can connect at once, and wait until they are accepted.
+
+    Raises ConfigError if the address is not usable, if another process listens there, or if ``gate`` would let other
+    machines in without a proof of identity. ``insecure`` allows the latter. The members of the Unix group ``gid`` may use a
+    socket in the file system, too.
+    """
+
+    def __init__(self, address: str, gate: Gate, insecure: bool, gid: int | None = None) -> None:
+        place = parse_endpoint(address)
+        self.gate = gate
+        self._path = ""
+        self._file: tuple[int, int] | None = None
+        try:
+            if isinstance(place, str):
+                self._path = os.path.abspath(place)
+                self.socket = self._bind_path(address, place, gid)
+            else:
+                found = socket.getaddrinfo(*place, type=socket.SOCK_STREAM)[0]
+                self.socket = socket.create_server(found[4][:2], family=found[0])
+        except OSError as error:
+            raise ConfigError(f"serve={address!r}: {_advice(error, self._path)}") from error
+        try:
+            gate.protect(self.socket, insecure)
+        except ConfigError:
+            self.close()
+            raise
+
+    def _bind_path(self, address: str, path: str, gid: int | None) -> socket.socket:
+        # Processes that start at the same time take turns here. Otherwise a process could remove another's new socket.
+        folder = os.open(os.path.dirname(self._path), os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            fcntl.flock(folder, fcntl.LOCK_EX)
+            with suppress(FileNotFoundError):
+                if not stat.S_ISSOCK(os.lstat(path).st_mode):
+                    raise ConfigError(f"serve={address!r}: this is a file, and no socket: choose another path")
+                if _answers(path):
+                    raise ConfigError(
+                        f"serve={address!r}: another process serves there. Give each node a path of its own, and let "
+                        "other processes use paxos.connect()"
+                    )
+                os.unlink(path)  # the process that made it has died
+            sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+            try:
+                sock.bind(path)
+                if gid is not None:
+                    os.chown(path, -1, gid)
+                os.chmod(path, 0o600 if gid is None else 0o660)  # nobody can connect before listen()
+                sock.listen()
+                made = os.lstat(path)
+                self._file = made.st_dev, made.st_ino
+            except BaseException:
+                sock.close()
+                raise
+            return sock
+        finally:
+            os.close(folder)
+
+    def listen(
+        self, make: Callable[[], asyncio.BaseProtocol], full: Callable[[int], bool], warn: Callable[[str], object]
+    ) -> Listener | None:
+        """Begins to accept clients; see :class:`Listener`. A simulated endpoint needs no listener, and returns None."""
+        return Listener(self.socket, make, full, warn)
+
+    def close(self) -> None:
+        """Stops listening."""
+        self.remove()  # first, because another process may replace a socket that does not listen
+        self.socket.close()
+
+    def remove(self) -> None:
+        """Removes the socket from the file system."""
+        if self._file is not None:
+            with suppress(FileNotFoundError):
+                found = os.lstat(self._path)
+                if self._file == (found.st_dev, found.st_ino):  # nobody has deleted it and made another one
+                    os.unlink(self._path)
+            self._file = None
+
+
+def make_folder_above(data: str, mount: str | None) -> None:
+    """Makes the folder for a socket beside a data directory. A node listens before it makes that directory."""
+    if mount is not None:
+        check_mount(mount, data)
+    make_directories(os.path.dirname(data))
+
+
+def _answers(path: str) -> bool:
+    """Whether a process listens on a socket in the file system."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+        probe.setblocking(False)
+        try:
+            probe.connect(path)
+        except BlockingIOError:  # many clients are waiting
+            return True
+        except ConnectionRefusedError:
+            return False
+        return True
+
+
+def _advice(error: OSError, path: str) -> str:
+    reason = error.strerror or str(error)
+    if path and error.errno == errno.ENOENT:
+        return f"{reason}: create the folder {os.path.dirname(path)} first"
+    if path and error.errno in (errno.EACCES, errno.EROFS):
+        return f"{reason}: set serve to a path in a folder in which this user may write"
+    if error.errno == errno.EADDRINUSE:
+        return f"{reason}: another process listens there"
+    return reason

@@ -1,0 +1,310 @@
+"""The node's side of :mod:`paxos.remote.rpc.events`."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from paxos.errors import ConfigError, EventsLost, NotAvailable, Overloaded, PaxosError
+from paxos.group.events.feeds import Entry, Feed
+from paxos.group.events.publisher import Arrival
+from paxos.group.group import Group
+from paxos.group.tasks.background import Background
+from paxos.group.tasks.completion import Completion, complete, complete_with
+from paxos.machine.events import LONGEST_TOPIC, names_of
+from paxos.remote.rpc.events import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_request
+from paxos.remote.server.budgets import SUBSCRIPTION, Account, Budget
+
+#: The feeds of one connection take no more events while they hold this many bytes.
+MOST_HELD: Final = 32 << 20
+#: The connection hears of these bytes in such steps. While its user is tight, one step is the limit.
+_STEP: Final = 1 << 15
+#: A refused feed stays until its client takes the answer. Beyond this many of one user, a refusal ends the whole channel.
+_MOST_REFUSED: Final = 2 * MOST_ADDED
+#: The most bytes in the argument of a call. They are enough for the longest prefixes.
+_LONGEST_REQUEST: Final = 2 * MOST_ADDED * LONGEST_TOPIC
+#: Seconds for which a node may be without a leader before its client should try another node. Checks are a second apart.
+_PATIENCE: Final = 0.5
+#: Seconds for the read with which a feed begins.
+_START: Final = 2.0
+#: Each idle channel gets an answer in this many ticks. Its client then removes the feeds that were closed.
+_PHASES: Final = 20
+#: A result takes the events of no more feeds after this many bytes.
+_RESULT_BYTES: Final = 4 << 20
+#: The errors that concern only one feed. All others end its channel.
+_OF_ONE_FEED: Final = EventsLost, Overloaded, ConfigError, TypeError
+
+
+class Channels:
+    """The channels of one connection. ``background`` is that of the node. ``here``: this is its applying thread.
+
+    ``budget`` has the subscriptions of the node. ``grown`` is called when ``held`` has grown by a step.
+    """
+
+    def __init__(
+        self, background: Background, here: bool, budget: Budget, account: Account, grown: Callable[[], None]
+    ) -> None:
+        self.budget, self.account, self._grown = budget, account, grown
+        self.background = background
+        self._here = here
+        self.by_id: dict[int, _Channel] = {}
+        #: The bytes of the events in all feeds, as if no feeds shared an event.
+        self.waiting = 0
+        #: The most bytes that these events really take.
+        self.held = 0
+        self._last: Sequence[Entry] = ()
+        self._closed = False
+        self._ticking = False  # whether `_tick` will be called
+        self._ticks = 0
+
+    def call(self, group: Group, reply: Completion, data: bytes) -> None:
+        """Begins a call. Raises the errors that are certain at once."""
+        if len(data) > _LONGEST_REQUEST:
+            raise ConfigError(f"the argument has {len(data):,} bytes, but the limit is {_LONGEST_REQUEST:,}")
+        try:
+            request = read_request(data)
+        except (msgspec.DecodeError, ValueError) as error:
+            raise ConfigError(f"the argument {data!r:.100} is not valid: {error}") from None
+        if (refusal := group.state.refusal(None, "subscribe")) is not None:
+            raise refusal
+        self.account.owe(len(request.added) * SUBSCRIPTION)
+        self._on_applying_thread(partial(self._take, group, reply, request, group.publisher.arrival()))
+
+    def _on_applying_thread(self, call: Callable[[], None]) -> None:
+        if self._here:
+            call()
+        else:
+            self.background.soon(call)
+
+    def _take(self, group: Group, reply: Completion, request: Request, arrival: Arrival) -> None:
+        channel = self.by_id.get(request.channel)
+        if request.first and not self._closed:
+            if channel is not None:
+                channel.end(NotAvailable("the client has begun this channel again"))
+            channel = self.by_id[request.channel] = _Channel(self, request.channel, group)
+        if channel is None or channel.group is not group:
+            complete_with(reply, NotAvailable("this node has ended the channel: begin it again"))
+        else:
+            channel.take(reply, request, arrival)
+
+    def count(self, entries: Sequence[Entry], size: int) -> None:
+        """Counts events that a feed has got. If the last feed has got the same, they take only references."""
+        before = self.held
+        self.waiting += size
+        self.held += 8 * len(entries) if entries == self._last else size
+        self._last = entries
+        if self.held // _STEP > before // _STEP:
+            self._grown()
+
+    def release(self, size: int) -> None:
+        """Counts bytes that have left a feed."""
+        self.waiting -= size
+        self._last = ()
+        if self.held > self.waiting:
+            self.held = self.waiting
+
+    def hold(self) -> None:
+        """Call this when a channel keeps a call."""
+        if not self._ticking:
+            self._ticking = True
+            self.background.later(HOLD, self._tick)
+
+    def _tick(self) -> None:
+        """Answers at least one call, which shows the client that this node works. So idle groups cost almost nothing."""
+        self._ticking, self._ticks = False, self._ticks + 1
+        waiting = [channel for channel in self.by_id.values() if channel.waits]
+        phases = min(len(waiting), _PHASES)
+        for index, channel in enumerate(waiting):
+            channel.answer_if_due((index + self._ticks) % phases == 0)
+        if waiting:
+            self.hold()
+
+    def close(self) -> None:
+        """Ends all channels, because the connection has ended."""
+        self._closed = True
+        self.end_all()
+
+    def end_all(self) -> None:
+        """Ends the present channels. They must not outlast the login that has begun them."""
+        self._on_applying_thread(self._end_all)
+
+    def _end_all(self) -> None:
+        for channel in list(self.by_id.values()):
+            channel.end(NotAvailable("the connection or its login has ended"))
+
+
+class _RemoteFeed(Feed):
+    """A feed whose subscriber is a channel."""
+
+    __slots__ = ("_changed", "_owner", "id")
+
+    def __init__(self, added: Added, owner: Channels, changed: Callable[[_RemoteFeed], None]) -> None:
+        super().__init__(added.prefix, added.machine, added.after, _PATIENCE)
+        self.id, self._owner, self._changed = added.id, owner, changed
+
+    @property
+    def full(self) -> bool:
+        held = self._owner.held
+        return super().full or held >= MOST_HELD or (held >= _STEP and self._owner.account.share.tight)
+
+    def put(self, entries: Sequence[Entry], size: int, number: int) -> None:
+        super().put(entries, size, number)
+        self._owner.count(entries, size)
+
+    def take_all(self) -> list[Entry]:
+        self._owner.release(self._put - self._taken)
+        return super().take_all()
+
+    def wake(self) -> None:
+        if not self.closed:
+            self._changed(self)
+
+
+class _Channel:
+    """The feeds of one client in one group. Use it on the applying thread only."""
+
+    def __init__(self, owner: Channels, id_: int, group: Group) -> None:
+        self._owner, self._id = owner, id_
+        self.group = group
+        self._share = owner.account.share
+        self._weight = self._counted = 0  # of its feeds, and what the budget has of it
+        self._feeds: dict[int, _RemoteFeed] = {}
+        self._changed: OrderedDict[_RemoteFeed, None] = OrderedDict()  # in order, so that each feed gets its turn
+        self._reply: Completion | None = None  # of the call that waits
+        self._told = 0  # the newest `News.number`
+        self._error: BaseException | None = None  # for the next call
+        self._answering = False  # whether `_answer_news` will be called
+
+    def take(self, reply: Completion, request: Request, arrival: Arrival) -> None:
+        """Changes the feeds as a call asks, and answers it or keeps it."""
+        if self._reply is not None:
+            self._answer()
+        self._reply = reply
+        for id_ in request.removed:
+            self._forget(id_)
+        try:
+            for added in request.added if self._error is None else ():
+                self._add(added, arrival)
+        except PaxosError as error:
+            self._error = self._error or error
+        if self._error is not None:
+            self.end(self._error)
+        elif request.first:
+            classes = {id_: [*names_of(owner)] for id_, owner in self.group.publisher.classes().items()}
+            self._send(News(classes=classes))
+        elif self._changed or not self._feeds:
+            self._answer()
+        else:
+            self._owner.hold()
+        if not self._feeds and not request.added:
+            self._owner.by_id.pop(self._id, None)
+            self._count(0)
+
+    def _count(self, weight: int) -> None:
+        """Tells the budget of a change. An open channel without feeds counts as one."""
+        self._weight += weight
+        before, self._counted = self._counted, max(self._weight, self._owner.by_id.get(self._id) is self)
+        self._owner.budget.add(self._share, self._counted - before)
+
+    def _add(self, added: Added, arrival: Arrival) -> None:
+        if len(added.prefix) > LONGEST_TOPIC or added.id in self._feeds:
+            raise ConfigError(f"the feed {added.id} has too long a prefix, or its id is in use")
+        budget = self._owner.budget
+        room = budget.room(self._share)
+        refusal = budget.refusal(self._share) if room < _weight(added.prefix) else None
+        if refusal and room <= -_MOST_REFUSED:
+            raise refusal
+        feed = self._feeds[added.id] = _RemoteFeed(added, self._owner, self._note)
+        self._count(_weight(added.prefix))
+        if refusal:
+            feed.detach(refusal)
+        else:
+            feed.attach(lambda done, feed: self.group.publisher.attach(feed, done, _START, arrival, added.classes))
+
+    def _forget(self, id_: int) -> None:
+        if (feed := self._feeds.pop(id_, None)) is not None:
+            feed.close()
+            feed.take_all()
+            self._count(-_weight(feed.prefix))
+            self._changed.pop(feed, None)
+
+    def _note(self, feed: _RemoteFeed) -> None:
+        self._changed[feed] = None
+        if feed.error is not None and not isinstance(feed.error, _OF_ONE_FEED):
+            self._error = self._error or feed.error
+            if self._reply is not None and self.group.closed:  # the background of a closed node runs nothing
+                self.end(self._error)
+        if self._reply is not None and not self._answering:
+            self._answering = True  # the other feeds get their events first
+            self._owner.background.soon(self._answer_news)
+
+    def end(self, error: BaseException) -> None:
+        """Removes the channel. A call that waits gets the error."""
+        if self._owner.by_id.get(self._id) is self:
+            del self._owner.by_id[self._id]
+            self._count(0)
+        for id_ in list(self._feeds):
+            self._forget(id_)
+        reply, self._reply = self._reply, None
+        if reply is not None:
+            complete_with(reply, error)
+
+    # -- answers
+
+    @property
+    def waits(self) -> bool:
+        """Whether a call of the client waits here."""
+        return self._reply is not None
+
+    def answer_if_due(self, is_next: bool) -> None:
+        """Answers the waiting call if the cursors of the client are out of date, or if this channel ``is_next``."""
+        if self._reply is not None and (is_next or self._told != self.group.publisher.number):
+            self._answer()
+
+    def _answer_news(self) -> None:
+        self._answering = False
+        if self._reply is not None and self._error is not None:
+            self.end(self._error)
+        elif self._reply is not None and self._changed:
+            self._answer()
+
+    def _answer(self) -> None:
+        """Gives the waiting call the changes of the feeds. Several feeds may have one event, but it is sent only once."""
+        news, size = News(), 0
+        indexes: dict[int, int] = {}  # the index of each event, by its number
+        while self._changed and size < _RESULT_BYTES and self._error is None:
+            feed, _ = self._changed.popitem(last=False)
+            entries = feed.take_all()
+            for entry in entries:
+                if entry[0] not in indexes:
+                    indexes[entry[0]] = len(news.entries)
+                    news.entries.append(entry)
+                    size += len(entry[3]) + len(entry[4])
+            size += 8 * len(entries)
+            news.feeds.append(_news_of(feed, entries, [indexes[entry[0]] for entry in entries]))
+            if not feed.attached:
+                self._forget(feed.id)
+        if not self._changed:
+            news.number = self._told = self.group.publisher.number
+        self._send(news)
+
+    def _send(self, news: News) -> None:
+        reply, self._reply = self._reply, None
+        assert reply is not None
+        complete(reply, msgspec.msgpack.encode(news))
+
+
+def _weight(prefix: bytes) -> int:
+    """Returns how many subscriptions a feed counts. Its objects take about as much as 1 KiB of prefix."""
+    return 1 + len(prefix) // 1024
+
+
+def _news_of(feed: _RemoteFeed, entries: list[Entry], indexes: list[int]) -> FeedNews:
+    reached = feed.reached()
+    error = None if feed.error is None else f"{type(feed.error).__name__} {feed.error}"
+    before = entries[0][0] - 1 if entries else reached
+    return FeedNews(feed.id, indexes, feed.origin if feed.started else "", before, reached, feed.attached, error)

@@ -1,0 +1,93 @@
+"""Lets a client tell a thin link from a node that hangs. TCP cannot do that, because it also acknowledges for a hung process.
+
+A sign is a reply that is only a number. 0 says that a request is arriving, or that an attempt of a write advances. Any other
+number names an attempt that has stalled. Without that sign, the replies to other calls would keep the client waiting.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+
+from paxos.group.group import Group
+from paxos.group.tasks.completion import Completion
+from paxos.node.runtime import NodeRuntime
+
+#: Seconds between two signs.
+EVERY: Final = 0.25
+
+
+class _Attempt(Struct, gc=False):
+    number: bytes
+    timeout: float
+    more: float  # seconds for which it may go on after `timeout`, while it advances
+    advanced_at: float
+    group: Group | None = None
+
+
+class LifeSigns:
+    """The signs of one connection. ``send`` takes their numbers, on any thread."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, node: NodeRuntime, send: Callable[[bytes], None]) -> None:
+        self._loop, self._node, self._send = loop, node, send
+        self._attempts: dict[Completion, _Attempt] = {}  # `_tick` is due while there are any
+        self._next_at = math.inf  # other clients, such as redis-cli, would take a sign for a reply
+        self._received: int | None = None  # the bytes from other nodes at the last look
+
+    def greeted(self) -> None:
+        """Call this at HELLO, which shows that the client knows signs."""
+        self._next_at = 0.0
+
+    def arriving(self) -> None:
+        """Call this when a part of a request has arrived."""
+        if (now := self._loop.time()) >= self._next_at:
+            self._next_at = now + EVERY
+            self._send(b"0")
+
+    def watch(self, reply: Completion, number: bytes, timeout: float, more: float) -> None:
+        """Call this when an attempt has arrived."""
+        if not self._attempts:
+            self._received = None
+            self._loop.call_later(EVERY, self._tick)
+        self._attempts[reply] = _Attempt(number, timeout, more, self._loop.time())
+
+    def begin(self, reply: Completion, group: Group) -> float:
+        """Notes the group of an attempt, on any thread. Returns the seconds for which it may go on after its time limit."""
+        if (attempt := self._attempts.get(reply)) is None:
+            return 0.0
+        attempt.group = group
+        return attempt.more
+
+    def close(self) -> None:
+        """Call this when the connection ends. From then on, a call that is asked for ``done`` no longer counts for its user."""
+        self._attempts = {}
+
+    def _tick(self) -> None:
+        now = self._loop.time()
+        self._attempts = {reply: attempt for reply, attempt in self._attempts.items() if not reply.done()}
+        for reply, attempt in list(self._attempts.items()):
+            if now > attempt.advanced_at + attempt.timeout + EVERY:  # a refusal at the time limit comes first
+                self._send(self._attempts.pop(reply).number)
+        if self._attempts:
+            self._loop.call_later(EVERY, self._tick)
+            self._node.tasks.background.soon(partial(self._look, list(self._attempts.values()), now))
+
+    def _look(self, attempts: list[_Attempt], now: float) -> None:
+        """Runs on the applying thread, and needs new bytes from the native one. So there is no sign if either of them hangs."""
+        if self._node.first.closed:
+            return
+        status = self._node.first.engine.status()
+        before, self._received = self._received, status.bytes_received
+        if before in (None, status.bytes_received):
+            return
+        reached = {status.node_id, *[id_ for id_, connected in status.peers.items() if connected]}
+        for attempt in attempts:
+            if (group := attempt.group) and group.leadership.leader_id in reached and not group.applier.applying:
+                attempt.advanced_at = now
+        if any(attempt.advanced_at == now for attempt in attempts):
+            self._send(b"0")

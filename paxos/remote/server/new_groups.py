@@ -1,0 +1,63 @@
+"""Makes the groups of users that are no operators: within their share, and at a pace that leaves time for other work."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from concurrent.futures import Future
+from typing import Any, Final
+
+from paxos.errors import ChangeRefused, Overloaded
+from paxos.group.tasks.completion import Completion, complete, complete_with
+from paxos.node.runtime import NodeRuntime
+from paxos.remote.server.budgets import Share, budgets_of
+
+#: After a new group, its user gives way for so many times the duration of the call, but at most for so many seconds.
+_PAUSE, _LONGEST_PAUSE = 3, 0.1
+
+
+class NewGroups:
+    """Runs the calls of each user one at a time. A new group takes the applying thread of every node for a while."""
+
+    def __init__(self, runtime: NodeRuntime) -> None:
+        self._runtime = runtime
+        self._locks: Final[defaultdict[str, asyncio.Lock]] = defaultdict(asyncio.Lock)
+
+    async def create(
+        self, done: Completion, share: Share, timeout: float, name: str, kind: str, voters: list[int] | None
+    ) -> None:
+        """Gives ``done`` the id of the group, or the error."""
+        loop, owner, lock = asyncio.get_running_loop(), share.name, self._locks[share.name]
+        first, table, deadline = self._runtime.first, self._runtime.groups.table, loop.time() + timeout
+        try:
+            async with asyncio.timeout(timeout * 0.9):
+                await lock.acquire()
+        except TimeoutError:
+            complete_with(done, Overloaded(f"group {name!r}: the user {owner} is making other groups. Try again later"))
+            return
+        if done.done():  # the client has gone
+            lock.release()
+            return
+        began, new = loop.time(), table.find(name) is None
+        try:
+            step: Future[Any]
+            if new and table.lacks_room(owner):  # this node may not have heard of a drop yet
+                machine = first.proposals.machine
+                first.reads.submit(
+                    step := Future(), (), False, machine, "linearizable", None, max(deadline - began, 0.001)
+                )
+                await asyncio.wrap_future(step)
+                if table.find(name) is None and (why := table.lacks_room(owner)):
+                    raise ChangeRefused(f"group {name!r}: {why}")
+            left = max(deadline - loop.time(), 0.001)
+            self._runtime.cluster.create_group(step := Future(), name, kind, voters, left, owner)
+            made = asyncio.wrap_future(step)
+            while not (made.done() or done.done()):  # it may wait for ever for a node that lacks the kind
+                await asyncio.wait([made], timeout=_LONGEST_PAUSE)
+            if not made.cancel():
+                complete(done, b"%d" % made.result().id)
+        except Exception as error:
+            complete_with(done, error)
+        finally:
+            pause = min(_PAUSE * (loop.time() - began), _LONGEST_PAUSE) if new else 0
+            budgets_of(self._runtime).give_way(share, pause, lock.release)

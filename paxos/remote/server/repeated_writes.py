@@ -1,0 +1,116 @@
+"""The node's side of the writes that a client repeats; see :mod:`paxos.remote.client.write_attempts`.
+
+Each reply is a list. It begins with the :class:`Limits` for the next writes. The outcomes of the values follow.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from typing import Final
+
+from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError, VersionRefused
+from paxos.group.calls.caller_numbers import LONGEST, MOST_BYTES, MOST_VALUES
+from paxos.group.group import Group
+from paxos.group.system.callers import client_name
+from paxos.group.system.records import KeyedCalls
+from paxos.group.tasks.completion import FOREVER
+from paxos.machine.replicated import misfits
+from paxos.node.calls.execute import HEAD, checked, send_batch
+from paxos.node.calls.expiry import Expiry, Proposing
+from paxos.node.calls.keyed import send_abandon, send_keyed
+from paxos.remote.rpc.replies import NAME, Limits, Outcomes
+from paxos.remote.server.users import User
+
+#: A node refuses an expiry that is more than this many ns away. Otherwise a client could take memory on all nodes for ever.
+#: It is more than a client asks for, because the nodes and the client only estimate the steady time.
+FURTHEST: Final = 2 * LONGEST
+_HEAD: Final = 128  # bytes that are enough for the record of a batch
+
+
+async def limits(call: Proposing) -> Outcomes:
+    """Only tells the limits."""
+    return _reply(call.group, await call.choose_expiry(FOREVER), Outcomes())
+
+
+async def batch(
+    call: Proposing, user: User, expires: int, machine: int, name: bytes, values: Sequence[bytes]
+) -> Outcomes:
+    """Executes values without keys. If one of them is bad, none is proposed, and the reply has the error of each."""
+    if len(name) != NAME.size or not 0 < len(values) <= MOST_VALUES:
+        raise PaxosError(f"a batch needs a name of {NAME.size} bytes, and 1 to {MOST_VALUES} values")
+    accepted, refusals = _checked(call.group, list(values), machine)
+    latest = await call.choose_expiry(FOREVER)
+    expiry = _allowed(expires, latest)
+    if refusals:
+        return _reply(call.group, latest, Outcomes(map(refusals.get, range(len(values)))), refused=True)
+    secret, number, watermark = NAME.unpack(name)
+    caller = client_name(user.name, user.operator, secret)
+    try:
+        results = await send_batch(call, accepted, machine, lambda: (caller, number, watermark), expiry.expiry)
+    except PartialOutcome as error:
+        return _reply(call.group, latest, Outcomes.of_partial(error))
+    return _reply(call.group, latest, Outcomes.of_results(results))
+
+
+async def keyed(call: Proposing, user: User, expires: int, machine: int, words: Sequence[bytes]) -> Outcomes:
+    """Executes values with keys. ``words`` are all keys, and then all values."""
+    count, odd = divmod(len(words), 2)
+    if odd or not 0 < count <= MOST_VALUES:
+        raise PaxosError(f"a batch needs 1 to {MOST_VALUES} keys, and as many values")
+    latest = await call.choose_expiry(FOREVER)
+    try:
+        results = await send_keyed(call, words[:count], words[count:], machine, _allowed(expires, latest), _share(user))
+    except PartialOutcome as error:
+        return _reply(call.group, latest, Outcomes.of_partial(error))
+    return _reply(call.group, latest, Outcomes.of_results(results))
+
+
+async def abandon(call: Proposing, user: User, expires: int, key: bytes) -> Outcomes:
+    """Settles a key. The reply has whether its value was applied."""
+    latest = await call.choose_expiry(FOREVER)
+    outcome = await send_abandon(call, key, _allowed(expires, latest), _share(user))
+    return _reply(call.group, latest, Outcomes([outcome.applied]))
+
+
+def _share(user: User) -> int:
+    """Returns the field ``user`` of a record with keys."""
+    return 0 if user.operator else zlib.crc32(user.name) or 1
+
+
+def _allowed(expires: int, latest: Expiry) -> Expiry:
+    """Returns the expiry that a client has chosen, or refuses it."""
+    # An earlier expiry in its place would be unsafe, because all attempts must have the same one (rule 39).
+    if not 0 <= expires <= latest.lifetime_start + FURTHEST:
+        raise NotAvailable(f"the call must expire within {FURTHEST // 10**9} s, so it was not executed")
+    return Expiry(latest.lifetime_start, expires)
+
+
+def _checked(group: Group, values: list[bytes], machine: int) -> tuple[list[bytes], dict[int, PaxosError]]:
+    """Returns the values to propose, and the errors of the bad ones by their indexes."""
+    proposals = group.proposals
+    if (refusal := group.state.refusal(machine)) is not None:
+        raise refusal
+    # Most batches have no bad value, and need no loop in Python.
+    if not proposals.validates(machine) and max(map(len, values)) <= proposals.max_value - HEAD:
+        owner = group.agreed.typed.taking.classes.get(machine)
+        if owner is None or not misfits(owner, values):
+            return values, {}
+    accepted: list[bytes] = []
+    refusals: dict[int, PaxosError] = {}
+    for index, value in enumerate(values):
+        try:
+            proposals.check_commands((value,), machine)  # the client may run other code
+            accepted += checked(group, (value,), machine)
+        except (InvalidValue, VersionRefused) as error:
+            refusals[index] = error
+    return accepted, refusals
+
+
+def _reply(group: Group, latest: Expiry, outcomes: Outcomes, *, refused: bool = False) -> Outcomes:
+    """Puts the limits before the outcomes. ``latest`` is the expiry of a call with a key and without a time limit."""
+    size, count = group.proposals.chunk_limits
+    keys = (group.proposals.max_value - _HEAD) // KeyedCalls.EACH  # the record is a value, too
+    size, count = max(min(size - _HEAD, MOST_BYTES), 0), max(min(count - 1, MOST_VALUES, keys), 1)
+    outcomes.insert(0, Limits(*latest, size, count, refused).encode())
+    return outcomes

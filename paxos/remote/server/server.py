@@ -1,0 +1,894 @@
+"""Serves the clients of other processes: runs their calls at the node, and sends the results.
+
+A client sends commands of the Redis protocol::
+
+    CALL number group name timeout argument...
+
+An empty group stands for the first one. The reply is a list of the number and the result, or the error. For a named group,
+the id of the group follows a result. The client sends it in its next calls, after the name and a zero byte. The server
+replies as soon as a result is there. So a read need not wait for a proposal that was sent before it, and the replies may
+come in another order than the calls.
+
+Each connection has a budget for its calls under way, and one for the replies that its client has not taken. While a budget
+is used up, the connection starts no calls. Reads that are under way then are put off, and start again later. A write cannot
+start again, so its result has a larger budget. These budgets keep one client from the share of its whole user; see
+:mod:`paxos.remote.server.budgets`.
+
+The first call is HELLO, and its result names the cluster. If the node has no cluster yet, it names the cluster later, in a reply
+with the number 0. That reply comes before all results from the cluster.
+
+:mod:`paxos.remote.rpc.verbs` describes the calls that carry no values, :mod:`paxos.remote.server.backups` the call BACKUP, and
+:mod:`paxos.remote.rpc.events` the call EVENTS. :mod:`paxos.remote.server.life_signs` describes the replies that are only a number.
+
+People may also send ``AUTH``, ``PING`` and ``ACL LOAD``. Each call and each command needs a right of :mod:`paxos.remote.rpc.rights`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple, cast
+from weakref import ref
+
+import msgspec
+
+from paxos.config import address_text
+from paxos.errors import (
+    AccessDenied,
+    Applied,
+    ConfigError,
+    NodeClosed,
+    PartialOutcome,
+    PaxosError,
+    ValueTooLarge,
+    error_repr,
+)
+from paxos.group.group import Group
+from paxos.group.tasks.completion import Completion, Then, nanoseconds
+from paxos.group.tasks.runner import run_call
+from paxos.logger import logger
+from paxos.node.calls.expiry import Proposing
+from paxos.node.calls.local import LocalNode
+from paxos.node.cluster.lookups import Reference
+from paxos.remote.rpc.addresses import give_up
+from paxos.remote.rpc.cluster_identity import Identity
+from paxos.remote.rpc.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
+from paxos.remote.rpc.rights import ANY_USER, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
+from paxos.remote.rpc.tls_contexts import reason_of
+from paxos.remote.rpc.verbs import VERBS, Scope, Verb
+from paxos.remote.server import repeated_writes
+from paxos.remote.server._resp_parser import ProtocolError, RequestReader
+from paxos.remote.server.access import Gate
+from paxos.remote.server.backups import BackupSender
+from paxos.remote.server.budgets import BYTE, MANY, Account, Share, budgets_of
+from paxos.remote.server.endpoint import Endpoint
+from paxos.remote.server.events import Channels
+from paxos.remote.server.life_signs import LifeSigns
+from paxos.remote.server.listener import Listener
+from paxos.remote.server.new_groups import NewGroups
+from paxos.remote.server.permits import error_without_data, hidden, lacking_group
+from paxos.remote.server.tls_transport import Handshakes, Tunnel
+from paxos.remote.server.users import DEFAULT, NOBODY, digest_of
+from paxos.remote.server.verb_handlers import serve_verb
+from paxos.remote.server.waves import FEW, WAVE, pause_after
+
+_FEW_BYTES: Final = 1 << 14  # a connection that holds no more is not counted
+_RECEIVED: Final = 1 << 18  # bytes that a connection receives at once
+_WARN_PERIOD: Final = 60.0  # seconds
+_AT_ONCE: Final = 1024  # calls of one connection that start before the event loop can serve other clients
+#: The budgets of one connection, in bytes: for its calls under way, and for replies that wait for the client.
+_CALL_BYTES: Final = 64 << 20
+_REPLY_BYTES: Final = 4 << 20
+#: The most bytes in one reply, and in all waiting results of the writes of one connection.
+_RESULT_BYTES: Final = 2 * LARGEST
+#: The bytes that a call counts besides its words. They pay for its objects, and for a short reply.
+_EACH_CALL: Final = 1024
+
+
+class Server:
+    """Serves one node. ``here`` says whether the event loop runs on the applying thread of the node.
+
+    The clients of ``endpoints`` wait until ``start`` is called, in the event loop that will serve them.
+    """
+
+    def __init__(self, endpoints: Sequence[Endpoint], calls: LocalNode, here: bool) -> None:
+        self.calls = calls
+        self.runtime = calls.runtime
+        self.here = here
+        self.connections: set[_Connection] = set()
+        self.new_groups = NewGroups(self.runtime)
+        self._tasks: set[asyncio.Task[None]] = set()
+        # All connections receive into one buffer. A new buffer for each call would take longer than the call itself.
+        self.buffer = memoryview(bytearray(_RECEIVED))
+        self.budgets = budgets_of(self.runtime)
+        self.handshakes = Handshakes()
+        self._renewing: list[asyncio.Task[None]] = []
+        self._endpoints = endpoints
+        self._listeners: list[Listener] = []
+        self._warn_at = 0.0  # time of the event loop from which on the next warning is logged
+
+    async def start(self) -> None:
+        """Begins to accept clients."""
+        self.loop = asyncio.get_running_loop()
+        for endpoint in self._endpoints:
+            if renewing := endpoint.gate.watch(self.runtime):
+                self._renewing.append(renewing)
+            if listener := endpoint.listen(partial(_Connection, self, endpoint.gate), self.budgets.full, self.warn):
+                self._listeners.append(listener)
+
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        """Runs a coroutine until the server closes."""
+        task = self.loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def end_wave(self, share: Share) -> None:
+        """Begins the next wave of a user, after a pause if another user needs one."""
+        writes = [ended for ended in share.wave.values() if not ended()]
+        share.wave.clear()
+        if len(writes) > FEW and share.paused is None and self.budgets.has_rival(share):
+            share.pause()
+            wave = self.spawn(pause_after(writes, self.runtime.tasks.background.soon))
+            wave.add_done_callback(
+                lambda _: self.budgets.give_way(share, 0 if wave.cancelled() else wave.result(), share.go_on)
+            )
+
+    def warn(self, text: str) -> None:
+        """Logs a warning about clients, at most one a minute."""
+        if self.loop.time() >= self._warn_at:
+            self._warn_at = self.loop.time() + _WARN_PERIOD
+            logger.warning("%s", text)
+
+    async def stop(self) -> None:
+        """Accepts no more clients. Calls under way still get their results."""
+        for endpoint in self._endpoints:
+            endpoint.remove()  # first, because another process may replace a socket that does not listen
+        for listener in self._listeners:
+            listener.close()
+        for endpoint in self._endpoints:
+            endpoint.socket.close()
+        for renewing in self._renewing:
+            renewing.cancel()
+
+    async def close(self) -> None:
+        """Sends the last replies, and ends all connections. Call this after the node has ended all calls."""
+        if self._tasks:
+            _, hanging = await asyncio.wait(self._tasks, timeout=1)
+            for task in hanging:
+                task.cancel()
+        for connection in list(self.connections):
+            connection.end()
+        self.handshakes.close()
+        until = asyncio.get_running_loop().time() + 1
+        while self.connections and asyncio.get_running_loop().time() < until:
+            await asyncio.sleep(0.001)
+        for connection in list(self.connections):  # these clients do not take their replies
+            connection.transport.abort()
+        await asyncio.sleep(0)
+
+    def after_fork(self) -> None:
+        """Gives up all sockets in a forked child process. Otherwise clients would not notice the end of the parent."""
+        give_up([endpoint.socket for endpoint in self._endpoints])
+        give_up([one.transport.get_extra_info("socket") for one in self.connections])
+
+
+class _Connection(asyncio.BufferedProtocol):
+    """The connection to one client. ``answer``, ``put_off`` and ``held`` may be used on any thread."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, server: Server, gate: Gate) -> None:
+        self.server, self.gate = server, gate
+        self._reader = RequestReader(LARGEST)
+        self.owes_cluster = False  # whether the client has heard that the node has no cluster
+        self._todo: deque[list[bytes]] = deque()  # calls that have arrived or were put off, and are not under way
+        self.gone = False  # whether the connection has ended
+        self._taking = False  # whether `_take` will be called soon
+        self._reading = True
+        self.backup = BackupSender(server.calls.open_backup)
+        self.signs = LifeSigns(server.loop, server.runtime, self._send_sign)
+        self._loading_users = False  # whether ACL LOAD is under way
+        self.user = gate.first_user()
+        self._digest = b""  # the hash of the password with which the client has logged in
+        self._tunnel: Tunnel | None = None
+        self._lock = threading.Lock()  # for the next five attributes
+        self._out: list[bytes] = []
+        self._sending = False  # whether `_flush` will be called soon
+        self._asked = 0  # bytes of the calls under way
+        self._buffered = 0  # bytes that the transport had not sent at the last look
+        self.held = 0  # bytes of replies: `_buffered`, and those in `_out`
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+        peer = transport.get_extra_info("peername")
+        self.address = address_text(*peer[:2]) if isinstance(peer, tuple) else "the local socket"
+        server = self.server
+        self.account = Account(server.budgets, "serve", self._take, self._reject)
+        self.channels = Channels(
+            server.runtime.tasks.background, server.here, server.budgets.subscriptions, self.account, self._count_soon
+        )
+        server.connections.add(self)
+        if (certificates := self.gate.certificates) is not None:
+            self._tunnel = Tunnel(certificates.context, self.transport)
+        self.account.limit_stranger(self.user, self._tunnel, 0)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.gone = True
+        self.server.connections.discard(self)
+        self.backup.close()
+        self.signs.close()
+        self.channels.close()
+        self._todo.clear()
+        self._reader = RequestReader(LARGEST)  # its bytes must not wait for the garbage collector
+        self.account.leave_behind(self._asked)
+        self.account.close()
+        self.server.handshakes.discard(self)
+        self.account.limit_stranger(self.user, self._tunnel, 0)
+        with self._lock:
+            self.held += _RESULT_BYTES  # so the calls under way make no more replies
+
+    def resume_writing(self) -> None:
+        self.server.loop.call_soon(self._flush)  # the transport has not finished its own step
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        stranger = self.account.stranger
+        return self.server.buffer if stranger is None else self.server.buffer[: stranger.bytes_left]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self.account.stranger is not None:
+            self.account.stranger.count_bytes(nbytes)
+        elif nbytes > _FEW_BYTES:
+            self.account.owe(nbytes * BYTE)
+        if (tunnel := self._tunnel) is None:
+            self._reader.feed(self.server.buffer[:nbytes])
+            self._take()
+            return
+        data = bytes(self.server.buffer[:nbytes])
+        if tunnel.open:
+            self._decrypt(tunnel, data)
+        else:
+            self._reading = False
+            self.transport.pause_reading()
+            self.server.handshakes.add(self, lambda: tunnel.shake(data), lambda: self._decrypt(tunnel, data))
+
+    def _decrypt(self, tunnel: Tunnel, data: bytes) -> None:
+        if self.transport.is_closing():
+            return
+        try:
+            self._reader.feed(tunnel.receive(data))
+        except OSError as error:
+            self._reject(f"TLS has failed: {reason_of(error)}")
+            return
+        self._take()
+        if tunnel.ended:
+            self.end()
+
+    # -- the user
+
+    def _reject(self, why: str | PaxosError) -> None:
+        self.server.warn(f"{self.address} was disconnected: {why}")
+        self._drop(why)
+
+    def _drop(self, why: str | PaxosError) -> None:
+        """Ends the connection at once."""
+        if not (self.transport.is_closing() or self.transport.get_write_buffer_size()):
+            (self._tunnel or self.transport).write(encode(AccessDenied(why) if isinstance(why, str) else why))
+        self.transport.abort()
+        self.connection_lost(None)
+
+    def log_in(self, name: bytes, password: bytes) -> bool:
+        """Changes the user, or returns False and keeps the user."""
+        digest = digest_of(password)
+        if (user := self.gate.log_in(name, digest)) is None:
+            # The log does not get the name, because people type passwords in its place.
+            self.server.warn(f"{self.address} has sent a wrong user name or password")
+            return False
+        if self.user is not NOBODY and user is not self.user:
+            self.channels.end_all()
+        self.user, self._digest = user, digest
+        return True
+
+    def _denial(self, right: bytes) -> str | None:
+        """Returns why the client lacks a right, or None if it has the right."""
+        user = self.user
+        if right in user.unchecked or right == EVERYBODY or (right == ANY_USER and user is not NOBODY):
+            return None
+        if user is NOBODY:
+            return "this node needs a password"
+        rule = "~*" if right in user.commands else f"+{right.decode().lower()}"
+        return self._lacks(f"the right {rule}")
+
+    def _lacks(self, what: str) -> str:
+        why = f"the user {self.user.name.decode()} lacks {what} {self.gate.source}"
+        self.server.warn(f"{self.address} was refused: {why}")
+        return why
+
+    def _authorize(self, right: bytes, words: list[bytes]) -> None:
+        """Raises AccessDenied unless the user may make this call for this group (rule 65). Logs the call of an operator."""
+        if (why := self._denial(right)) is not None:
+            raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
+        if right == EVERYBODY:
+            return
+        name, group = words[3].decode(), words[2].partition(b"\0")[0]
+        arguments = VERBS[name].parse(words[5]) if name in VERBS and words[5:] else {}
+        if not self.user.keys and (what := lacking_group(self.user, name, group.decode(), arguments)):
+            raise AccessDenied(self._lacks(what))
+        if arguments.get("voters") is not None:  # a group on one node keeps the operator from removing that node
+            right = VERBS["SETVOTERS"].right
+            if (why := self._denial(right)) is not None:
+                raise AccessDenied(f"{why}. Only an operator chooses voters: leave out voters=")
+        if "data" in arguments:  # the log must not get the state of a group
+            return
+        if right not in FOR_PROGRAMS and (name, words[6:]) != ("BACKUP", [b"NEXT"]):
+            told = [msgspec.json.encode(arguments)] if name in VERBS else words[5:]  # padding must hide no argument
+            self._log(words[3], *([b"GROUP", group] if group else []), *told)
+
+    def shown(self, error: BaseException) -> BaseException:
+        """Returns what the user may see of an error. May be called on any thread."""
+        return error if self.user.reads_all else error_without_data(error)
+
+    def _log(self, *words: bytes) -> None:
+        """Logs who has asked for the call of an operator. ``repr`` keeps a client from forging further lines."""
+        text = b" ".join(word[:1000] for word in words[:16]).decode("utf-8", "backslashreplace")
+        logger.info("the user %s at %s asks for %r", self.user.name.decode(), self.address, text)
+
+    async def _load_users(self) -> None:
+        """Runs ``ACL LOAD``. A connection ends if it has lost its password or a right."""
+        self._log(b"ACL", b"LOAD")
+        await self.gate.reload()
+        for one in [one for one in self.server.connections if one.gate is self.gate]:
+            one.user = self.gate.renewed(one.user, one._digest) or NOBODY
+            if one is self:  # it still gets the reply
+                if self.user is NOBODY:
+                    self.channels.end_all()
+                self.account.limit_stranger(self.user, self._tunnel, 0)
+            elif one.user is NOBODY and one.account.stranger is None:
+                one._drop("the password or the rights of this user have changed: connect again")
+
+    # -- calls and commands
+
+    def _has_room(self) -> bool:
+        if (paused := self.account.share.paused) is not None and self._todo and _is_write(self._todo[0]):
+            paused[self._take_soon] = None
+            return False
+        return self.held < _REPLY_BYTES and self._asked < _CALL_BYTES and not self._loading_users
+
+    def _take(self) -> None:
+        """Starts calls while the budgets allow it, and decides whether to read from the client."""
+        todo, closing, account = self._todo, self.transport.is_closing, self.account
+        self._taking = True
+        arrived: list[list[bytes]] = []
+        paced = (self.server.budgets.alone is not account.share or account.heavy) and account.stranger is None
+        most = account.time_slice(_AT_ONCE) if paced else _AT_ONCE
+        partial = self._reader.held if todo or not most else 0
+        try:
+            if len(todo) < most:
+                arrived = self._reader.commands(account.stranger.commands_left if account.stranger else most)
+                todo += arrived
+                partial = self._reader.held
+                if partial or not arrived:
+                    self.signs.arriving()
+        except ProtocolError as error:
+            self._refuse(str(error))
+        # These calls have their bytes already, so they need a time slice, but no room of the user.
+        count = len(todo) if most or account not in account.share.for_time_slice else 0
+        light = not account.heavy  # a long pipeline is heavy from the start, and stays whole
+        for _ in range(count if count < _AT_ONCE else _AT_ONCE):
+            if closing() or not self._has_room() or (light and account.heavy and most):
+                break
+            self._run(todo.popleft())
+        self._taking = False
+        if account.stranger is not None:
+            account.limit_stranger(self.user, self._tunnel, len(arrived))
+        if paced:
+            account.spend(len(arrived))
+        elif count > MANY:
+            self.server.budgets.begin_rounds()
+        if account.held or todo or partial + self._asked > _FEW_BYTES:
+            self._count()
+        if closing():
+            return
+        # Until a call has to wait, the connection goes on reading. So it notices when the client has gone.
+        reading = not (todo or self._reader.more or account.waits)
+        if reading is not self._reading:
+            self._reading = reading
+            (self.transport.resume_reading if reading else self.transport.pause_reading)()
+        if not reading:
+            self._take_soon()
+
+    def _count(self) -> None:
+        """Reports the bytes of this connection, which may end it."""
+        waiting = sum([sum(map(len, words)) + 64 * len(words) for words in self._todo.copy()])
+        sizes = self._reader.held, self._asked + waiting, self.held, self.channels.held
+        self.account.hold(*(sizes if sum(sizes) > _FEW_BYTES else (0, 0, 0, 0)))
+        if waiting and self.account.share.clogged:  # its reads would be put off again
+            self.account.wait_for_room()
+
+    def _count_soon(self) -> None:
+        self.server.loop.call_soon_threadsafe(self._count)
+
+    def _take_soon(self) -> None:
+        if not (self._taking or self.account.waits) and self._has_room():
+            self._taking = True
+            self.server.loop.call_soon(self._take)
+
+    def _send_sign(self, number: bytes) -> None:
+        if not self.gone and (number != b"0" or self.held < _REPLY_BYTES):
+            self.answer(b":%b\r\n" % number, 0)
+
+    def greet(self) -> bytes:
+        """Returns the result of HELLO."""
+        self.signs.greeted()
+        identity = _identity(self.server)
+        self.owes_cluster = not identity.signature
+        return msgspec.json.encode(identity)
+
+    def name_cluster(self) -> None:
+        """Sends the reply with the number 0, if the node has a cluster now. May be called on any thread."""
+        try:
+            identity = _identity(self.server)
+        except NodeClosed:  # a simulated engine has no status after its end
+            return
+        if identity.signature:
+            self.answer(b"*2\r\n:0\r\n%b" % encode(msgspec.json.encode(identity)), 0)
+            self.owes_cluster = False  # last, so that no reply of another thread comes first
+
+    def _refuse(self, why: str) -> None:
+        if not self.transport.is_closing():
+            self.answer(encode(PaxosError(why)), 0)
+            self.end()
+
+    def _run(self, words: list[bytes]) -> None:
+        if len(words) < 5 or words[0] != b"CALL" or words[3] not in _CALLS or not words[1].isdigit():
+            self._start_command(words)
+            return
+        cost = sum(map(len, words)) + 64 * len(words) + _EACH_CALL
+        call = _CALLS[words[3]]
+        kind = _Ordinary if call.right in (WRITE, ANY_USER, CREATE) else _Reply
+        reply = _Read(self, words, cost) if words[3] == b"READ" else kind(self, words[1], cost)
+        with self._lock:
+            self._asked += cost
+        try:
+            if (
+                self.user is not self.account.user
+                and call.right != EVERYBODY
+                and (full := self.account.enter(self.user))
+            ):
+                raise full
+            if self.account.share.left_behind and (full := self.account.left_too_much(self._asked <= _FEW_BYTES)):
+                prompt = words[3] in (b"AUTH", b"HELLO", b"PING", b"STATUS") and not words[2]
+                repairs = self.user.operator and call.right not in (READ, WRITE)
+                if self._asked > _FEW_BYTES or not (repairs or prompt):
+                    raise full
+            if not (self.user.keys and call.right in (READ, WRITE) and call.right in self.user.unchecked):
+                self._authorize(call.right, words)
+            words[4], _, more = words[4].partition(b" ")
+            if more and call.right == WRITE:
+                self.signs.watch(reply, words[1], float(words[4]), float(more))
+            if call.right == WRITE:
+                share = self.account.share
+                # A share outlasts its connections. It must keep neither a huge name, nor a reply and thereby the node.
+                share.wave[words[2][:300]] = partial(_has_ended, ref(reply))
+                if len(share.wave) >= WAVE:
+                    self.server.end_wave(share)
+            if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
+                self._call_named(reply, words)
+            else:
+                call.run(self, self.server.runtime.first, reply, float(words[4]), *words[5:])
+        except Exception as error:
+            reply.set_exception(error)
+
+    def _call_named(self, reply: _Reply, words: list[bytes]) -> None:
+        """Runs a call for a named group; see :mod:`paxos.node.cluster.lookups`."""
+        runtime, call, timeout = self.server.runtime, _CALLS[words[3]].run, float(words[4])
+        name, _, number = words[2].decode().partition("\0")
+        id_ = int(number or 0)
+        if words[3] in _LOCAL or (words[3] == b"READ" and words[7:9] == [b"stale", b""]):
+            local = runtime.groups.get(name, id_)
+            reply.tell(Reference(name, local.id))
+            call(self, local, reply, timeout, *words[5:])
+        elif id_ and (found := runtime.lookups.find(name, id_)) is not None:
+            call(self, found, reply, timeout, *words[5:])
+        else:
+
+            def begin(group: Group, completion: Completion, left: float) -> None:
+                call(self, group, completion, left, *words[5:])
+
+            runtime.lookups.call(reply.tell(Reference(name, id_)), reply, timeout, begin)
+
+    def _start_command(self, words: list[bytes]) -> None:
+        """Starts a command that is no call. The next command or call of the connection starts after its reply."""
+        name = words[0].upper()
+        if name == b"AUTH" and 2 <= len(words) <= 3:
+            known = self.log_in(words[1] if len(words) == 3 else DEFAULT, words[-1])
+            self.answer(
+                b"+OK\r\n" if known else b"-WRONGPASS invalid username-password pair or user is disabled.\r\n", 0
+            )
+            return
+        if name == b"ACL" and len(words) == 2 and words[1].upper() == b"LOAD":
+            name = b"ACL|LOAD"
+        elif name != b"PING":
+            # The connection ends, because this may be a web page that sends commands in the body of a request.
+            self._refuse("this is a node for paxos.connect(), and it knows no such command")
+            return
+        if (why := self._denial(name)) is not None:
+            self.answer(f"-{'NOAUTH' if self.user is NOBODY else 'NOPERM'} {why}\r\n".encode(), 0)
+            return
+        if name == b"PING":
+            self.answer(b"+PONG\r\n", 0)
+            return
+        self._loading_users = True
+        self.server.spawn(self._answer_load())
+
+    async def _answer_load(self) -> None:
+        try:
+            await self._load_users()
+            data = b"+OK\r\n"
+        except Exception as error:
+            data = b"-ERR " + encode(error).partition(b" ")[2]  # a person does not need the name of the class
+        self._loading_users = False
+        self.answer(data, 0)
+
+    def answer(self, data: bytes, cost: int) -> None:
+        """Ends a call that has counted ``cost`` bytes, and sends its reply. Replies share a write if they can."""
+        with self._lock:
+            self._asked -= cost
+            self.held += len(data)
+            if self.held > _FEW_BYTES and len(data) > _EACH_CALL:  # the reads of other connections must see this
+                self.account.add_reply(len(data))
+            self._out.append(data)
+            at_once = self.server.here and not self._asked
+            if not at_once:
+                if self._sending:
+                    return
+                self._sending = True
+        if at_once:
+            self._flush()
+        elif self.server.here:
+            self.server.loop.call_soon(self._flush)
+        else:
+            self.server.loop.call_soon_threadsafe(self._flush)
+
+    def put_off(self, words: list[bytes], cost: int) -> None:
+        """Ends a read without a reply. It starts again when the client has taken its replies."""
+        if not self.gone:
+            self._todo.append(words)
+        self.answer(b"", cost)
+
+    def _flush(self) -> None:
+        with self._lock:
+            self._sending = False
+            out, self._out = self._out, []
+        if self.transport.is_closing():
+            if self.gone:
+                self.account.leave_behind(self._asked)
+            return
+        data = b"".join(out)
+        out.clear()
+        if data:
+            (self._tunnel or self.transport).write(data)
+        with self._lock:
+            before, self._buffered = self._buffered, self.transport.get_write_buffer_size()
+            self.held += self._buffered - before - len(data)
+        if self.account.held or self._buffered or self._todo:
+            self._count()
+        if self._todo or not self._reading:
+            self._take_soon()
+
+    def end(self) -> None:
+        """Ends the connection after the last reply."""
+        self._flush()
+        if self._tunnel is not None and not self.transport.is_closing():
+            self._tunnel.close()
+        self.transport.close()
+
+
+def _has_ended(reply: ref[_Reply]) -> bool:
+    """Is ``done`` for onlookers. The ``done`` of a subclass may end the call."""
+    return (alive := reply()) is None or alive._ended
+
+
+class _Reply:
+    """Stands for the future of a call. It sends the result to the client."""
+
+    __slots__ = ("__weakref__", "_connection", "_cost", "_ended", "_number", "_reference")
+
+    def __init__(self, connection: _Connection, number: bytes, cost: int) -> None:
+        self._connection = connection
+        self._cost = cost
+        self._number = number
+        self._ended = False
+        self._reference: Reference | None = None
+
+    def tell(self, reference: Reference) -> Reference:
+        """Also sends the id of the group that answers the call. Returns ``reference``."""
+        self._reference = reference
+        return reference
+
+    def done(self) -> bool:
+        return self._ended
+
+    def set_result(self, result: object, /) -> None:
+        if type(result) is Outcomes:
+            self._send(result.encode(_RESULT_BYTES - self._connection.held, self._connection.shown))
+            return
+        if type(result) is not bytes:
+            result = final(result)
+        try:
+            size = size_of(result)
+            if size > _EACH_CALL and size + self._connection.held > _RESULT_BYTES:
+                result = self._too_large(size)
+            data = encode(result)
+        except (Applied, RecursionError) as error:
+            data = encode(unsent(error))
+        self._send(data)
+
+    def _too_large(self, size: int) -> PaxosError:
+        return Applied(
+            f"the node has a result of {size} bytes, but does not send it: at most {_RESULT_BYTES} bytes may wait for one "
+            "client. Have fewer such calls under way, or let them return less"
+        )
+
+    def set_exception(self, error: BaseException, /) -> None:
+        if isinstance(error, PartialOutcome):
+            self.set_result(Outcomes.of_partial(error))
+            return
+        if not isinstance(error, PaxosError | TypeError):
+            self._connection.server.warn(f"a call of {self._connection.address} has failed with {error_repr(error)}")
+        self._send(encode(self._connection.shown(error)))
+
+    def set_raised(self, error: BaseException, /) -> None:
+        may_see = type(self) is _Read or self._connection.user.reads_all
+        self._send(encode(Raised.of(error) if may_see else hidden(PaxosError, error)))
+
+    def _send(self, data: bytes) -> None:
+        self._ended = True
+        cost, self._cost = self._cost, 0
+        if self._connection.owes_cluster:
+            self._connection.name_cluster()
+        if self._reference is None:
+            self._connection.answer(b"*2\r\n:%b\r\n%b" % (self._number, data), cost)
+        else:
+            self._connection.answer(b"*3\r\n:%b\r\n%b:%d\r\n" % (self._number, data, self._reference.id), cost)
+
+
+class _Ordinary(_Reply):
+    """Stands for the future of a call that is cancelled when its connection ends. A call of an operator goes on.
+
+    Otherwise each new connection could leave calls without a time limit behind, as much as its budget allows.
+    """
+
+    __slots__ = ()
+
+    def done(self) -> bool:
+        if self._connection.gone and not self._ended:  # the node lets go of the call now
+            self._ended = True
+            cost, self._cost = self._cost, 0
+            self._connection.answer(b"", cost)
+        return self._ended
+
+
+class _Read(_Reply):
+    """Stands for the future of a read. The node asks ``done`` before it runs a query, and skips a read that is done."""
+
+    __slots__ = ("_words",)
+
+    def __init__(self, connection: _Connection, words: list[bytes], cost: int) -> None:
+        super().__init__(connection, words[1], cost)
+        self._words = words
+
+    def done(self) -> bool:
+        if not self._ended and (self._connection.held >= _REPLY_BYTES or self._connection.account.share.clogged):
+            self._ended = True
+            cost, self._cost = self._cost, 0
+            self._connection.put_off(self._words, cost)
+        return self._ended
+
+    def _too_large(self, size: int) -> PaxosError:
+        return _large_answers(size)
+
+
+def _large_answers(size: int) -> ValueTooLarge:
+    return ValueTooLarge(
+        f"the answers to this read have at least {size} bytes, and at most {_RESULT_BYTES} bytes may wait for one client. "
+        "Read less in one call"
+    )
+
+
+def _answer_limit(most: int) -> Callable[[Sequence[object]], None]:
+    """Returns a function that counts the answers of one read, and raises ValueTooLarge above ``most`` bytes."""
+    size = 0
+
+    def count(answers: Sequence[object]) -> None:
+        nonlocal size
+        size += size_of(list(answers))
+        if size > most:
+            raise _large_answers(size)
+
+    return count
+
+
+def _is_write(words: list[bytes]) -> bool:
+    return len(words) > 3 and words[3] in _CALLS and _CALLS[words[3]].right == WRITE
+
+
+def _identity(server: Server) -> Identity:
+    first, connections = server.runtime.first, server.budgets.connections
+    if not (node := first.engine.node).formed():
+        return Identity("")
+    crowded = connections.used > connections.total // 8
+    signature = node.signature()
+    return Identity(signature, first.agreed.epoch, first.agreed.ancestors(signature), first.node_id, crowded)
+
+
+# ---- the calls ----
+
+
+def _machine(group: Group, machine: bytes, classes: bytes, values: Sequence[bytes]) -> int:
+    """Returns the id of the state machine for a call. Raises TypeError if it does not take the calls of these classes."""
+    into = group.proposals.choice.of_client(classes.decode().split(), bool(values), int(machine) if machine else None)
+    if check := getattr(group.proposals.machines.get(into), "_paxos_check_client", None):  # see KvStateMachine
+        check(values)
+    return into
+
+
+def _propose(
+    client: _Connection, group: Group, reply: Completion, timeout: float, machine: bytes, classes: bytes, value: bytes
+) -> None:
+    into = _machine(group, machine, classes, (value,))
+    group.proposals.check_commands((value,), into)  # the client may run other code
+    group.proposals.submit(reply, value, timeout, into)
+
+
+def _propose_many(
+    client: _Connection, group: Group, reply: Completion, timeout: float, machine: bytes, classes: bytes, *values: bytes
+) -> None:
+    into = _machine(group, machine, classes, values)
+    group.proposals.check_commands(values, into)
+    group.proposals.submit_many(Then(reply, Outcomes.of_results), values, timeout, into)
+
+
+def _proposing(client: _Connection, group: Group, reply: Completion, timeout: float) -> Proposing:
+    deadline = group.engine.now() + nanoseconds(timeout)
+    return Proposing(client.server.runtime, group, deadline, 0, client.signs.begin(reply, group))
+
+
+def _limits(client: _Connection, group: Group, reply: Completion, timeout: float) -> None:
+    run_call(repeated_writes.limits(_proposing(client, group, reply, timeout)), reply)
+
+
+def _batch(
+    client: _Connection,
+    group: Group,
+    reply: Completion,
+    timeout: float,
+    expiry: bytes,
+    machine: bytes,
+    classes: bytes,
+    name: bytes,
+    *values: bytes,
+) -> None:
+    into = _machine(group, machine, classes, values)
+    call = _proposing(client, group, reply, timeout)
+    run_call(repeated_writes.batch(call, client.user, int(expiry), into, name, values), reply)
+
+
+def _keyed(
+    client: _Connection,
+    group: Group,
+    reply: Completion,
+    timeout: float,
+    expiry: bytes,
+    machine: bytes,
+    classes: bytes,
+    *words: bytes,
+) -> None:
+    into = _machine(group, machine, classes, words[len(words) // 2 :])  # the keys come first
+    run_call(
+        repeated_writes.keyed(_proposing(client, group, reply, timeout), client.user, int(expiry), into, words), reply
+    )
+
+
+def _abandon(client: _Connection, group: Group, reply: Completion, timeout: float, expiry: bytes, key: bytes) -> None:
+    run_call(repeated_writes.abandon(_proposing(client, group, reply, timeout), client.user, int(expiry), key), reply)
+
+
+def _read(
+    client: _Connection,
+    group: Group,
+    reply: Completion,
+    timeout: float,
+    machine: bytes,
+    classes: bytes,
+    consistency: bytes,
+    staleness: bytes,
+    shape: bytes,
+    *queries: bytes,
+) -> None:
+    into = _machine(group, machine, classes, queries)
+    # `shape` is 1 for one query, 0 for `read_many`, and 2 for calls that share the request. If the answers to those are large,
+    # the client asks for each alone. They then wait for room. 3 is like 0, but the cursor follows the answers.
+    most = _REPLY_BYTES if shape == b"2" else _RESULT_BYTES
+    done = Then(reply, lambda answers: [final(answers), group.publisher.cursor().encode()]) if shape == b"3" else reply
+    group.reads.submit(
+        done, queries, shape == b"1", into, consistency.decode(), float(staleness) if staleness else None,
+        timeout, client.server.here and not group.applier.applying, _answer_limit(most) if len(queries) > 1 else None,
+    )  # fmt: skip
+
+
+def _events(client: _Connection, group: Group, reply: Completion, timeout: float, request: bytes) -> None:
+    client.channels.call(group, reply, request)
+
+
+def _verb(verb: Verb) -> _Call:
+    """Returns the call for a row of :mod:`paxos.remote.rpc.verbs`."""
+
+    def run(client: _Connection, group: Group, reply: Completion, timeout: float, arguments: bytes) -> None:
+        if verb.right == CREATE and not group.id and not client.user.operator:
+            share = client.account.share
+            client.server.spawn(client.server.new_groups.create(reply, share, timeout, **verb.parse(arguments)))
+            return
+        serve_verb(verb, client.user, client.server.calls.of(group), reply, timeout, arguments)
+
+    return _Call(verb.right, run)
+
+
+def _backup(
+    client: _Connection, group: Group, reply: Completion, timeout: float, catch_up: bytes, *words: bytes
+) -> None:
+    if group is not client.server.runtime.first:
+        raise ConfigError("a backup has all groups, so the call must name none")
+
+    async def send() -> None:
+        try:
+            reply.set_result(await client.backup.run(words, float(catch_up)))
+        except Exception as error:
+            reply.set_exception(error)
+
+    client.server.spawn(send())
+
+
+def _hello(client: _Connection, group: Group, reply: Completion, timeout: float, version: bytes) -> None:
+    if int(version) != VERSION:
+        raise PaxosError(f"the client speaks version {int(version)}, and the node speaks version {VERSION}")
+    if group.closed:
+        raise group.state.gone()
+    reply.set_result(client.greet())
+
+
+def _auth(client: _Connection, group: Group, reply: Completion, timeout: float, name: bytes, password: bytes) -> None:
+    if not client.log_in(name, password):
+        raise AccessDenied("the user name or the password is wrong, or the user is disabled")
+    reply.set_result(None)
+
+
+class _Call(NamedTuple):
+    """A call, and the right that it needs; see :mod:`paxos.remote.rpc.rights`."""
+
+    right: bytes
+    run: Callable[..., None]
+
+
+#: The calls that ask no other node for their group.
+_LOCAL: Final = frozenset(
+    {b"BACKUP", *(name.encode() for name, verb in VERBS.items() if verb.scope is not Scope.GROUP)}
+)
+_CALLS: Final[dict[bytes, _Call]] = {
+    b"PING": _Call(EVERYBODY, lambda client, group, reply, timeout: reply.set_result(None)),
+    b"AUTH": _Call(EVERYBODY, _auth),
+    b"HELLO": _Call(ANY_USER, _hello),
+    b"PROPOSE": _Call(WRITE, _propose),
+    b"PROPOSEMANY": _Call(WRITE, _propose_many),
+    b"LIMITS": _Call(WRITE, _limits),
+    b"KEYED": _Call(WRITE, _keyed),
+    b"ABANDON": _Call(WRITE, _abandon),
+    b"BATCH": _Call(WRITE, _batch),
+    b"READ": _Call(READ, _read),
+    b"EVENTS": _Call(READ, _events),
+    b"BACKUP": _Call(b"BACKUP", _backup),
+    **{name.encode(): _verb(verb) for name, verb in VERBS.items()},
+}

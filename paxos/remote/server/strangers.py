@@ -1,0 +1,58 @@
+"""Limits for strangers. A stranger is a client that has not finished its TLS handshake, or has not authenticated.
+
+The port of the option ``metrics`` has no login, so all its clients are strangers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+from collections.abc import Callable
+from typing import Final
+
+#: The limits for a stranger. The bytes suffice for a handshake with a chain of certificates, and one full TLS record.
+SECONDS: Final = 10.0
+BYTES: Final = 32 * 1024
+COMMANDS: Final = 32
+#: Largest number of strangers at the same time.
+MOST: Final = 1000
+
+
+def takes_too_many_files(crowd: dict[Stranger, None]) -> bool:
+    """Whether the strangers of the port ``metrics`` have their part of the descriptors; see :mod:`paxos.remote.server.budgets`."""
+    return 0 < resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= 16 * len(crowd)
+
+
+class Stranger:
+    """The remaining limits of a stranger. ``drop`` disconnects the client with a reason, and must call :meth:`leave`.
+
+    ``crowd`` has all strangers of the server, oldest first. If there are too many, or if the server is ``full``, the oldest
+    stranger is disconnected. So silent connections cannot lock out a client that has a password.
+    """
+
+    def __init__(self, crowd: dict[Stranger, None], full: bool, drop: Callable[[str], None]) -> None:
+        if crowd and (full or len(crowd) >= MOST):
+            next(iter(crowd))._drop("too many clients have not authenticated, and this one has waited longest")
+        crowd[self] = None
+        self._crowd = crowd
+        self._drop: Callable[[str], None] = drop
+        self._timer = asyncio.get_running_loop().call_later(
+            SECONDS, drop, f"a client must authenticate within {SECONDS:g} s"
+        )
+        self.bytes_left = BYTES
+        self.commands_left = COMMANDS
+
+    def count_bytes(self, count: int) -> None:
+        """Counts bytes that the client has sent."""
+        self.bytes_left -= count
+
+    def count_commands(self, count: int) -> None:
+        """Counts commands that the client has sent. Disconnects the client if it has no bytes or commands left."""
+        self.commands_left -= count
+        if not (self.bytes_left and self.commands_left):
+            self._drop(f"a client must authenticate within its first {COMMANDS} commands and {BYTES} bytes")
+
+    def leave(self) -> None:
+        """Ends the limits, because the client has authenticated or has gone."""
+        self._timer.cancel()
+        del self._crowd[self]

@@ -1,0 +1,134 @@
+"""Runs the calls of :mod:`paxos.remote.rpc.verbs` at a node. Most of them are methods of the node's backend."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+import msgspec
+
+from paxos.errors import ConfigError, NodeClosed, PaxosError
+from paxos.group.members.member_table import ChangeKind, MembershipChange
+from paxos.group.members.wait_reasons import waits_for
+from paxos.group.tasks.callbacks import ENDED
+from paxos.group.tasks.completion import Completion, Then, complete, complete_raised, complete_with, nanoseconds
+from paxos.node.calls.local import LocalGroup, LocalNode
+from paxos.node.runtime import RUNTIMES
+from paxos.node.status.overview import Problem, take_overview
+from paxos.remote.rpc.verbs import HOLD, Scope, Verb
+from paxos.remote.server.permits import shown_to
+from paxos.remote.server.users import User
+
+#: The overviews that are being made, by their node and ``every_group``.
+_overviews: Final[WeakKeyDictionary[LocalNode, dict[bool, asyncio.Future[Any]]]] = WeakKeyDictionary()
+
+
+def serve_verb(verb: Verb, user: User, calls: LocalGroup, reply: Completion, timeout: float, data: bytes) -> None:
+    """Begins a call. ``data`` is what ``verb.encode`` has returned. Raises the errors that are certain at once."""
+    if verb.scope is Scope.NODE and not isinstance(calls, LocalNode):
+        raise ConfigError("this call concerns all groups, so it must name none")
+    group = calls.group.name
+
+    def encode(result: object) -> bytes:
+        # Without a type, the backend may give any result, and the public method ignores it.
+        return msgspec.json.encode(None if verb.result is None else shown_to(user, verb.method, group, result))
+
+    run = _HANDLERS.get(verb.method) or getattr(type(calls), verb.method)
+    run(calls, _Encoding(reply, encode), **verb.parse(data), timeout=timeout)
+
+
+class _Encoding(Then):
+    """Also passes on a copy of an error of the user's code, such as one of ``snapshot``."""
+
+    __slots__ = ()
+
+    def set_exception(self, error: BaseException, /) -> None:
+        (complete_with if isinstance(error, PaxosError) else complete_raised)(self.passes_to, error)
+
+
+def _create_group(calls: LocalNode, done: Completion, **arguments: Any) -> None:
+    calls.create_group(Then(done, lambda made: made.id), **arguments)
+
+
+def _change_members(calls: LocalNode, done: Completion, kind: str, timeout: float, **arguments: Any) -> None:
+    calls.change_members(done, MembershipChange.checked(ChangeKind[kind], **arguments), timeout)
+
+
+def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object], timeout: float) -> None:
+    group, last = calls.group, known[0] if known else object()
+    first: Future[object] = Future()  # two threads may have an answer
+    stop = getattr(calls, method)()(first, last)
+
+    def answer(_: object) -> None:
+        stop()
+        if first.result() is ENDED:  # the error tells the client whether another node can go on
+            complete_with(done, group.state.gone())
+        else:
+            complete(done, first.result())
+
+    if not first.done():
+        calls.runtime.tasks.background.later(HOLD, partial(complete, first, last))
+    first.add_done_callback(answer)
+
+
+def _catch_up(calls: LocalNode, done: Completion, timeout: float) -> None:
+    calls.group.reads.submit(done, (), False, calls.group.proposals.machine, "linearizable", None, timeout)
+
+
+def _try_upgrade(calls: LocalNode, done: Completion, kind: str | None, timeout: float) -> None:
+    tasks = calls.runtime.tasks
+    tasks.start(calls.runtime.cluster.versions.try_conversions(tasks.now() + nanoseconds(timeout), kind), done)
+
+
+def _waiting(calls: LocalNode, done: Completion, timeout: float) -> None:
+    engine = calls.runtime.engine
+    reached = {engine.node_id, *(peer for peer, up in engine.peers().items() if up)}
+    complete(done, waits_for(calls.group.members.present(), calls.runtime.groups.infos(), reached))
+
+
+def problems_of(node: object) -> list[Problem]:
+    """Returns the problems in the answer to OVERVIEW, for a node of this process. Blocks."""
+    seen = take_overview(runtime) if (runtime := RUNTIMES.get(node)) is not None else None
+    return [] if seen is None else seen.problems
+
+
+def _overview(calls: LocalNode, done: Completion, every_group: bool, timeout: float) -> None:
+    # The event loop may be the applying thread, which must receive the answers of the other members meanwhile. Callers
+    # share a thread, because it waits for a silent member, and the application needs the same few threads.
+    under_way = _overviews.setdefault(calls, {})
+    if every_group not in under_way:
+        take = partial(take_overview, calls.runtime, every_group=every_group)
+        under_way[every_group] = asyncio.get_running_loop().run_in_executor(None, take)
+        under_way[every_group].add_done_callback(lambda _: under_way.pop(every_group))
+
+    def answer(made: asyncio.Future[Any]) -> None:
+        if made.exception() or made.result() is None:
+            complete_with(done, made.exception() or NodeClosed("the node has been closed"))
+        else:
+            complete(done, made.result())
+
+    under_way[every_group].add_done_callback(answer)
+
+
+def _seeding(step: str, calls: LocalNode, done: Completion, timeout: float, **arguments: Any) -> None:
+    cluster, tasks = calls.runtime.cluster, calls.runtime.tasks
+    cluster.steps.expect_groups()
+    tasks.start(getattr(cluster.seeding, step)(**arguments, deadline=tasks.now() + nanoseconds(timeout)), done)
+
+
+#: The methods that the backend lacks, or that take other arguments there.
+_HANDLERS: Final[dict[str, Callable[..., None]]] = {
+    "create_group": _create_group,
+    "change_members": _change_members,
+    "checkpoint": lambda calls, done, timeout: calls.checkpoint(done),
+    "catch_up": _catch_up,
+    "try_upgrade": _try_upgrade,
+    "waiting": _waiting,
+    "overview": _overview,
+    **{f"seeding_{step}": partial(_seeding, step) for step in ("plan", "begin", "offer", "put", "finish", "cancel")},
+    **{method: partial(_watch, method) for method in ("leaders", "memberships", "group_changes")},
+}

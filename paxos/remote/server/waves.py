@@ -1,0 +1,43 @@
+"""Keeps a user that writes to many groups at once from taking the applying thread.
+
+The writes to one group share an instance. But each further group brings its own, and the node applies them in the order of their
+arrival. So while another user is active, such writes start in *waves*, and their user pauses after each wave.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+from typing import Final
+
+from paxos.group.tasks.completion import complete
+
+#: A wave has so many groups. No pause follows if at most ``FEW`` of them still have a write under way.
+WAVE, FEW = 16, 4
+_PAUSE: Final = 3  # times the duration of the wave
+#: Seconds: between two looks, until a wave without work counts as ended, and the longest wave or pause.
+_LOOK, _IDLE, _LONGEST = 0.002, 0.01, 1.0
+
+
+async def pause_after(writes: list[Callable[[], bool]], soon: Callable[[Callable[[], None]], None]) -> float:
+    """Waits for a wave, and returns the seconds of its pause. ``soon`` runs a function on the applying thread.
+
+    A wave that only waits, as for a distant node or for a majority, takes nothing from others. It gets no pause.
+    """
+    now = asyncio.get_running_loop().time
+    began = worked = now()
+    try:
+        async with asyncio.timeout(_LONGEST):
+            while writes and (looked := now()) < worked + _IDLE:
+                await asyncio.sleep(_LOOK)
+                reached: Future[None] = Future()
+                soon(partial(complete, reached, None))
+                await asyncio.wrap_future(reached)
+                before, writes = len(writes), [ended for ended in writes if not ended()]
+                if len(writes) < before or now() > looked + _IDLE:
+                    worked = now()
+    except TimeoutError:
+        worked = now()
+    return min(_PAUSE * (worked - began), _LONGEST)
