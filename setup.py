@@ -5,6 +5,8 @@
 ``PAXOS_OPENSSL`` links OpenSSL statically, as wheels need it. It names the prefix of an installation, or is ``system``.
 Without it, the shared library of the system is used. On macOS, this is that of Homebrew or MacPorts.
 
+``PAXOS_BUILD_JOBS`` is the number of modules that are built at a time. The default is one for each core.
+
 ``CC``, ``CPPFLAGS``, ``CFLAGS`` and ``LDFLAGS`` count as usual. ``CFLAGS`` override the flags of this file.
 
 ``PAXOS_DEBUG`` selects a variant:
@@ -31,6 +33,9 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+import threading
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import Cython
@@ -50,8 +55,10 @@ CFLAGS = shlex.split(os.environ.get("CFLAGS", ""))
 COVERAGE = os.environ.get("PAXOS_DEBUG") == "coverage"
 DEBUG = os.environ.get("PAXOS_DEBUG", "") not in ("", "0", "coverage")
 VARIANT = "coverage" if COVERAGE else "debug" if DEBUG else "release"
-# How many translations by Cython, and later how many C compilers, run at a time.
-JOBS = int(os.environ.get("PAXOS_BUILD_JOBS", "2"))
+CORES = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+JOBS = int(os.environ.get("PAXOS_BUILD_JOBS") or CORES)
+# Cython generates this module. It has the helper functions that each other module would repeat.
+SHARED = "paxos.native._cython_shared"
 
 KEPT = Path(os.environ.get("PAXOS_BUILD_KEPT", "build/kept")).absolute()
 
@@ -115,6 +122,22 @@ def flags() -> tuple[list[str], list[str]]:
     return compile_args, link_args
 
 
+class Progress:
+    """Counts the modules of one step: in one line on a terminal, and in a line for each ten elsewhere."""
+
+    def __init__(self, step: str, total: int) -> None:
+        self.step, self.total, self.done = step, total, 0
+        self.lock = threading.Lock()
+
+    def advance(self) -> None:
+        with self.lock:
+            self.done += 1
+            rewrites = sys.stderr.isatty() and self.done < self.total
+            if rewrites or self.done == self.total or self.done % 10 == 0:
+                line = f"{self.step}: {self.done} of {self.total} modules"
+                print(line, end="\r" if rewrites else "\n", file=sys.stderr, flush=True)
+
+
 class BuildExt(build_ext):
     """Compiles several modules at a time, and fails if one of them does not compile."""
 
@@ -126,9 +149,14 @@ class BuildExt(build_ext):
 
     def run(self) -> None:
         self.version = subprocess.run([*COMPILER, "--version"], capture_output=True, check=True).stdout
+        self.progress = Progress("compiling", len(self.extensions))
         super().run()
 
     def build_extension(self, ext: Extension) -> None:
+        self.build_or_reuse(ext)
+        self.progress.advance()
+
+    def build_or_reuse(self, ext: Extension) -> None:
         if COVERAGE:  # gcov needs the files that the compiler leaves beside its objects
             super().build_extension(ext)
             return
@@ -220,25 +248,36 @@ def extensions() -> list[Extension]:
         )
         for source in sources
     ]
-    built: list[Extension] = cythonize(
-        modules,
+    shared = Extension(SHARED, [], language="c", extra_compile_args=compile_args, extra_link_args=link_args)
+    return [shared, *modules]
+
+
+def translated(modules: list[Extension]) -> list[Extension]:
+    """Returns the modules with C files as their sources, the largest first. So all cores have work until the end."""
+    translate = partial(
+        cythonize,
         include_path=[".", "tests", cython_declarations()],  # the first two hold the packages "paxos" and "proof"
-        nthreads=JOBS,
+        shared_utility_qualified_name=SHARED,
         build_dir=f"build/cython-{VARIANT}",
         compiler_directives=DIRECTIVES,
         emit_linenums=DEBUG,  # the reports of sanitizers name lines of the .pyx files
         cache=str(KEPT / "c"),
         quiet=True,
     )
+    built, progress = [], Progress("translating to C", len(modules))
+    with ProcessPoolExecutor(JOBS) as pool:
+        for (module,) in pool.map(translate, modules):
+            built.append(module)
+            progress.advance()
     link_openssl(next(module for module in built if module.name == "paxos.native.network._tls"))
-    return built
+    return sorted(built, key=lambda module: -os.path.getsize(module.sources[0]))
 
 
-# cythonize starts processes. Where they are spawned, not forked, they import this file again.
+# translated() starts processes. Where they are spawned, not forked, they import this file again.
 if __name__ == "__main__":
     gc.set_threshold(200_000)  # with the default, Cython spends a sixth of its time in the garbage collector
     setup(
-        ext_modules=extensions(),
+        ext_modules=translated(extensions()),
         cmdclass={"build_ext": BuildExt},
         package_dir={"proof": "tests/proof"},
         options={"build": {"build_temp": f"build/temp-{VARIANT}"}},

@@ -144,7 +144,6 @@ try:
 except SystemExit as end:
     print(end)
 else:
-    setup.update(cythonize=lambda modules, **_: modules, cython_declarations=str)
     module = setup["extensions"]()[0]
     print(*module.extra_link_args, *module.extra_compile_args)
 """
