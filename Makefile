@@ -122,7 +122,7 @@ build: build/.built
 # -- what people ask for
 
 quick: build
-	$(PYTEST) tests/protocol tests/log $(ARGS)
+	$(PYTEST) tests/native/protocol tests/native/log $(ARGS)
 
 test: build
 	$(PYTEST) tests -m "not proof and not mutants and not programs" $(ARGS)

@@ -5,8 +5,8 @@
 set -euo pipefail
 python=$1
 shift
-tests=(tests/protocol tests/log tests/network tests/group tests/members tests/node tests/system
-    tests/checkpoints tests/codec tests/testing tests/server/test_requests.py tests/sql/test_like_a_file.py
+tests=(tests/native/protocol tests/native/log tests/native/network tests/group tests/group/members tests/node tests/group/system
+    tests/group/checkpoints tests/machine/codec tests/testing tests/remote/server/test_requests.py tests/sql/test_like_a_file.py
     tests/sql/test_connection.py)
 top=$(pwd)
 tree=$top/build/debug

@@ -3,7 +3,7 @@
 The peak is measured with the number of clients that completes most calls. Then ten times as many calls are made, at a
 constant rate. Both take turns. The calls are made in the processes of the nodes, as in a service that embeds the
 library. So making a call takes processor time from the node. A refusal costs a few microseconds. Ten times the peak can
-therefore only be offered if a call carries 100 values, or if the disk is the limit. ``tests/cluster/test_overload.py``
+therefore only be offered if a call carries 100 values, or if the disk is the limit. ``tests/native/engine/test_overload.py``
 judges times in simulations.
 
 The checks here hold at any speed:

@@ -47,7 +47,8 @@ Kind = Literal[
 ]
 
 _FEWER_CLIENTS: Final = "Use fewer clients and shorter timeouts. Later calls free the places whose time is over"
-#: The effect of each limit, and the way out; see :mod:`paxos.node.status.limits`. The name of a limit is also the cause of its alarm.
+#: The effect of each limit, and the way out; see :mod:`paxos.node.status.limits`. The name of a limit is also the cause of its
+#: alarm.
 LIMITS: Final = {
     "callers": f"the group refuses new clients. {_FEWER_CLIENTS}",
     "database-bytes": f"this node has no room for larger databases, because {WHY_LITTLE_ROOM}. "

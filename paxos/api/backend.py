@@ -1,9 +1,9 @@
 """The protocols of the backends. The public classes use them for a node in this process, and for one in another process.
 
-:mod:`paxos.node.calls.local` and :mod:`paxos.remote.client.remote` implement these protocols. Each method begins a call, and never waits,
-unless ``done`` is that of a thread which would wait next.
-``done`` later gets the result or the error. A method may also raise an error that is certain at once. The meaning of a
-method is that of the public method with its name. Timeouts are in seconds.
+:mod:`paxos.node.calls.local` and :mod:`paxos.remote.client.remote` implement these protocols. Each method begins a call, and
+never waits, unless ``done`` is that of a thread which would wait next. ``done`` later gets the result or the error. A method
+may also raise an error that is certain at once. The meaning of a method is that of the public method with its name. Timeouts
+are in seconds.
 """
 
 from __future__ import annotations

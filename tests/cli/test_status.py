@@ -1,4 +1,4 @@
-"""``paxos status`` against real nodes. ``tests/node/test_overview.py`` has the verdicts."""
+"""``paxos status`` against real nodes. ``tests/node/status/test_overview.py`` has the verdicts."""
 
 from __future__ import annotations
 

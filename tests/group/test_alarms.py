@@ -35,10 +35,9 @@ from paxos.testing.simcluster import SimCluster
 from recycled import Recycled
 from scripted_engine import AGAIN, MEMBERS, OutsiderEngine, Script, chosen, drain, group
 from simulated_disk import fill, work
+from sources import TOP
 from support.alarm_causes import causes
 from virtual_time import VirtualTime
-
-TOP = Path(__file__).resolve().parent.parent.parent
 
 
 @pytest.fixture

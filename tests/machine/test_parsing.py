@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import ast
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
 from paxos.machine.codec import hints
+from sources import TOP
 
 
 def test_no_other_thread_can_begin_while_one_parses(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -19,5 +19,5 @@ def test_no_other_thread_can_begin_while_one_parses(monkeypatch: pytest.MonkeyPa
 
 
 def test_the_package_parses_only_with_the_lock() -> None:
-    files = Path(hints.__file__).parent.rglob("*.py")
+    files = (TOP / "paxos").rglob("*.py")
     assert [each.name for each in files if b"ast.parse(" in each.read_bytes()] == ["hints.py"], "use hints.parsed()"

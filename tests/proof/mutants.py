@@ -174,7 +174,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_election.pyx:election_won",
         "    return is_quorum(&r.members, r.chosen, mask)\n",
         "    return is_quorum(&r.members, r.chosen, mask) or mask & ~bit(r.self)\n",
-        hunt="test protocol/test_reports.py::test_an_election_needs_a_majority_of_the_present_voters",
+        hunt="test native/protocol/test_reports.py::test_an_election_needs_a_majority_of_the_present_voters",
     ),
     # -- the acceptor's promise
     Mutant(
@@ -517,7 +517,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "native/log/_log_writer.pyx:store_rotate",
         "    if pool_no_room(error):\n",
         "    if False:\n",
-        hunt="test cluster/test_full_disk_simulated.py::test_a_full_disk_does_not_make_the_log_fail",
+        hunt="test native/log/test_full_disk_simulated.py::test_a_full_disk_does_not_make_the_log_fail",
     ),
     Mutant(
         "logs-past-the-reserve",
@@ -532,7 +532,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "native/engine/_log_backlog.pyx:log_record",
         "h.backlog.count or ",
         "",
-        hunt="test cluster/test_full_disk_simulated.py::test_records_without_room_wait_in_order_and_are_not_durable",
+        hunt="test native/log/test_full_disk_simulated.py::test_records_without_room_wait_in_order_and_are_not_durable",
     ),
     Mutant(
         "no-room-to-free-room",
@@ -540,7 +540,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "native/log/_log_writer.pyx:store_takes",
         "    return (log_fits(",
         "    return (True or log_fits(",
-        hunt="test cluster/test_small_disks.py::test_a_full_log_keeps_room_for_the_records_that_free_it",
+        hunt="test node/checkpoints/test_small_disks.py::test_a_full_log_keeps_room_for_the_records_that_free_it",
     ),
     Mutant(
         "full-for-ever",
@@ -570,7 +570,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "native/engine/_receiver.pyx:takes",
         " and <int64_t>e.instance > self.since",
         "",
-        hunt="test group/test_fast_path.py::test_values_that_a_state_machine_has_applied_take_the_long_way",
+        hunt="test native/engine/test_fast_path.py::test_values_that_a_state_machine_has_applied_take_the_long_way",
     ),
     Mutant(
         "no-op-does-not-advance",
@@ -677,7 +677,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "group/group.py:_handle_event",
         "self.guard(self.fetcher.catch_up)",
         "pass",
-        hunt="test system/test_marks.py::test_a_fetched_checkpoint_replaces_an_older_state",
+        hunt="test group/system/test_marks.py::test_a_fetched_checkpoint_replaces_an_older_state",
     ),
     Mutant(
         "restores-what-is-ahead",
@@ -685,7 +685,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "group/applying/recovery.py:older",
         " if instance < manifest.instance - 1]",
         "]",
-        hunt="test cluster/test_rescue.py::test_a_fetched_checkpoint_leaves_a_newer_stored_state_alone",
+        hunt="test group/applying/test_rescue.py::test_a_fetched_checkpoint_leaves_a_newer_stored_state_alone",
     ),
     Mutant(
         "checkpoint-of-states-apart",

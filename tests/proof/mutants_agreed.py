@@ -15,7 +15,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "native/engine/_timeline.pyx:advance",
         "max(stamp.time, self.time + passed - passed // BRAKE)",
         "stamp.time",
-        hunt="test cluster/test_time.py::test_the_time_follows_a_majority_and_goes_back_only_at_a_reset",
+        hunt="test group/system/test_time.py::test_the_time_follows_a_majority_and_goes_back_only_at_a_reset",
     ),
     Mutant(
         "machines-share-random-numbers",
@@ -39,7 +39,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "native/engine/_peer_clocks.pyx:peer_clocks_reached",
         "offsets[majority - 1]",
         "offsets[0]",
-        hunt="test cluster/test_time.py::test_one_wrong_clock_neither_moves_nor_stops_the_time",
+        hunt="test group/system/test_time.py::test_one_wrong_clock_neither_moves_nor_stops_the_time",
     ),
     Mutant(
         "batch-without-a-stamp",
@@ -47,7 +47,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "native/engine/_groups.pyx:group_stamp",
         "r.stamp.time == 0",
         "False",
-        hunt="test cluster/test_time.py::test_values_wait_for_the_wall_clocks_of_a_majority_but_not_for_python",
+        hunt="test group/system/test_time.py::test_values_wait_for_the_wall_clocks_of_a_majority_but_not_for_python",
     ),
     Mutant(
         "time-not-in-checkpoints",
@@ -55,7 +55,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:restore",
         "self.times.restore(take(SAVED_BYTES))",
         "take(SAVED_BYTES)",
-        hunt="test cluster/test_time.py::test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror",
+        hunt="test group/system/test_time.py::test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror",
     ),
     Mutant(
         "stamp-ignored",
@@ -71,7 +71,8 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "native/engine/_timeline.pyx:advance",
         " and stamp.learned >= self.others_end",
         "",
-        hunt="test system/test_timeline.py::test_the_steady_time_never_advances_more_than_real_time_between_any_two_instances",
+        hunt="test group/system/test_timeline.py::"
+        "test_the_steady_time_never_advances_more_than_real_time_between_any_two_instances",
     ),
     Mutant(
         "steady-time-follows-the-wall-clocks",
@@ -87,7 +88,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/timestamps.py:_left",
         "group.leads() and group.leadership.now != seen.leader",
         "False",
-        hunt="test cluster/test_time.py::test_a_new_leader_writes_down_how_long_a_timer_has_waited",
+        hunt="test group/system/test_time.py::test_a_new_leader_writes_down_how_long_a_timer_has_waited",
     ),
     Mutant(
         "fast-path-does-not-wake",
@@ -95,7 +96,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/applying/applier.py:open_fast_path",
         "agreed.pass_time",
         "None",
-        hunt="test cluster/test_time.py::test_a_timer_keeps_the_fast_path_and_fires_in_time",
+        hunt="test group/system/test_time.py::test_a_timer_keeps_the_fast_path_and_fires_in_time",
     ),
     Mutant(
         "fast-path-hides-a-timer",
@@ -103,7 +104,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/runtime.py:drain",
         "timed.guard(self.cluster.versions.notice, timed)",
         "pass",
-        hunt="test cluster/test_time.py::test_a_timer_keeps_the_fast_path_and_fires_in_time",
+        hunt="test group/system/test_time.py::test_a_timer_keeps_the_fast_path_and_fires_in_time",
     ),
     Mutant(
         "expiry-guessed",
@@ -111,7 +112,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/timestamps.py:steady_bound",
         "None if offset is None",
         "group.agreed.times.steady if offset is None",
-        hunt="test cluster/test_time.py::test_a_restarted_node_does_not_guess_the_expiry_of_a_call",
+        hunt="test group/system/test_time.py::test_a_restarted_node_does_not_guess_the_expiry_of_a_call",
     ),
     Mutant(
         "version-not-in-checkpoints",
@@ -127,7 +128,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:snapshot",
         "self.versions.kinds",
         "{}",
-        hunt="test cluster/test_deployments.py::test_a_checkpoint_has_the_versions_of_the_kinds",
+        hunt="test node/cluster/deploy/test_deployments.py::test_a_checkpoint_has_the_versions_of_the_kinds",
     ),
     Mutant(
         "raised-for-one-member",
@@ -135,7 +136,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/deploy/version_table.py:possible",
         "min((",
         "max((",
-        hunt="test cluster/test_versions.py::test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal",
+        hunt="test node/cluster/deploy/test_versions.py::test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal",
     ),
     Mutant(
         "raised-without-all-rows",
@@ -143,7 +144,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/deploy/version_table.py:spans",
         "found[node] = UNVERSIONED",
         "continue",
-        hunt="test cluster/test_versions.py::test_a_member_without_a_row_knows_only_version_1",
+        hunt="test node/cluster/deploy/test_versions.py::test_a_member_without_a_row_knows_only_version_1",
     ),
     Mutant(
         "unknown-version-applied",
@@ -151,7 +152,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:_put_in_force",
         "self.in_force > self.known[1]",
         "False",
-        hunt="test cluster/test_versions.py::test_code_that_does_not_know_the_version_applies_nothing",
+        hunt="test node/cluster/deploy/test_versions.py::test_code_that_does_not_know_the_version_applies_nothing",
     ),
     Mutant(
         "old-code-gets-a-vote",
@@ -159,7 +160,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/deploy/versions.py:admit_learner",
         "promote_only(admitted)",
         "promote_only(0)",
-        hunt="test cluster/test_versions.py::test_a_new_member_with_old_code_gets_no_vote",
+        hunt="test node/cluster/deploy/test_versions.py::test_a_new_member_with_old_code_gets_no_vote",
     ),
     Mutant(
         "format-raised-unasked",
@@ -167,7 +168,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/deploy/versions.py:_raise_format",
         "await self._ask_for_format(newest, deadline)",
         "pass",
-        hunt="test cluster/test_versions.py::test_the_format_rises_only_when_all_members_know_it",
+        hunt="test node/cluster/deploy/test_versions.py::test_the_format_rises_only_when_all_members_know_it",
     ),
     Mutant(
         "filled-table-not-counted",
@@ -175,7 +176,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "machine/deploy/source.py:_settle",
         "self._add_changes(target)",
         "pass",
-        hunt="test machine/test_source.py::test_all_that_decides_a_result_counts",
+        hunt="test machine/deploy/test_source.py::test_all_that_decides_a_result_counts",
     ),
     Mutant(
         "setting-read-by-a-command",
@@ -183,7 +184,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "machine/deploy/constants.py:_is_pure",
         "not _OF_PROCESS.match(name)",
         "True",
-        hunt="test machine/test_constants.py::test_a_variable_that_is_no_constant_is_refused",
+        hunt="test machine/deploy/test_constants.py::test_a_variable_that_is_no_constant_is_refused",
     ),
     Mutant(
         "changed-constant-accepted",
@@ -191,7 +192,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "machine/deploy/constants.py:_flaw",
         "self._differs(variable)",
         "False",
-        hunt="test machine/test_constants.py::test_a_variable_that_is_no_constant_is_refused",
+        hunt="test machine/deploy/test_constants.py::test_a_variable_that_is_no_constant_is_refused",
     ),
     Mutant(
         "copy-borrows-other-definition",
@@ -199,7 +200,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "machine/deploy/borrowed.py:_lender",
         "definition_of(constants, each) == wanted.definition",
         "True",
-        hunt="test machine/test_constants.py::test_a_copy_keeps_what_a_release_redefines",
+        hunt="test machine/deploy/test_constants.py::test_a_copy_keeps_what_a_release_redefines",
     ),
     Mutant(
         "replaced-file-counted",
@@ -207,7 +208,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "machine/deploy/imported.py:data",
         "raise self.replaced()",
         "pass",
-        hunt="test machine/test_source.py::test_a_replaced_file_never_gives_its_checksum",
+        hunt="test machine/deploy/test_source.py::test_a_replaced_file_never_gives_its_checksum",
     ),
     Mutant(
         "edited-copy-loaded",
@@ -231,7 +232,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/mirror.py:_check_code",
         "raise OtherCode(file)",
         "return",
-        hunt="test checkpoints/test_same_code.py::test_a_checkpoint_has_the_rules_of_its_node",
+        hunt="test group/checkpoints/test_same_code.py::test_a_checkpoint_has_the_rules_of_its_node",
     ),
     Mutant(
         "other-schema-opens",
@@ -239,7 +240,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/deploy/schema_guard.py:follow",
         "self.write()",
         "pass",
-        hunt="test cluster/test_schemas.py::test_the_schema_survives_a_loss_of_power_after_the_first_write",
+        hunt="test node/cluster/deploy/test_schemas.py::test_the_schema_survives_a_loss_of_power_after_the_first_write",
     ),
     Mutant(
         "value-before-its-schema",
@@ -247,7 +248,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/deploy/schema_guard.py:__init__",
         "first.proposals.hold(records=True)",
         "pass",
-        hunt="test cluster/test_schemas.py::test_a_new_cluster_with_two_schemas_applies_the_values_of_one",
+        hunt="test node/cluster/deploy/test_schemas.py::test_a_new_cluster_with_two_schemas_applies_the_values_of_one",
     ),
     Mutant(
         "schema-bound-after-values",
@@ -255,7 +256,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:bind",
         "instance == record.instance",
         "True",
-        hunt="test cluster/test_schemas.py::test_a_record_binds_only_right_after_what_its_proposer_has_seen",
+        hunt="test node/cluster/deploy/test_schemas.py::test_a_record_binds_only_right_after_what_its_proposer_has_seen",
     ),
     Mutant(
         "other-schema-applied",
@@ -263,7 +264,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:check_values",
         "raise self._refusal",
         "pass",
-        hunt="test cluster/test_schemas.py::test_code_for_bytes_applies_no_value_of_a_typed_cluster",
+        hunt="test node/cluster/deploy/test_schemas.py::test_code_for_bytes_applies_no_value_of_a_typed_cluster",
     ),
     Mutant(
         "old-caller-erases-field",
@@ -271,7 +272,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "machine/declarations.py:__init__",
         "known.classes.keys() - self.sendable",
         "known.classes",
-        hunt="test machine/test_old_callers.py::test_no_field_is_lost_in_a_class_that_a_caller_can_send_back",
+        hunt="test machine/deploy/test_old_callers.py::test_no_field_is_lost_in_a_class_that_a_caller_can_send_back",
     ),
     Mutant(
         "other-schema-restored",
@@ -279,7 +280,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:check_restored",
         "raise self._refusal",
         "pass",
-        hunt="test cluster/test_schemas.py::test_the_state_machines_of_a_group_stay_the_same",
+        hunt="test node/cluster/deploy/test_schemas.py::test_the_state_machines_of_a_group_stay_the_same",
     ),
     Mutant(
         "raised-with-two-schemas",
@@ -287,7 +288,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/deploy/version_table.py:possible",
         "codes.pop() if now.code and len(codes) == 1 and self._same_machines(now.code, *codes)",
         "max(codes) if now.code and codes and now.code not in codes",
-        hunt="test cluster/test_schemas.py::test_a_version_comes_into_force_only_with_one_schema",
+        hunt="test node/cluster/deploy/test_schemas.py::test_a_version_comes_into_force_only_with_one_schema",
     ),
     Mutant(
         "group-runs-ahead-of-its-schema",
@@ -295,7 +296,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:unheard",
         "self.typed.heard() < version < PAUSED",
         "False",
-        hunt="test cluster/test_schemas.py::test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema",
+        hunt="test node/cluster/deploy/test_schemas.py::test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema",
     ),
     Mutant(
         "group-restored-ahead-of-its-schema",
@@ -303,7 +304,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:restore",
         "raise SchemaPending(saved.in_force)",
         "pass",
-        hunt="test cluster/test_schemas.py::test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema",
+        hunt="test node/cluster/deploy/test_schemas.py::test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema",
     ),
     Mutant(
         "other-schema-gets-a-vote",
@@ -311,7 +312,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/deploy/versions.py:admit_learner",
         "agreed.versions.fits(learner, self.in_use(agreed.versions.schemas.bound))",
         "True",
-        hunt="test cluster/test_schemas.py::test_a_learner_with_another_schema_gets_no_vote",
+        hunt="test node/cluster/deploy/test_schemas.py::test_a_learner_with_another_schema_gets_no_vote",
     ),
     Mutant(
         "refused-command-uses-its-key",
@@ -319,7 +320,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/keys.py:take",
         "record.version not in (0, version)",
         "False",
-        hunt="test cluster/test_schemas.py::test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused",
+        hunt="test node/cluster/deploy/test_schemas.py::test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused",
     ),
     Mutant(
         "key-applied-again",
@@ -341,7 +342,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/keys.py:take",
         "time > record.expiry",
         "False",
-        hunt="test cluster/test_keys.py::test_a_late_copy_does_not_look_like_a_new_key",
+        hunt="test node/calls/test_keys.py::test_a_late_copy_does_not_look_like_a_new_key",
     ),
     Mutant(
         "key-forgotten-during-a-call",
@@ -349,7 +350,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/keys.py:take",
         "self._store.extend(key, record.expiry)",
         "pass",
-        hunt="test cluster/test_keys.py::test_a_late_copy_does_not_look_like_a_new_key",
+        hunt="test node/calls/test_keys.py::test_a_late_copy_does_not_look_like_a_new_key",
     ),
     Mutant(
         "keys-not-in-checkpoints",
@@ -373,7 +374,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/keys.py:abandon",
         "self._store.add(key, NO_FINGERPRINT, until, _ABANDONED, record.user)",
         "pass",
-        hunt="test cluster/test_keys.py::test_abandon_settles_a_call_that_is_under_way",
+        hunt="test node/calls/test_keys.py::test_abandon_settles_a_call_that_is_under_way",
     ),
     Mutant(
         "abandoned-under-a-shorter-lifetime",
@@ -381,7 +382,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/keys.py:set_lifetime",
         "time + self.lifetime",
         "0",
-        hunt="test system/test_key_table.py::test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime",
+        hunt="test group/system/test_key_table.py::test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime",
     ),
     Mutant(
         "call-outlasts-abandoned-key",
@@ -389,7 +390,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/calls/expiry.py:choose_expiry",
         "seen + lifetime))",
         "now + lifetime))",
-        hunt="test cluster/test_keys.py::test_no_call_expires_later_than_a_lifetime_after_the_present_time",
+        hunt="test node/calls/test_keys.py::test_no_call_expires_later_than_a_lifetime_after_the_present_time",
     ),
     Mutant(
         "fingerprint-of-the-bytes",
@@ -405,7 +406,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/calls/keyed.py:_chunk",
         'b"" if at in wrong else value',
         "value",
-        hunt="test cluster/test_keyed_batches.py::test_a_command_that_does_not_fit_leaves_its_key_unused",
+        hunt="test node/calls/test_keyed_batches.py::test_a_command_that_does_not_fit_leaves_its_key_unused",
     ),
     Mutant(
         "refused-batch-takes-new-keys",
@@ -413,7 +414,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/keys.py:take",
         "refusal is None and not record.skipped",
         "not record.skipped",
-        hunt="test system/test_key_table.py::test_the_table_follows_its_model",
+        hunt="test group/system/test_key_table.py::test_the_table_follows_its_model",
     ),
     Mutant(
         "skip-misses-a-key",
@@ -421,7 +422,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/keys.py:take",
         " and not record.skipped",
         "",
-        hunt="test cluster/test_keyed_batches.py::test_a_skip_fences_only_its_key_of_a_batch",
+        hunt="test node/calls/test_keyed_batches.py::test_a_skip_fences_only_its_key_of_a_batch",
     ),
     Mutant(
         "results-under-other-keys",
@@ -429,7 +430,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/keys.py:_keep",
         "for at in offsets])",
         "for at in range(len(offsets))])",
-        hunt="test system/test_key_table.py::test_the_table_follows_its_model",
+        hunt="test group/system/test_key_table.py::test_the_table_follows_its_model",
     ),
     Mutant(
         "doubt-forgotten-in-a-batch",
@@ -437,7 +438,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/calls/keyed.py:fail",
         "self._call.retry.for_caller(error)",
         "error",
-        hunt="test cluster/test_keyed_batches.py::test_a_full_table_says_nothing_about_an_attempt_in_doubt",
+        hunt="test node/calls/test_keyed_batches.py::test_a_full_table_says_nothing_about_an_attempt_in_doubt",
     ),
     Mutant(
         "cancelled-call-repeated",
@@ -445,7 +446,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/calls/keyed.py:_waiting",
         "if caller.done():",
         "if False:",
-        hunt="test cluster/test_keyed_batches.py::test_a_cancelled_call_makes_no_new_attempt",
+        hunt="test node/calls/test_keyed_batches.py::test_a_cancelled_call_makes_no_new_attempt",
     ),
     Mutant(
         "first-attempt-outlasts-key",
@@ -453,7 +454,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/calls/_batches.pyx:attempt",
         "seen + lifetime)",
         "steady + lifetime)",
-        hunt="test cluster/test_keyed_batches.py::test_a_first_attempt_expires_within_a_lifetime_after_the_present_time",
+        hunt="test node/calls/test_keyed_batches.py::test_a_first_attempt_expires_within_a_lifetime_after_the_present_time",
     ),
     Mutant(
         "fast-path-keeps-old-keys",
@@ -461,7 +462,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/applying/applier.py:open_fast_path",
         "agreed.keys.forget if agreed.keys else None",
         "None",
-        hunt="test cluster/test_keyed_batches.py::test_other_values_keep_their_fast_path_and_let_keys_expire",
+        hunt="test node/calls/test_keyed_batches.py::test_other_values_keep_their_fast_path_and_let_keys_expire",
     ),
     Mutant(
         "new-key-for-each-attempt",
@@ -469,7 +470,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "remote/client/writes.py:_execute_keyed",
         "callers.forget_cancelled()",
         "callers.keys = [key + b'2' for key in callers.keys]",
-        hunt="test cluster/test_keys.py::test_a_client_goes_on_at_another_node",
+        hunt="test node/calls/test_keys.py::test_a_client_goes_on_at_another_node",
     ),
     Mutant(
         "batch-applied-twice",
@@ -477,7 +478,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/_callers.pyx:admit",
         "caller.batches.get(number)",
         "None",
-        hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
+        hunt="test node/calls/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
     ),
     Mutant(
         "acknowledged-batch-applied",
@@ -485,7 +486,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/_callers.pyx:admit",
         "number < caller.watermark",
         "False",
-        hunt="test cluster/test_callers.py::test_an_acknowledged_batch_is_never_applied_again",
+        hunt="test node/calls/test_callers.py::test_an_acknowledged_batch_is_never_applied_again",
     ),
     Mutant(
         "expired-batch-applied",
@@ -493,7 +494,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/_callers.pyx:admit",
         "time > expiry",
         "False",
-        hunt="test cluster/test_callers.py::test_a_late_copy_does_not_look_like_a_new_caller",
+        hunt="test node/calls/test_callers.py::test_a_late_copy_does_not_look_like_a_new_caller",
     ),
     Mutant(
         "caller-forgotten-during-a-call",
@@ -501,7 +502,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/_callers.pyx:admit",
         "max(caller.until, expiry)",
         "expiry",
-        hunt="test cluster/test_callers.py::test_a_late_copy_does_not_look_like_a_new_caller",
+        hunt="test node/calls/test_callers.py::test_a_late_copy_does_not_look_like_a_new_caller",
     ),
     Mutant(
         "one-user-takes-all-keys",
@@ -509,7 +510,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/_keystore.pyx:room",
         "(free + self.own)",
         "free",
-        hunt="test system/test_key_table.py::test_each_user_leaves_keys_to_the_others",
+        hunt="test group/system/test_key_table.py::test_each_user_leaves_keys_to_the_others",
     ),
     Mutant(
         "keys-count-for-no-user",
@@ -517,7 +518,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "remote/server/repeated_writes.py:keyed",
         "_share(user)",
         "0",
-        hunt="test cluster/test_caller_limits.py::test_the_login_decides_whose_keys_a_client_takes",
+        hunt="test group/system/test_caller_limits.py::test_the_login_decides_whose_keys_a_client_takes",
     ),
     Mutant(
         "tenant-takes-the-reserve",
@@ -525,7 +526,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "remote/server/acl_file.py:_with_unchecked",
         "operator = user.keys and ",
         "operator = ",
-        hunt="test cluster/test_caller_limits.py::test_the_login_decides_whose_keys_a_client_takes",
+        hunt="test group/system/test_caller_limits.py::test_the_login_decides_whose_keys_a_client_takes",
     ),
     Mutant(
         "one-user-takes-all-callers",
@@ -533,7 +534,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/_callers.pyx:has_room",
         "0 if share is None else share.callers",
         "0",
-        hunt="test cluster/test_caller_limits.py::test_a_full_table_refuses_only_new_callers_of_the_greedy_user",
+        hunt="test group/system/test_caller_limits.py::test_a_full_table_refuses_only_new_callers_of_the_greedy_user",
     ),
     Mutant(
         "open-batches-without-limit",
@@ -541,7 +542,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/_callers.pyx:has_room",
         "not caller.batches",
         "True",
-        hunt="test cluster/test_caller_limits.py::test_open_batches_have_shares_too",
+        hunt="test group/system/test_caller_limits.py::test_open_batches_have_shares_too",
     ),
     Mutant(
         "full-table-ends-the-doubt",
@@ -549,7 +550,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/calls/execute.py:outcomes_of",
         "call.retry.for_caller(Overloaded(_FULL))",
         "Overloaded(_FULL)",
-        hunt="test cluster/test_caller_limits.py::test_a_refusal_after_an_attempt_in_doubt_is_not_definite",
+        hunt="test group/system/test_caller_limits.py::test_a_refusal_after_an_attempt_in_doubt_is_not_definite",
     ),
     Mutant(
         "caller-forgotten-when-due",
@@ -557,7 +558,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/_callers.pyx:forget",
         "caller.until >= time",
         "False",
-        hunt="test cluster/test_caller_limits.py::test_a_restored_table_forgets_the_same_callers",
+        hunt="test group/system/test_caller_limits.py::test_a_restored_table_forgets_the_same_callers",
     ),
     Mutant(
         "restored-callers-in-another-order",
@@ -565,7 +566,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/callers.py:restored",
         "(name, until, due, watermark)",
         "(name, until, until, watermark)",
-        hunt="test cluster/test_caller_limits.py::test_a_restored_table_forgets_the_same_callers",
+        hunt="test group/system/test_caller_limits.py::test_a_restored_table_forgets_the_same_callers",
     ),
     Mutant(
         "caller-is-new-as-another-user",
@@ -573,7 +574,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/_callers.pyx:client_name",
         "blake2b(secret)",
         "blake2b(user + secret)",
-        hunt="test cluster/test_caller_limits.py::test_a_full_table_refuses_only_new_callers_of_the_greedy_user",
+        hunt="test group/system/test_caller_limits.py::test_a_full_table_refuses_only_new_callers_of_the_greedy_user",
     ),
     Mutant(
         "client-chooses-its-user",
@@ -581,7 +582,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "remote/server/repeated_writes.py:batch",
         "(caller, number, watermark)",
         "(secret, number, watermark)",
-        hunt="test cluster/test_caller_limits.py::test_the_login_decides_whose_place_a_client_takes",
+        hunt="test group/system/test_caller_limits.py::test_the_login_decides_whose_place_a_client_takes",
     ),
     Mutant(
         "callers-not-in-checkpoints",
@@ -589,7 +590,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/callers.py:restored",
         "return table",
         "return cls()",
-        hunt="test cluster/test_callers.py::test_copies_of_a_batch_get_the_first_results",
+        hunt="test node/calls/test_callers.py::test_copies_of_a_batch_get_the_first_results",
     ),
     Mutant(
         "watermark-passes-an-open-batch",
@@ -597,7 +598,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/calls/_caller.pyx:close",
         "series.closed.add(ticket.number)",
         "series.watermark = ticket.number + 1",
-        hunt="test cluster/test_callers.py::test_a_straggler_holds_the_watermark_but_no_other_batch",
+        hunt="test node/calls/test_callers.py::test_a_straggler_holds_the_watermark_but_no_other_batch",
     ),
     Mutant(
         "new-number-for-each-attempt",
@@ -605,7 +606,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/calls/execute.py:_send_numbered",
         "partial(numbers.name, ticket)",
         "lambda: numbers.name(numbers.open(bytes))",
-        hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
+        hunt="test node/calls/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
     ),
     Mutant(
         "resumed-batch-gets-a-new-number",
@@ -613,7 +614,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/calls/execute.py:_resume",
         "assert ticket is not None",
         "ticket = call.group.proposals.numbers.open(bytes)",
-        hunt="test cluster/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
+        hunt="test node/calls/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
     ),
     Mutant(
         "skip-misses-a-batch",
@@ -621,7 +622,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/callers.py:take",
         "if record.skipped:",
         "if False:",
-        hunt="test cluster/test_callers.py::test_a_skip_leaves_out_only_its_value_of_a_batch",
+        hunt="test node/calls/test_callers.py::test_a_skip_leaves_out_only_its_value_of_a_batch",
     ),
     Mutant(
         "doubt-forgotten",
@@ -629,6 +630,6 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/tasks/retry.py:for_caller",
         "self.doubt",
         "False",
-        hunt="test cluster/test_keys.py::test_a_call_that_may_have_been_executed_is_never_called_refused",
+        hunt="test node/calls/test_keys.py::test_a_call_that_may_have_been_executed_is_never_called_refused",
     ),
 )

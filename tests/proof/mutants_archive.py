@@ -15,7 +15,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "offline/backups/archive_reader.py:has_gap",
         "self.end < self._catalog.end_of(self.id)",
         "False",
-        hunt="test archive/test_uploads.py::test_a_long_outage_leaves_a_gap_that_no_restore_crosses",
+        hunt="test node/archive/test_uploads.py::test_a_long_outage_leaves_a_gap_that_no_restore_crosses",
     ),
     Mutant(
         "archive-holds-no-log",
@@ -23,7 +23,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/retention.py:holds_log",
         "self._schedule.has_room_to_hold()",
         "False",
-        hunt="test archive/test_uploads.py::test_the_log_waits_for_an_archive_that_is_away",
+        hunt="test node/archive/test_uploads.py::test_the_log_waits_for_an_archive_that_is_away",
     ),
     Mutant(
         "archive-fills-the-disk",
@@ -31,7 +31,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/retention.py:holds_log",
         "self._schedule.has_room_to_hold()",
         "True",
-        hunt="test archive/test_uploads.py::test_a_long_outage_leaves_a_gap_that_no_restore_crosses",
+        hunt="test node/archive/test_uploads.py::test_a_long_outage_leaves_a_gap_that_no_restore_crosses",
     ),
     Mutant(
         "archive-is-spread-over-folders",
@@ -39,7 +39,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "node/archive/uploaders.py:_hear",
         "news.archive != self.archive",
         "False",
-        hunt="test archive/test_uploads.py::test_nodes_with_separate_folders_each_keep_a_whole_archive",
+        hunt="test node/archive/test_uploads.py::test_nodes_with_separate_folders_each_keep_a_whole_archive",
     ),
     Mutant(
         "archive-keeps-a-failing-uploader",
@@ -47,7 +47,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "node/archive/store_requests.py:_note_failure",
         "self._uploaders.step_back()",
         "pass",
-        hunt="test archive/test_uploads.py::test_another_node_takes_over",
+        hunt="test node/archive/test_uploads.py::test_another_node_takes_over",
     ),
     Mutant(
         "archive-takes-accepted-values",
@@ -55,7 +55,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "native/log/_log_tail.pyx:_record",
         "ref.type == RECORD_LEARN and ",
         "",
-        hunt="test archive/test_restores.py::test_a_value_that_was_never_chosen_stays_out",
+        hunt="test node/archive/test_restores.py::test_a_value_that_was_never_chosen_stays_out",
     ),
     Mutant(
         "archive-forgets-a-later-skip",
@@ -63,7 +63,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "offline/backups/archive_origin.py:_recovered",
         "value.instance < source.end <= at",
         "False",
-        hunt="test archive/test_restores.py::test_a_skipped_value_stays_skipped",
+        hunt="test node/archive/test_restores.py::test_a_skipped_value_stays_skipped",
     ),
     Mutant(
         "archive-takes-unchecked-state",
@@ -71,7 +71,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "group/system/results.py:confirms",
         "not self.unrecorded",
         "True",
-        hunt="test archive/test_uploads.py::test_a_checkpoint_waits_for_the_checks",
+        hunt="test node/archive/test_uploads.py::test_a_checkpoint_waits_for_the_checks",
     ),
     Mutant(
         "archive-trusts-the-wall-clock",
@@ -79,7 +79,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "node/archive/archive_format.py:since",
         "min(",
         "max(",
-        hunt="test archive/test_pruning.py::test_a_wrong_clock_deletes_nothing",
+        hunt="test node/archive/test_pruning.py::test_a_wrong_clock_deletes_nothing",
     ),
     Mutant(
         "archive-trusts-its-checkpoint",
@@ -87,7 +87,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "node/archive/pruning.py:_raise_floors",
         "archive.checkpoint(saved).verify()",
         "pass",
-        hunt="test archive/test_pruning.py::test_nothing_expires_below_a_damaged_checkpoint",
+        hunt="test node/archive/test_pruning.py::test_nothing_expires_below_a_damaged_checkpoint",
     ),
     Mutant(
         "archive-deletes-at-once",
@@ -95,7 +95,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "node/archive/pruning.py:prune",
         "min(GRACE, archive.window)",
         "0",
-        hunt="test archive/test_pruning.py::test_a_restore_under_way_keeps_its_files",
+        hunt="test node/archive/test_pruning.py::test_a_restore_under_way_keeps_its_files",
     ),
     Mutant(
         "archive-forgets-dropped-groups",
@@ -103,6 +103,6 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "node/archive/pruning.py:prune",
         "now.since(date) > archive.window",
         "True",
-        hunt="test archive/test_pruning.py::test_a_dropped_group_stays_for_a_window_after_its_drop",
+        hunt="test node/archive/test_pruning.py::test_a_dropped_group_stays_for_a_window_after_its_drop",
     ),
 )

@@ -15,7 +15,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/write_attempts.py:go_on_after",
         "call, sent\n",
         "None\n",
-        hunt="test client/test_direct.py::test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none",
+        hunt="test remote/client/test_direct.py::test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none",
     ),
     Mutant(
         "line-renames-a-batch",
@@ -23,7 +23,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/write_attempts.py:go_on_after",
         "self._made =",
         "self.close()\n        self._made =",
-        hunt="test client/test_direct.py::test_the_link_repeats_the_same_write",
+        hunt="test remote/client/test_direct.py::test_the_link_repeats_the_same_write",
     ),
     Mutant(
         "line-refused-at-close",
@@ -31,7 +31,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/link_thread.py:resume",
         "call.changes",
         "False",
-        hunt="test client/test_direct.py::test_other_threads_use_the_link_and_close_leaves_doubt",
+        hunt="test remote/client/test_direct.py::test_other_threads_use_the_link_and_close_leaves_doubt",
     ),
     Mutant(
         "line-to-another-cluster",
@@ -39,7 +39,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/direct.py:connect",
         "node.signature != self.wire.cluster or ",
         "",
-        hunt="test client/test_direct.py::test_a_line_leads_only_to_the_node_of_the_link",
+        hunt="test remote/client/test_direct.py::test_a_line_leads_only_to_the_node_of_the_link",
     ),
     Mutant(
         "line-stays-behind",
@@ -47,7 +47,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/direct.py:_take",
         "line.wire is not self._link.wire or not line.wire.open",
         "False",
-        hunt="test client/test_direct.py::test_a_read_goes_on_at_the_next_node",
+        hunt="test remote/client/test_direct.py::test_a_read_goes_on_at_the_next_node",
     ),
     Mutant(
         "line-forgets-its-cluster",
@@ -55,7 +55,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/link.py:resume",
         "sent.moves",
         "None",
-        hunt="test client/test_direct.py::test_no_call_is_repeated_in_a_restored_cluster",
+        hunt="test remote/client/test_direct.py::test_no_call_is_repeated_in_a_restored_cluster",
     ),
     Mutant(
         "client-renames-a-batch",
@@ -63,7 +63,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/write_attempts.py:name",
         "if self._ticket is None:",
         "if True:",
-        hunt="test client/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
+        hunt="test remote/client/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
     ),
     Mutant(
         "client-moves-an-expiry",
@@ -71,7 +71,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/write_attempts.py:failed",
         "        else:\n",
         "        else:\n            self.expiry = None\n",
-        hunt="test client/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
+        hunt="test remote/client/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
     ),
     Mutant(
         "client-renews-in-doubt",
@@ -79,7 +79,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/write_attempts.py:_may_renew",
         "not self.retry.doubt and ",
         "",
-        hunt="test client/test_batches.py::test_a_call_in_doubt_gets_no_new_expiry",
+        hunt="test remote/client/test_batches.py::test_a_call_in_doubt_gets_no_new_expiry",
     ),
     Mutant(
         "client-forgets-its-doubt",
@@ -87,7 +87,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/writes.py:_settle",
         "retry.for_caller(outcome)",
         "outcome",
-        hunt="test client/test_batches.py::test_a_key_without_an_outcome_is_sent_again",
+        hunt="test remote/client/test_batches.py::test_a_key_without_an_outcome_is_sent_again",
     ),
     Mutant(
         "client-outlasts-abandoned-key",
@@ -95,7 +95,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/write_attempts.py:_set_expiry",
         "min(expiry, limits.key_expiry)",
         "expiry",
-        hunt="test client/test_batches.py::test_a_call_with_a_key_expires_within_the_lifetime",
+        hunt="test remote/client/test_batches.py::test_a_call_with_a_key_expires_within_the_lifetime",
     ),
     Mutant(
         "client-shifts-results",
@@ -103,7 +103,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/writes.py:_execute",
         "earlier[len(values)] = others",
         "earlier[len(values)] = list(range(len(others)))",
-        hunt="test client/test_batches.py::test_a_value_that_the_next_node_refuses_does_not_shift_the_results",
+        hunt="test remote/client/test_batches.py::test_a_value_that_the_next_node_refuses_does_not_shift_the_results",
     ),
     Mutant(
         "client-holds-the-watermark",
@@ -111,7 +111,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/writes.py:_execute",
         "    finally:\n",
         "    except ZeroDivisionError:\n        pass\n    else:\n",
-        hunt="test client/test_batches.py::test_a_cancelled_batch_frees_the_watermark",
+        hunt="test remote/client/test_batches.py::test_a_cancelled_batch_frees_the_watermark",
     ),
     Mutant(
         "any-expiry-of-a-client",
@@ -119,7 +119,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/server/repeated_writes.py:_allowed",
         " <= latest.lifetime_start + FURTHEST",
         "",
-        hunt="test client/test_batches.py::test_a_node_refuses_an_expiry_that_is_far_away",
+        hunt="test remote/client/test_batches.py::test_a_node_refuses_an_expiry_that_is_far_away",
     ),
     Mutant(
         "unexpected-error-is-a-refusal",
@@ -127,7 +127,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/link.py:end",
         "(OutcomeUnknown if self.changes else NotAvailable)",
         "NotAvailable",
-        hunt="test client/test_batches.py::test_an_unexpected_error_of_the_node_tells_the_outcome",
+        hunt="test remote/client/test_batches.py::test_an_unexpected_error_of_the_node_tells_the_outcome",
     ),
     Mutant(
         "limits-of-an-earlier-cluster",
@@ -135,7 +135,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/write_attempts.py:_is_current",
         " or heard.moves != link.cluster_identity.moves",
         "",
-        hunt="test client/test_batches.py::test_the_limits_of_a_cluster_are_not_used_in_a_restored_one",
+        hunt="test remote/client/test_batches.py::test_the_limits_of_a_cluster_are_not_used_in_a_restored_one",
     ),
     Mutant(
         "new-id-at-the-next-node",
@@ -183,7 +183,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/link.py:answered",
         "NodeClosed | NotAvailable)",
         "NodeClosed | NotAvailable | OutcomeUnknown)",
-        hunt="test client/test_client.py::test_a_proposal_whose_outcome_the_node_does_not_know_is_not_repeated",
+        hunt="test remote/client/test_client.py::test_a_proposal_whose_outcome_the_node_does_not_know_is_not_repeated",
     ),
     Mutant(
         "tenant-skips-the-check",
@@ -191,7 +191,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/server/server.py:_run",
         "self.user.keys and ",
         "",
-        hunt="test server/test_permits.py::test_no_call_reaches_a_foreign_group",
+        hunt="test remote/server/test_permits.py::test_no_call_reaches_a_foreign_group",
     ),
     Mutant(
         "tenant-chooses-voters",
@@ -199,7 +199,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/server/server.py:_authorize",
         'arguments.get("voters") is not None',
         "False",
-        hunt="test server/test_permits.py::test_a_tenant_uses_its_groups_but_chooses_no_voters",
+        hunt="test remote/server/test_permits.py::test_a_tenant_uses_its_groups_but_chooses_no_voters",
     ),
     Mutant(
         "error-quotes-data",
@@ -207,7 +207,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/server/server.py:shown",
         "self.user.reads_all",
         "True",
-        hunt="test server/test_permits.py::test_only_readers_see_data_in_statuses_and_errors",
+        hunt="test remote/server/test_permits.py::test_only_readers_see_data_in_statuses_and_errors",
     ),
     Mutant(
         "lost-pattern-stays",
@@ -215,7 +215,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/server/access.py:renewed",
         " and old.patterns <= new.patterns",
         "",
-        hunt="test server/test_permits.py::test_a_subscription_ends_with_its_right",
+        hunt="test remote/server/test_permits.py::test_a_subscription_ends_with_its_right",
     ),
     Mutant(
         "connections-without-a-budget",
@@ -223,7 +223,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/server/budgets.py:enter",
         "budgets.connections.room(share) < 1",
         "False",
-        hunt="test server/test_budgets.py::test_connections_leave_room_for_others_and_for_operators",
+        hunt="test remote/server/test_budgets.py::test_connections_leave_room_for_others_and_for_operators",
     ),
     Mutant(
         "subscriptions-without-a-budget",
@@ -231,7 +231,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/server/events.py:_add",
         "room < _weight(added.prefix)",
         "False",
-        hunt="test events/test_hostile.py::test_the_feeds_of_one_user_are_limited",
+        hunt="test group/events/test_hostile.py::test_the_feeds_of_one_user_are_limited",
     ),
     Mutant(
         "bytes-without-a-budget",
@@ -239,7 +239,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "remote/server/budgets.py:_judge",
         "held > max(self.bytes.room(share), 0)",
         "False",
-        hunt="test server/test_budgets.py::test_unread_replies_put_off_the_reads_of_only_their_user",
+        hunt="test remote/server/test_budgets.py::test_unread_replies_put_off_the_reads_of_only_their_user",
     ),
     Mutant(
         "client-waits-for-a-lost-reply",

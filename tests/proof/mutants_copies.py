@@ -15,7 +15,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/manager.py:_free_log_without_checkpoint",
         "if not self.retention.proven:",
         "if False:",
-        hunt="test checkpoints/test_copies.py::test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read",
+        hunt="test group/checkpoints/test_copies.py::test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read",
     ),
     Mutant(
         "pinned-state-is-restored",
@@ -23,7 +23,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/manager.py:release",
         "if not self._maker.pinned:",
         "if True:",
-        hunt="test checkpoints/test_copies.py::test_a_fetched_checkpoint_waits_for_the_function",
+        hunt="test group/checkpoints/test_copies.py::test_a_fetched_checkpoint_waits_for_the_function",
     ),
     Mutant(
         "pinned-state-is-closed",
@@ -31,7 +31,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "group/group.py:close",
         "self.checkpoints.release(self.applier.marked.close)",
         "True",
-        hunt="test checkpoints/test_copies.py::test_a_drop_closes_the_files_only_after_the_function",
+        hunt="test group/checkpoints/test_copies.py::test_a_drop_closes_the_files_only_after_the_function",
     ),
     Mutant(
         "replay-ignores-the-pin",
@@ -39,7 +39,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "group/applying/recovery.py:advance",
         "if not self._checkpoints.release(self._wake):\n                return\n            self.restore_newest()",
         "self.restore_newest()",
-        hunt="test checkpoints/test_copies.py::test_a_fetched_checkpoint_waits_for_the_function",
+        hunt="test group/checkpoints/test_copies.py::test_a_fetched_checkpoint_waits_for_the_function",
     ),
     Mutant(
         "rescue-ignores-the-pin",
@@ -47,7 +47,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "group/applying/fetcher.py:_install",
         "not self._checkpoints.release(partial(self._install_if_new, manifest))",
         "False",
-        hunt="test checkpoints/test_copies.py::test_the_checkpoint_for_a_failed_group_waits_for_the_function",
+        hunt="test group/checkpoints/test_copies.py::test_the_checkpoint_for_a_failed_group_waits_for_the_function",
     ),
     Mutant(
         "repair-ignores-the-pin",
@@ -55,7 +55,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "group/applying/recovery.py:advance",
         "if not self._checkpoints.release(self._wake):\n                return\n            assert self.repair",
         "assert self.repair",
-        hunt="test checkpoints/test_copies.py::test_a_repair_waits_for_the_function",
+        hunt="test group/checkpoints/test_copies.py::test_a_repair_waits_for_the_function",
     ),
     Mutant(
         "pinned-state-is-deleted",
@@ -63,7 +63,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "node/cluster/groups.py:_drop",
         "self._files.wait_for(id_, marked)",
         "pass",
-        hunt="test checkpoints/test_copies.py::test_a_drop_closes_the_files_only_after_the_function",
+        hunt="test group/checkpoints/test_copies.py::test_a_drop_closes_the_files_only_after_the_function",
     ),
     Mutant(
         "slow-restore-hangs",
@@ -71,7 +71,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "group/applying/own_thread.py:_begins_to_hang",
         "if self._seen not in (0, seen):",
         "if False:",
-        hunt="test checkpoints/test_copies.py::test_a_restore_hangs_only_without_progress",
+        hunt="test group/checkpoints/test_copies.py::test_a_restore_hangs_only_without_progress",
     ),
     Mutant(
         "head-of-a-file-is-instance-0",
@@ -79,6 +79,6 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/unapplied.py:values",
         "self._read_to[:2] == (start, first) else _VALUES_AT",
         "self._read_to[:2] == (start, first) and first else 0",
-        hunt="test checkpoints/test_unapplied.py::test_the_files_have_all_values_between_the_checkpoint_and_the_log",
+        hunt="test group/checkpoints/test_unapplied.py::test_the_files_have_all_values_between_the_checkpoint_and_the_log",
     ),
 )

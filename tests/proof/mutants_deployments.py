@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from proof.mutant import Mutant
 
-_TEST = "test cluster/test_deployments.py::test_"
+_TEST = "test node/cluster/deploy/test_deployments.py::test_"
 _KILL = _TEST + "after_a_kill_new_code_applies_nothing_and_the_old_code_can_return"
 
 DEPLOYMENTS = (

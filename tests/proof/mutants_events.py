@@ -15,7 +15,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/system/system_machine.py:restore",
         "self.events.restore(take)",
         "EventLog(self.agreed.context, self.results.tally).restore(take)",
-        hunt="test events/test_history.py::test_cursors_and_the_limit_survive_restarts",
+        hunt="test group/events/test_history.py::test_cursors_and_the_limit_survive_restarts",
     ),
     Mutant(
         "events-not-checked",
@@ -23,7 +23,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/event_log.py:add",
         "self._tally.add(max(entry[1], 0), machine, [topic, data], True, number)",
         "pass",
-        hunt="test events/test_history.py::test_the_checks_find_a_node_with_other_events",
+        hunt="test group/events/test_history.py::test_the_checks_find_a_node_with_other_events",
     ),
     Mutant(
         "events-in-the-order-of-the-dict",
@@ -31,7 +31,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/system/machines.py:_apply_runs",
         "sorted(self._machines)",
         "self._machines",
-        hunt="test events/test_history.py::test_the_events_of_several_state_machines_have_one_order",
+        hunt="test group/events/test_history.py::test_the_events_of_several_state_machines_have_one_order",
     ),
     Mutant(
         "wake-in-the-order-of-the-dict",
@@ -39,7 +39,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:__init__",
         "sorted(machines)",
         "machines",
-        hunt="test events/test_history.py::test_the_events_of_several_state_machines_have_one_order",
+        hunt="test group/events/test_history.py::test_the_events_of_several_state_machines_have_one_order",
     ),
     Mutant(
         "query-emits",
@@ -47,7 +47,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "machine/replicated.py:emit",
         "if not running.emitting.allowed:",
         "if False:",
-        hunt="test events/test_emit.py::test_only_a_command_or_wake_may_emit",
+        hunt="test group/events/test_emit.py::test_only_a_command_or_wake_may_emit",
     ),
     Mutant(
         "old-class-emits-nothing",
@@ -55,7 +55,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "machine/replicated.py:_object_for",
         "_running_of(machine).record = running.record",
         "pass",
-        hunt="test events/test_history.py::test_old_events_keep_their_class_after_an_upgrade",
+        hunt="test group/events/test_history.py::test_old_events_keep_their_class_after_an_upgrade",
     ),
     Mutant(
         "events-not-in-the-schema",
@@ -63,7 +63,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "machine/deploy/schema.py:_places",
         "for shape in rules.events.values()",
         "for shape in ()",
-        hunt="test events/test_history.py::test_the_events_belong_to_the_schema",
+        hunt="test group/events/test_history.py::test_the_events_belong_to_the_schema",
     ),
     Mutant(
         "cursor-ignores-the-epoch",
@@ -71,7 +71,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/publisher.py:origin",
         "system.agreed.epoch",
         "0",
-        hunt="test events/test_subscriptions.py::test_a_drop_ends_the_subscriptions_and_the_cursors",
+        hunt="test group/events/test_subscriptions.py::test_a_drop_ends_the_subscriptions_and_the_cursors",
     ),
     Mutant(
         "cursor-ignores-the-cluster",
@@ -79,7 +79,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/publisher.py:origin",
         'node.signature() if history[0] else ""',
         '""',
-        hunt="test events/test_subscriptions.py::test_a_cursor_of_another_cluster_is_refused",
+        hunt="test group/events/test_subscriptions.py::test_a_cursor_of_another_cluster_is_refused",
     ),
     Mutant(
         "cursor-ignores-a-skip",
@@ -87,7 +87,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/publisher.py:origin",
         "len(system.skipped)",
         "0",
-        hunt="test events/test_history.py::test_a_skipped_value_ends_all_cursors",
+        hunt="test group/events/test_history.py::test_a_skipped_value_ends_all_cursors",
     ),
     Mutant(
         "late-cursor-accepted",
@@ -95,7 +95,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/publisher.py:_checked_number",
         "if number < log.begin:",
         "if (number := max(number, log.begin)) < 0:",
-        hunt="test events/test_subscriptions.py::test_a_late_cursor_gets_an_error_and_the_limit_decides",
+        hunt="test group/events/test_subscriptions.py::test_a_late_cursor_gets_an_error_and_the_limit_decides",
     ),
     Mutant(
         "subscription-begins-without-a-read",
@@ -103,7 +103,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/publisher.py:attach",
         '"linearizable"',
         '"stale" if feed.origin else "linearizable"',
-        hunt="test events/test_subscriptions.py::test_a_node_that_is_behind_a_cursor_waits",
+        hunt="test group/events/test_subscriptions.py::test_a_node_that_is_behind_a_cursor_waits",
     ),
     Mutant(
         "own-write-overtakes-a-subscription",
@@ -111,7 +111,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/publisher.py:_present_number",
         "if has_written else",
         "if False else",
-        hunt="test events/test_subscriptions.py::test_a_write_that_overtakes_the_start_of_a_subscription_is_not_lost",
+        hunt="test group/events/test_subscriptions.py::test_a_write_that_overtakes_the_start_of_a_subscription_is_not_lost",
     ),
     Mutant(
         "checkpoint-hides-events",
@@ -119,7 +119,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/event_log.py:withdraw_news",
         "self._news = None",
         "self._news = []",
-        hunt="test events/test_history.py::test_a_fetched_checkpoint_leaves_no_gap",
+        hunt="test group/events/test_history.py::test_a_fetched_checkpoint_leaves_no_gap",
     ),
     Mutant(
         "refused-event-leaves-a-gap",
@@ -127,7 +127,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "machine/replicated.py:emit",
         "running.record(name, data)",
         "data and running.record(name, data)",
-        hunt="test events/test_emit.py::test_a_bad_event_gives_errors_but_stops_neither_its_command_nor_a_node",
+        hunt="test group/events/test_emit.py::test_a_bad_event_gives_errors_but_stops_neither_its_command_nor_a_node",
     ),
     Mutant(
         "detached-feed-moves-on",
@@ -135,7 +135,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/feeds.py:unfollow",
         "self._source = None",
         "pass",
-        hunt="test events/test_subscriptions.py::test_a_slow_subscriber_costs_bounded_memory_and_delays_nobody",
+        hunt="test group/events/test_subscriptions.py::test_a_slow_subscriber_costs_bounded_memory_and_delays_nobody",
     ),
     Mutant(
         "client-forgets-its-cursor",
@@ -143,7 +143,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "remote/client/events.py:added",
         "if feed.origin else",
         "if not feed.started and feed.origin else",
-        hunt="test events/test_subscriptions.py::test_a_subscriber_at_a_node_that_is_cut_off_moves_or_gets_an_error",
+        hunt="test group/events/test_subscriptions.py::test_a_subscriber_at_a_node_that_is_cut_off_moves_or_gets_an_error",
     ),
     Mutant(
         "feed-without-a-limit",
@@ -151,7 +151,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/publisher.py:_publish",
         "feed.closed or feed.full",
         "feed.closed",
-        hunt="test events/test_subscriptions.py::test_a_slow_subscriber_costs_bounded_memory_and_delays_nobody",
+        hunt="test group/events/test_subscriptions.py::test_a_slow_subscriber_costs_bounded_memory_and_delays_nobody",
     ),
     Mutant(
         "late-subscribers-stall-a-node",
@@ -159,7 +159,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/publisher.py:_admit",
         "self._behind(feed) > _FEW",
         "False",
-        hunt="test events/test_subscriptions.py::test_many_late_subscribers_take_turns_with_the_writes",
+        hunt="test group/events/test_subscriptions.py::test_many_late_subscribers_take_turns_with_the_writes",
     ),
     Mutant(
         "cut-off-subscriber-waits",
@@ -167,7 +167,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/events/publisher.py:check",
         "feed.timeout < stalled",
         "False",
-        hunt="test events/test_subscriptions.py::test_a_subscriber_at_a_node_that_is_cut_off_moves_or_gets_an_error",
+        hunt="test group/events/test_subscriptions.py::test_a_subscriber_at_a_node_that_is_cut_off_moves_or_gets_an_error",
     ),
     Mutant(
         "sleeping-leader-misses-a-cut",
@@ -175,7 +175,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "native/engine/_alive.pyx:_lost",
         "_check_majority(h, g)",
         "pass",
-        hunt="test events/test_subscriptions.py::test_a_sleeping_leader_that_is_cut_off_steps_down",
+        hunt="test group/events/test_subscriptions.py::test_a_sleeping_leader_that_is_cut_off_steps_down",
     ),
     Mutant(
         "replaced-leader-sleeps-on",
@@ -183,6 +183,6 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "native/engine/_alive.pyx:alive_check",
         "_doubt(h)",
         "pass",
-        hunt="test cluster/test_groups_simulated.py::test_a_sleeping_leader_learns_that_it_was_replaced",
+        hunt="test node/cluster/test_groups_simulated.py::test_a_sleeping_leader_learns_that_it_was_replaced",
     ),
 )

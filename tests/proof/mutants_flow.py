@@ -15,7 +15,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "native/protocol/_proposer.pyx:_overdue",
         "link_sending(link_to(r, i), s.sent)",
         "False",
-        hunt="test protocol/test_slow_frames.py::test_the_timer_of_an_accept_begins_with_its_arrival_and_doubles",
+        hunt="test native/protocol/test_slow_frames.py::test_the_timer_of_an_accept_begins_with_its_arrival_and_doubles",
     ),
     Mutant(
         "chunk-repeated-on-its-way",
@@ -23,7 +23,8 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "native/protocol/_proposer.pyx:_forward_lost",
         "link.backlog_at < r.forward_at",
         "True",
-        hunt="test protocol/test_slow_frames.py::test_a_chunk_is_not_forwarded_again_while_it_travels_to_the_leader_or_back",
+        hunt="test native/protocol/test_slow_frames.py::"
+        "test_a_chunk_is_not_forwarded_again_while_it_travels_to_the_leader_or_back",
     ),
     Mutant(
         "slowest-sets-the-pace",
@@ -31,7 +32,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "native/protocol/_proposer.pyx:_of_quorum",
         "is_quorum(&r.members, r.next_instance, mask)",
         "mask == r.members.present",
-        hunt="test protocol/test_slow_frames.py::test_the_quorum_sets_the_pace_and_the_rest_is_not_executed",
+        hunt="test native/protocol/test_slow_frames.py::test_the_quorum_sets_the_pace_and_the_rest_is_not_executed",
     ),
     Mutant(
         "overtaken-value-fetched",
@@ -39,7 +40,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "native/protocol/_learner.pyx:learner_ask",
         " or _awaits_accept(r)",
         "",
-        hunt="test protocol/test_slow_frames.py::test_a_notice_that_overtakes_an_accept_triggers_no_fetch",
+        hunt="test native/protocol/test_slow_frames.py::test_a_notice_that_overtakes_an_accept_triggers_no_fetch",
     ),
     Mutant(
         "kept-under-any-ballot",
@@ -47,7 +48,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "native/protocol/_learner.pyx:_is_buffered",
         " and ballot_compare(&s.report_ballot, ballot) == 0",
         "",
-        hunt="test protocol/test_slow_frames.py::test_a_kept_value_gets_no_vote_and_needs_a_notice_of_its_ballot",
+        hunt="test native/protocol/test_slow_frames.py::test_a_kept_value_gets_no_vote_and_needs_a_notice_of_its_ballot",
     ),
     Mutant(
         "reports-asked-for-again",
@@ -55,7 +56,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "native/protocol/_election.pyx:_prepare_again",
         "arriving(r, i, LANE_DATA, r.reports_at)",
         "False",
-        hunt="test protocol/test_slow_frames.py::test_a_candidate_waits_for_arriving_reports_and_grants_no_prevote",
+        hunt="test native/protocol/test_slow_frames.py::test_a_candidate_waits_for_arriving_reports_and_grants_no_prevote",
     ),
     Mutant(
         "data-delays-elections-for-ever",
@@ -63,7 +64,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "native/protocol/_replica.pyx:heard_within",
         "overdue < DELAY_MAX",
         "True",
-        hunt="test protocol/test_slow_frames.py::test_distance_and_arriving_data_delay_an_election_for_a_limited_time",
+        hunt="test native/protocol/test_slow_frames.py::test_distance_and_arriving_data_delay_an_election_for_a_limited_time",
     ),
     Mutant(
         "window-never-shrinks",
@@ -71,7 +72,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "native/network/_flow_control.pyx:flow_receipt",
         "link.window * 7 // 8",
         "link.window",
-        hunt="test network/test_outqueue_and_pieces.py::test_the_window_follows_a_route_that_changes_under_load",
+        hunt="test native/network/test_outqueue_and_pieces.py::test_the_window_follows_a_route_that_changes_under_load",
     ),
     Mutant(
         "queue-counts-as-distance",
@@ -79,7 +80,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "native/network/_flow_control.pyx:_measure",
         "unqueued and not receipt.busy",
         "unqueued",
-        hunt="test network/test_outqueue_and_pieces.py::test_the_window_fills_a_link_and_keeps_its_queue_short",
+        hunt="test native/network/test_outqueue_and_pieces.py::test_the_window_fills_a_link_and_keeps_its_queue_short",
     ),
     Mutant(
         "bulk-starves",
@@ -87,7 +88,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "native/network/_outqueue.pyx:out_fill",
         "q.bulk_credit > 0",
         "False",
-        hunt="test network/test_outqueue_and_pieces.py::test_bulk_gets_a_quarter_and_both_ends_see_old_frames_arrive",
+        hunt="test native/network/test_outqueue_and_pieces.py::test_bulk_gets_a_quarter_and_both_ends_see_old_frames_arrive",
     ),
     Mutant(
         "waiting-data-not-announced",
@@ -95,6 +96,6 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "native/network/_outqueue.pyx:out_push",
         "probe_news(q, now)",
         "pass",
-        hunt="test network/test_outqueue_and_pieces.py::test_the_peer_knows_of_waiting_data_before_a_frame_overtakes_it",
+        hunt="test native/network/test_outqueue_and_pieces.py::test_the_peer_knows_of_waiting_data_before_a_frame_overtakes_it",
     ),
 )

@@ -15,7 +15,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "native/engine/_prune.pyx:_can_move",
         "    if r.chosen != max(g.covered, r.first_instance):\n        return False\n",
         "",
-        hunt="test network/test_groups.py::test_idle_groups_do_not_hold_the_log_back",
+        hunt="test native/network/test_groups.py::test_idle_groups_do_not_hold_the_log_back",
     ),
     Mutant(
         "unapplied-values-deleted",
@@ -23,7 +23,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/manager.py:_free_log_without_checkpoint",
         "self.unapplied.begin(newest, state.applied + 1 if applies else None)",
         "self._engine.trim_log_below(self._engine.chosen())",
-        hunt="test cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
+        hunt="test node/cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
     ),
     Mutant(
         "hanging-group-holds-the-log",
@@ -31,7 +31,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/manager.py:_free_log_without_checkpoint",
         "elif state.hangs or (",
         "elif not state.hangs and (",
-        hunt="test cluster/test_hanging_groups.py::test_a_group_that_hangs_on_all_nodes_holds_no_log",
+        hunt="test group/applying/test_hanging_groups.py::test_a_group_that_hangs_on_all_nodes_holds_no_log",
     ),
     Mutant(
         "hanging-group-has-no-leader",
@@ -39,7 +39,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/life_cycle/last_resort.py:_failed",
         "(state.error is not None or state.hangs)",
         "state.error is not None",
-        hunt="test cluster/test_hanging_groups.py::test_a_group_that_hangs_follows_a_replacement_and_can_be_dropped",
+        hunt="test group/applying/test_hanging_groups.py::test_a_group_that_hangs_follows_a_replacement_and_can_be_dropped",
     ),
     Mutant(
         "differing-group-fills-the-disk",
@@ -47,7 +47,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/checkpoints/log_budget.py:_check_shares",
         "group.engine.abstain()",
         "pass",
-        hunt="test cluster/test_hanging_groups.py::test_a_group_that_differs_keeps_its_values_within_its_share",
+        hunt="test group/applying/test_hanging_groups.py::test_a_group_that_differs_keeps_its_values_within_its_share",
     ),
     Mutant(
         "copied-values-are-not-offered",
@@ -55,7 +55,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/applying/fetcher.py:_offer",
         "if table and",
         "if False and",
-        hunt="test cluster/test_failed_groups.py::test_a_new_node_joins_a_group_that_has_failed_everywhere_after_its_log_was_cut",
+        hunt="test group/life_cycle/test_failed_groups.py::"
+        "test_a_new_node_joins_a_group_that_has_failed_everywhere_after_its_log_was_cut",
     ),
     Mutant(
         "copies-of-a-new-member-are-heard",
@@ -63,7 +64,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_starts.pyx:starts_newest",
         "            return (s.met[i].number == s.greeted[i] and",
         "            return (True or s.met[i].number == s.greeted[i] and",
-        hunt="test cluster/test_old_copies.py::test_copies_of_a_member_that_is_new_to_the_cluster_are_ignored",
+        hunt="test native/engine/test_old_copies.py::test_copies_of_a_member_that_is_new_to_the_cluster_are_ignored",
     ),
     Mutant(
         "copy-joins-a-group",
@@ -71,7 +72,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "native/engine/_member_gossip.pyx:members_join",
         "frame.group != 0 and (",
         "False and (",
-        hunt="test cluster/test_groups_simulated.py::test_a_node_that_lost_its_log_joins_the_first_group_first",
+        hunt="test node/cluster/test_groups_simulated.py::test_a_node_that_lost_its_log_joins_the_first_group_first",
     ),
     Mutant(
         "dropped-group-holds-up-others",
@@ -79,7 +80,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "native/engine/_groups.pyx:groups_drop",
         "h.awaits_checkpoint -= g.awaits_checkpoint",
         "pass",
-        hunt="test network/test_groups.py::test_the_checkpoint_of_a_dropped_group_holds_up_no_other_group",
+        hunt="test native/network/test_groups.py::test_the_checkpoint_of_a_dropped_group_holds_up_no_other_group",
     ),
     Mutant(
         "dropped-group-made-again",
@@ -87,7 +88,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "native/engine/_groups.pyx:groups_make",
         "group_of(h, id) != NULL or groups_dropped(h, id)",
         "group_of(h, id) != NULL",
-        hunt="test network/test_groups.py::test_a_dropped_group_never_returns",
+        hunt="test native/network/test_groups.py::test_a_dropped_group_never_returns",
     ),
     Mutant(
         "name-free-without-a-seal",
@@ -95,7 +96,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/drops.py:_finish",
         "if group.state.tombstoned and id_",
         "if id_",
-        hunt="test cluster/test_names.py::test_a_name_is_not_free_while_cut_off_nodes_can_use_its_group",
+        hunt="test node/cluster/test_names.py::test_a_name_is_not_free_while_cut_off_nodes_can_use_its_group",
     ),
     Mutant(
         "sealed-group-serves",
@@ -103,7 +104,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/group.py:_find_tombstone",
         "Tombstone(self.id).encode() in records:",
         "Tombstone(self.id).encode() in records and self.node_id == 3:",
-        hunt="test cluster/test_names.py::test_nodes_that_do_not_hear_of_a_drop_cannot_use_the_group",
+        hunt="test node/cluster/test_names.py::test_nodes_that_do_not_hear_of_a_drop_cannot_use_the_group",
     ),
     Mutant(
         "late-drop-hits-a-new-group",
@@ -111,7 +112,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/system/group_table.py:_drop",
         " or group not in (0, row.id)",
         "",
-        hunt="test cluster/test_names.py::test_a_late_record_does_not_drop_a_new_group",
+        hunt="test node/cluster/test_names.py::test_a_late_record_does_not_drop_a_new_group",
     ),
     Mutant(
         "client-follows-a-name",
@@ -119,7 +120,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/client/link.py:bind",
         "if id_ and ",
         "if False and ",
-        hunt="test cluster/test_names.py::test_threads_and_clients_see_creates_and_drops",
+        hunt="test node/cluster/test_names.py::test_threads_and_clients_see_creates_and_drops",
     ),
     Mutant(
         "client-follows-any-epoch",
@@ -127,7 +128,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/rpc/cluster_identity.py:refusal",
         "self.signature in node.ancestors and ",
         "",
-        hunt="test client/test_cluster_identity.py::test_a_client_waits_until_a_node_shows_where_it_comes_from",
+        hunt="test remote/client/test_cluster_identity.py::test_a_client_waits_until_a_node_shows_where_it_comes_from",
     ),
     Mutant(
         "call-repeated-after-a-move",
@@ -135,7 +136,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/client/link.py:send",
         "call.moves != moves",
         "False",
-        hunt="test client/test_cluster_identity.py::test_calls_under_way_are_not_repeated_in_a_restored_cluster",
+        hunt="test remote/client/test_cluster_identity.py::test_calls_under_way_are_not_repeated_in_a_restored_cluster",
     ),
     Mutant(
         "operator-follows-a-move",
@@ -143,7 +144,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/client/admin_calls.py:ask",
         "verb.right not in FOR_PROGRAMS",
         "False",
-        hunt="test client/test_admin.py::test_the_call_of_an_operator_does_not_follow_a_move",
+        hunt="test remote/client/test_admin.py::test_the_call_of_an_operator_does_not_follow_a_move",
     ),
     Mutant(
         "late-cluster-not-named",
@@ -151,7 +152,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/server/server.py:greet",
         "not identity.signature",
         "False",
-        hunt="test client/test_cluster_identity.py::test_a_client_learns_a_cluster_that_forms_after_the_first_connection",
+        hunt="test remote/client/test_cluster_identity.py::test_a_client_learns_a_cluster_that_forms_after_the_first_connection",
     ),
     Mutant(
         "first-group-not-asked",
@@ -159,7 +160,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/lookups.py:_find_and_begin",
         "        await self._catch_up(call)\n",
         "",
-        hunt="test cluster/test_names.py::test_a_node_that_lags_sees_each_create_and_drop",
+        hunt="test node/cluster/test_names.py::test_a_node_that_lags_sees_each_create_and_drop",
     ),
     Mutant(
         "dropped-group-is-the-answer",
@@ -167,7 +168,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/_lookups.pyx:set_exception",
         "not self.confirmed and ",
         "False and ",
-        hunt="test cluster/test_names.py::test_a_node_that_lags_sees_each_create_and_drop",
+        hunt="test node/cluster/test_names.py::test_a_node_that_lags_sees_each_create_and_drop",
     ),
     Mutant(
         "epoch-without-the-clock",
@@ -175,7 +176,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:raise_epoch",
         "max(least, self.epoch + 1)",
         "self.epoch + 1",
-        hunt="test offline/test_epochs.py::test_numbers_do_not_repeat_in_a_new_cluster",
+        hunt="test offline/backups/test_epochs.py::test_numbers_do_not_repeat_in_a_new_cluster",
     ),
     Mutant(
         "epoch-only-from-the-clock",
@@ -183,7 +184,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:raise_epoch",
         "max(least, self.epoch + 1)",
         "least",
-        hunt="test offline/test_epochs.py::test_numbers_do_not_repeat_in_a_new_cluster",
+        hunt="test offline/backups/test_epochs.py::test_numbers_do_not_repeat_in_a_new_cluster",
     ),
     Mutant(
         "new-group-with-an-old-epoch",
@@ -191,7 +192,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/system/group_table.py:_create",
         "self._dropped_epoch + 1",
         "1",
-        hunt="test offline/test_epochs.py::test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong",
+        hunt="test offline/backups/test_epochs.py::test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong",
     ),
     Mutant(
         "copy-is-not-paused",
@@ -199,7 +200,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "offline/recovery/new_cluster.py:make",
         "paused=self.origin.copy",
         "paused=False",
-        hunt="test offline/test_copies.py::test_a_copy_waits_for_its_operator",
+        hunt="test offline/backups/test_copies.py::test_a_copy_waits_for_its_operator",
     ),
     Mutant(
         "pause-not-in-checkpoints",
@@ -207,7 +208,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:restore",
         "saved.paused",
         "False",
-        hunt="test offline/test_copies.py::test_a_copy_waits_for_its_operator",
+        hunt="test offline/backups/test_copies.py::test_a_copy_waits_for_its_operator",
     ),
     Mutant(
         "paused-timers-run",
@@ -215,7 +216,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/system/timers.py:run",
         "self._context.paused",
         "False",
-        hunt="test offline/test_copies.py::test_a_copy_waits_for_its_operator",
+        hunt="test offline/backups/test_copies.py::test_a_copy_waits_for_its_operator",
     ),
     Mutant(
         "paused-outbox-delivers",
@@ -223,7 +224,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "recipes/jobs.py:take_job",
         " and not self.paxos.paused",
         "",
-        hunt="test offline/test_copies.py::test_a_copy_waits_for_its_operator",
+        hunt="test offline/backups/test_copies.py::test_a_copy_waits_for_its_operator",
     ),
     Mutant(
         "client-moves-to-a-copy",
@@ -231,7 +232,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "offline/recovery/new_cluster.py:make",
         '"" if self.origin.copy else ',
         "",
-        hunt="test offline/test_copies.py::test_no_client_moves_to_a_copy",
+        hunt="test offline/backups/test_copies.py::test_no_client_moves_to_a_copy",
     ),
     Mutant(
         "ancestors-of-the-original",
@@ -239,7 +240,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:ancestors",
         "cluster == signature",
         "True",
-        hunt="test offline/test_copies.py::test_a_copy_never_names_the_ancestors_of_its_original",
+        hunt="test offline/backups/test_copies.py::test_a_copy_never_names_the_ancestors_of_its_original",
     ),
     Mutant(
         "restore-keeps-the-epoch",
@@ -279,7 +280,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "offline/recovery/new_cluster.py:renewed_groups",
         "first_epoch=row.first_epoch",
         "first_epoch=None",
-        hunt="test offline/test_epochs.py::test_numbers_do_not_repeat_in_a_new_cluster",
+        hunt="test offline/backups/test_epochs.py::test_numbers_do_not_repeat_in_a_new_cluster",
     ),
     Mutant(
         "mirror-without-an-epoch",
@@ -287,7 +288,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/mirror.py:_new_machines",
         "job.first_epoch",
         "0",
-        hunt="test offline/test_epochs.py::test_a_mirror_begins_with_the_first_epoch_of_its_group",
+        hunt="test offline/backups/test_epochs.py::test_a_mirror_begins_with_the_first_epoch_of_its_group",
     ),
     Mutant(
         "newer-groups-dropped",
@@ -295,7 +296,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/groups.py:_follow_checkpoint",
         "self.table.was_dropped(id_)",
         "id_ not in self.table.rows",
-        hunt="test node/test_groups.py::test_groups_that_are_newer_than_the_checkpoint_stay",
+        hunt="test node/cluster/test_running_groups.py::test_groups_that_are_newer_than_the_checkpoint_stay",
     ),
     Mutant(
         "places-of-another-table",
@@ -335,7 +336,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "native/engine/_groups.pyx:group_stand",
         " and not (g.id != 0 and _lost_place(h))",
         "",
-        hunt="test cluster/test_names.py::test_a_copy_of_a_replaced_incarnation_does_not_lead_a_group_alone",
+        hunt="test node/cluster/test_names.py::test_a_copy_of_a_replaced_incarnation_does_not_lead_a_group_alone",
     ),
     Mutant(
         "wiped-node-votes-in-its-groups",
@@ -372,7 +373,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/cluster.py:tend_members",
         "        self.steps.find_members()\n",
         "",
-        hunt="test cluster/test_groups_simulated.py::test_a_node_returns_to_a_group_whose_other_members_are_new",
+        hunt="test node/cluster/test_groups_simulated.py::test_a_node_returns_to_a_group_whose_other_members_are_new",
     ),
     Mutant(
         "failed-group-holds-the-log-back",
@@ -380,7 +381,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/manager.py:start_if_due",
         "            self._free_log_without_checkpoint()\n",
         "            pass\n",
-        hunt="test cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
+        hunt="test node/cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
     ),
     Mutant(
         "checkpoint-forgotten-at-a-start",
@@ -388,7 +389,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/manager.py:_free_log_without_checkpoint",
         "self.retention.trim_log(covered)",
         "pass",
-        hunt="test cluster/test_log_budget.py::test_a_start_knows_the_checkpoint_of_an_idle_group",
+        hunt="test node/checkpoints/test_log_budget.py::test_a_start_knows_the_checkpoint_of_an_idle_group",
     ),
     Mutant(
         "failing-snapshot-holds-the-log-back",
@@ -396,7 +397,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/manager.py:_free_log_without_checkpoint",
         "self.obstacle() is not None):",
         "state.stopped):",
-        hunt="test cluster/test_log_budget.py::test_a_failing_snapshot_costs_only_its_group",
+        hunt="test node/checkpoints/test_log_budget.py::test_a_failing_snapshot_costs_only_its_group",
     ),
     Mutant(
         "wait-for-code-holds-the-log-back",
@@ -404,7 +405,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/manager.py:obstacle",
         "self._state.machines.agreed.typed.waits",
         "False",
-        hunt="test cluster/test_deployments.py::test_a_group_that_waits_for_its_code_holds_no_log",
+        hunt="test node/cluster/deploy/test_deployments.py::test_a_group_that_waits_for_its_code_holds_no_log",
     ),
     Mutant(
         "share-without-a-limit",
@@ -412,7 +413,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/checkpoints/log_budget.py:_check_shares",
         "group.proposals.refuse_values(text)",
         "pass",
-        hunt="test cluster/test_log_budget.py::test_a_failing_snapshot_costs_only_its_group",
+        hunt="test node/checkpoints/test_log_budget.py::test_a_failing_snapshot_costs_only_its_group",
     ),
     Mutant(
         "one-group-at-a-time",
@@ -420,7 +421,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/checkpoints/checkpoint_scheduler.py:start_if_due",
         "self._unchecked.extend(self._running)",
         "pass",
-        hunt="test cluster/test_log_budget.py::test_many_groups_under_writes_keep_the_log_within_twice_its_budget[100]",
+        hunt="test node/checkpoints/test_log_budget.py::test_many_groups_under_writes_keep_the_log_within_twice_its_budget[100]",
     ),
     Mutant(
         "place-in-the-queue-lost",
@@ -428,7 +429,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/checkpoints/checkpoint_scheduler.py:start_waiting",
         "not (self.waiting.get(id_) and self._mirror_is_taken())",
         "True",
-        hunt="test cluster/test_log_budget.py::test_large_groups_get_the_mirror_in_the_order_of_their_calls[8-Sum]",
+        hunt="test node/checkpoints/test_log_budget.py::test_large_groups_get_the_mirror_in_the_order_of_their_calls[8-Sum]",
     ),
     Mutant(
         "busy-group-misses-the-mirror",
@@ -436,7 +437,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/checkpoints/checkpoint_scheduler.py:_grant_slot",
         "mirror and group.applier.applying",
         "False",
-        hunt="test cluster/test_log_budget.py::test_large_groups_get_the_mirror_in_the_order_of_their_calls[3-ThreadSum]",
+        hunt="test node/checkpoints/test_log_budget.py::"
+        "test_large_groups_get_the_mirror_in_the_order_of_their_calls[3-ThreadSum]",
     ),
     Mutant(
         "stalled-mirror-holds-the-log",
@@ -444,7 +446,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/manager.py:obstacle",
         "if self.stalls:",
         "if False:",
-        hunt="test cluster/test_log_budget.py::test_a_mirror_that_hangs_costs_only_its_group[1]",
+        hunt="test node/checkpoints/test_log_budget.py::test_a_mirror_that_hangs_costs_only_its_group[1]",
     ),
     Mutant(
         "log-kept-without-the-first-majority",
@@ -452,7 +454,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "native/engine/_prune.pyx:prune_idle_groups",
         "h.store.bytes < h.budget // 4",
         "True",
-        hunt="test cluster/test_log_budget.py::test_a_group_without_a_majority_holds_no_log",
+        hunt="test node/checkpoints/test_log_budget.py::test_a_group_without_a_majority_holds_no_log",
     ),
     Mutant(
         "joins-the-first-group-only",
@@ -460,7 +462,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "native/engine/_groups.pyx:_join",
         "    f.group = g.id\n",
         "",
-        hunt="test network/test_groups.py::test_a_node_without_its_log_votes_again_in_all_groups",
+        hunt="test native/network/test_groups.py::test_a_node_without_its_log_votes_again_in_all_groups",
     ),
     Mutant(
         "durable-in-another-group",
@@ -492,7 +494,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/members/change_requests.py:_check_requests",
         "change.removes and self._groups.hold",
         "change.kind is ChangeKind.REMOVE and self._groups.hold",
-        hunt="test cluster/test_group_voters.py::test_a_forced_removal_moves_the_groups_first",
+        hunt="test node/cluster/test_group_voters.py::test_a_forced_removal_moves_the_groups_first",
     ),
     Mutant(
         "group-counts-on-dead-voters",
@@ -500,7 +502,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/members/group_members.py:_keeps_majority",
         "row.node not in down",
         "True",
-        hunt="test cluster/test_group_voters.py::test_a_forced_removal_takes_no_majority_and_does_not_block_the_right_one",
+        hunt="test node/cluster/test_group_voters.py::test_a_forced_removal_takes_no_majority_and_does_not_block_the_right_one",
     ),
     Mutant(
         "rescued-only-once",
@@ -508,7 +510,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/applying/fetcher.py:rescue",
         "(self._searching is None or self._searching.done())",
         "self._searching is None",
-        hunt="test cluster/test_rescue.py::test_a_node_is_rescued_each_time_that_it_fails",
+        hunt="test group/applying/test_rescue.py::test_a_node_is_rescued_each_time_that_it_fails",
     ),
     Mutant(
         "hanging-mirror-holds-up-others",
@@ -516,7 +518,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/checkpoints/checkpoint_scheduler.py:_forget_finished",
         " and not group.checkpoints.hangs",
         "",
-        hunt="test node/test_checkpoint_scheduler.py::test_a_checkpoint_waits_only_for_checkpoints_that_work",
+        hunt="test node/checkpoints/test_checkpoint_scheduler.py::test_a_checkpoint_waits_only_for_checkpoints_that_work",
     ),
     Mutant(
         "partly-covered-file-deleted",
@@ -524,7 +526,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/unapplied.py:covered",
         "if end <= instance]",
         "if first < instance]",
-        hunt="test checkpoints/test_unapplied.py::test_the_files_have_all_values_between_the_checkpoint_and_the_log",
+        hunt="test group/checkpoints/test_unapplied.py::test_the_files_have_all_values_between_the_checkpoint_and_the_log",
     ),
     Mutant(
         "upgrade-trusts-old-answers",
@@ -532,7 +534,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/deploy/versions.py:_raise_versions",
         "lambda report: report.asked >= begun",
         "lambda report: True",
-        hunt="test cluster/test_upgrade_results.py::test_a_node_with_old_code_refuses_an_upgrade_before_the_new_rows_are_chosen",
+        hunt="test node/cluster/deploy/test_upgrade_results.py::"
+        "test_a_node_with_old_code_refuses_an_upgrade_before_the_new_rows_are_chosen",
     ),
     Mutant(
         "early-handle-follows-a-name",
@@ -540,7 +543,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/lookups.py:__getattr__",
         "self._reference.bind(group.id)",
         "pass",
-        hunt="test cluster/test_names.py::test_any_first_call_binds_a_handle_that_is_older_than_its_group",
+        hunt="test node/cluster/test_names.py::test_any_first_call_binds_a_handle_that_is_older_than_its_group",
     ),
     Mutant(
         "waiting-call-joins-another-group",
@@ -548,7 +551,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/lookups.py:_find_and_begin",
         " and other.reference.id in (0, group.id)",
         "",
-        hunt="test cluster/test_names.py::test_calls_that_wait_at_a_lagging_node_keep_their_order_and_their_groups",
+        hunt="test node/cluster/test_names.py::test_calls_that_wait_at_a_lagging_node_keep_their_order_and_their_groups",
     ),
     Mutant(
         "shared-request-binds-no-handle",
@@ -556,7 +559,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/client/writes.py:set_result",
         "if self.handles:",
         "if False:",
-        hunt="test cluster/test_new_handles.py::test_a_client_gives_up_the_group_that_it_knows_after_a_drop",
+        hunt="test node/cluster/test_new_handles.py::test_a_client_gives_up_the_group_that_it_knows_after_a_drop",
     ),
     Mutant(
         "old-handle-takes-the-known-group",
@@ -564,7 +567,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/client/link.py:of_handle",
         " or not self._targets[name].fits([handle])",
         "",
-        hunt="test cluster/test_new_handles.py::test_a_client_gives_up_the_group_that_it_knows_after_a_drop",
+        hunt="test node/cluster/test_new_handles.py::test_a_client_gives_up_the_group_that_it_knows_after_a_drop",
     ),
     Mutant(
         "bound-handle-stays-in-its-batch",
@@ -572,7 +575,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/client/writes.py:_prepare",
         "not callers.group.fits(callers.handles)",
         "False",
-        hunt="test cluster/test_new_handles.py::test_a_handle_that_is_bound_meanwhile_leaves_its_batch",
+        hunt="test node/cluster/test_new_handles.py::test_a_handle_that_is_bound_meanwhile_leaves_its_batch",
     ),
     Mutant(
         "bound-handle-reads-a-new-group",
@@ -580,7 +583,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/client/writes.py:_read",
         "not callers.handles or",
         "True or",
-        hunt="test cluster/test_new_handles.py::test_a_handle_that_is_bound_meanwhile_leaves_its_batch",
+        hunt="test node/cluster/test_new_handles.py::test_a_handle_that_is_bound_meanwhile_leaves_its_batch",
     ),
     Mutant(
         "fast-path-binds-no-handle",
@@ -588,7 +591,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/_lookups.pyx:first_attempt",
         "call.group_id = group.id",
         "call.group_id = 0",
-        hunt="test cluster/test_new_handles.py::test_new_handles_reach_the_new_group_and_used_ones_do_not",
+        hunt="test node/cluster/test_new_handles.py::test_new_handles_reach_the_new_group_and_used_ones_do_not",
     ),
     Mutant(
         "known-group-is-the-answer",
@@ -596,7 +599,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/client/writes.py:_follow_name",
         "if not callers.group.bound:",
         "if True:",
-        hunt="test cluster/test_new_handles.py::test_a_client_gives_up_the_group_that_it_knows_after_a_drop",
+        hunt="test node/cluster/test_new_handles.py::test_a_client_gives_up_the_group_that_it_knows_after_a_drop",
     ),
     Mutant(
         "epoch-of-the-last-drop",
@@ -604,7 +607,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/system/group_table.py:_drop",
         "max(self._dropped_epoch, row.epoch)",
         "row.epoch",
-        hunt="test system/test_group_table.py::test_names_ids_and_epochs_follow_a_model_through_any_creates_drops_and_restarts",
+        hunt="test group/system/test_group_table.py::"
+        "test_names_ids_and_epochs_follow_a_model_through_any_creates_drops_and_restarts",
     ),
     Mutant(
         "files-of-newer-groups-deleted",
@@ -612,7 +616,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/dropped_files.py:_delete",
         " <= newest",
         "",
-        hunt="test node/test_dropped_files.py::test_only_the_files_of_dropped_groups_go_also_after_errors_and_late_writes",
+        hunt="test node/cluster/test_dropped_files.py::"
+        "test_only_the_files_of_dropped_groups_go_also_after_errors_and_late_writes",
     ),
     Mutant(
         "wanted-voters-forgotten",
@@ -620,7 +625,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/system/group_table.py:_set_hosts",
         "hosts=tuple(hosts)",
         "hosts=tuple(hosts), wanted=len(hosts)",
-        hunt="test cluster/test_group_voters.py::test_a_group_warns_of_missing_voters_and_takes_the_next_node",
+        hunt="test node/cluster/test_group_voters.py::test_a_group_warns_of_missing_voters_and_takes_the_next_node",
     ),
     Mutant(
         "one-group-holds-up-all",
@@ -628,7 +633,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/group_member_steps.py:overdue",
         "return node in",
         "return False and node in",
-        hunt="test cluster/test_group_voters.py::test_a_group_without_a_majority_holds_up_only_itself",
+        hunt="test node/cluster/test_group_voters.py::test_a_group_without_a_majority_holds_up_only_itself",
     ),
     Mutant(
         "dead-learner-keeps-its-turn",
@@ -636,7 +641,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/deploy/versions.py:admit_learner",
         " if node > self._admitted",
         "",
-        hunt="test cluster/test_group_voters.py::test_a_dead_learner_does_not_keep_another_from_its_vote",
+        hunt="test node/cluster/test_group_voters.py::test_a_dead_learner_does_not_keep_another_from_its_vote",
     ),
     Mutant(
         "dead-node-becomes-a-host",
@@ -644,7 +649,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/members/group_members.py:wanted_hosts",
         "node in down, ",
         "",
-        hunt="test cluster/test_groups_dead_nodes.py::test_two_dead_nodes_are_removed",
+        hunt="test node/cluster/test_groups_dead_nodes.py::test_two_dead_nodes_are_removed",
     ),
     Mutant(
         "dead-nodes-wait-for-each-other",
@@ -652,6 +657,6 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "group/members/group_members.py:next_members",
         "if spare and ",
         "if False and ",
-        hunt="test cluster/test_groups_dead_nodes.py::test_a_dead_voter_does_not_wait_for_a_dead_successor",
+        hunt="test node/cluster/test_groups_dead_nodes.py::test_a_dead_voter_does_not_wait_for_a_dead_successor",
     ),
 )

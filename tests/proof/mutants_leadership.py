@@ -9,7 +9,7 @@ from proof.mutant import Mutant
 __all__ = ["LEADERSHIP"]
 
 _OVER_CHANGES: Final = (
-    "test cluster/test_leases_over_changes.py::test_nobody_reads_old_data_under_a_lease_after_a_change"
+    "test native/protocol/test_leases_over_changes.py::test_nobody_reads_old_data_under_a_lease_after_a_change"
 )
 
 LEADERSHIP: Final[tuple[Mutant, ...]] = (
@@ -19,7 +19,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
         "native/protocol/_leadership.pyx:leadership_grant",
         "    if ballot_compare(&r.promised, ballot) < 0:\n",
         "    if False:\n",
-        hunt="test protocol/test_leadership.py::test_a_lease_is_granted_only_after_a_durable_promise",
+        hunt="test native/protocol/test_leadership.py::test_a_lease_is_granted_only_after_a_durable_promise",
     ),
     Mutant(
         "lease-forgotten-at-restart",
@@ -140,7 +140,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
         "native/protocol/_leadership.pyx:leadership_chosen",
         "max(r.members.leadership, body.number) + 1",
         "r.members.leadership + 1",
-        hunt="test protocol/test_leadership.py::test_a_take_over_can_raise_the_version_but_never_lower_it",
+        hunt="test native/protocol/test_leadership.py::test_a_take_over_can_raise_the_version_but_never_lower_it",
     ),
     Mutant(
         "leadership-not-in-checkpoints",

@@ -15,7 +15,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:check_chain",
         "mark.chain != chain",
         "False",
-        hunt="test system/test_marks.py::test_a_checkpoint_shows_a_wrong_chain",
+        hunt="test group/system/test_marks.py::test_a_checkpoint_shows_a_wrong_chain",
     ),
     Mutant(
         "state-of-another-log-is-used",
@@ -23,7 +23,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:_misfit",
         "mark.incarnation != self._incarnation",
         "False",
-        hunt="test system/test_marks.py::test_a_state_with_a_wrong_mark_is_set_aside",
+        hunt="test group/system/test_marks.py::test_a_state_with_a_wrong_mark_is_set_aside",
     ),
     Mutant(
         "unproven-state-is-read",
@@ -31,7 +31,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:open_all",
         "max(self.goal, self._last[id_])",
         "-1",
-        hunt="test system/test_marks.py::test_a_state_ahead_of_its_log_serves_nothing",
+        hunt="test group/system/test_marks.py::test_a_state_ahead_of_its_log_serves_nothing",
     ),
     Mutant(
         "wrong-state-is-forgotten",
@@ -39,7 +39,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/life_cycle/failures.py:diverge",
         "self._machines.stored() and",
         "False and",
-        hunt="test system/test_marks.py::test_a_state_without_marks_that_was_found_to_differ_does_not_go_on",
+        hunt="test group/system/test_marks.py::test_a_state_without_marks_that_was_found_to_differ_does_not_go_on",
     ),
     Mutant(
         "unreplaced-state-is-deleted",
@@ -55,7 +55,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/folders.py:prepare",
         "_flag(folder).exists()",
         "False",
-        hunt="test system/test_marks.py::test_a_restore_that_was_broken_off_is_no_state",
+        hunt="test group/system/test_marks.py::test_a_restore_that_was_broken_off_is_no_state",
     ),
     Mutant(
         "marks-lack-the-events",
@@ -63,7 +63,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:_emit",
         "files.events.append((self.system.events.end, topic, data))",
         "pass",
-        hunt="test system/test_marks.py::test_an_upgrade_converts_the_files_once",
+        hunt="test group/system/test_marks.py::test_an_upgrade_converts_the_files_once",
     ),
     Mutant(
         "marks-lack-the-results",
@@ -71,7 +71,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:applies",
         " or has_marks(self._machines[machine])",
         "",
-        hunt="test system/test_marks.py::test_the_checksums_of_results_survive_a_restart",
+        hunt="test group/system/test_marks.py::test_the_checksums_of_results_survive_a_restart",
     ),
     Mutant(
         "marks-lack-the-checksum",
@@ -79,7 +79,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/results.py:add_total",
         "self.tally.total + total",
         "self.tally.total",
-        hunt="test system/test_marks.py::test_the_checksums_of_results_survive_a_restart",
+        hunt="test group/system/test_marks.py::test_the_checksums_of_results_survive_a_restart",
     ),
     Mutant(
         "files-are-converted-again",
@@ -87,7 +87,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/deploy/code_in_force.py:_convert_files",
         "choice.kind is not None and self._applies(id_)",
         "choice.kind is not None",
-        hunt="test system/test_marks.py::test_an_upgrade_converts_the_files_once",
+        hunt="test group/system/test_marks.py::test_an_upgrade_converts_the_files_once",
     ),
     Mutant(
         "repaired-state-is-read-early",
@@ -95,7 +95,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:start_again",
         "max(applied, *begun, self.goal if self._rebuilds else 0)",
         "0",
-        hunt="test system/test_marks.py::test_a_damaged_state_is_built_again",
+        hunt="test group/system/test_marks.py::test_a_damaged_state_is_built_again",
     ),
     Mutant(
         "fast-path-loses-callers-after-damage",
@@ -103,7 +103,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/applying/applier.py:raised",
         "self._not_applied(instance, error, settled)",
         "self._not_applied(instance, error, ())",
-        hunt="test system/test_marks.py::test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one",
+        hunt="test group/system/test_marks.py::test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one",
     ),
     Mutant(
         "table-goes-back-after-a-full-disk",
@@ -111,7 +111,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/applying/repair.py:begin",
         "max(applier.applied, self._engine.chosen() - 1)",
         "applier.applied",
-        hunt="test system/test_marks.py::test_a_state_goes_on_when_a_full_disk_has_room",
+        hunt="test group/system/test_marks.py::test_a_state_goes_on_when_a_full_disk_has_room",
     ),
     Mutant(
         "repairs-never-end",
@@ -119,7 +119,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/applying/repair.py:begin",
         "len(marked.repairs) > REPAIRS",
         "len(marked.repairs) > 10 * REPAIRS",
-        hunt="test system/test_marks.py::test_repairs_have_an_end",
+        hunt="test group/system/test_marks.py::test_repairs_have_an_end",
     ),
     Mutant(
         "caught-damage-is-a-result",
@@ -127,7 +127,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:_raise_caught",
         "raise caught",
         "pass",
-        hunt="test system/test_marks.py::test_damage_that_the_state_machine_catches_is_no_result",
+        hunt="test group/system/test_marks.py::test_damage_that_the_state_machine_catches_is_no_result",
     ),
     Mutant(
         "unread-state-is-deleted",
@@ -135,7 +135,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:doubt",
         "files.ahead = True",
         "pass",
-        hunt="test system/test_marks.py::test_a_group_that_starts_on_a_full_disk_waits_for_room",
+        hunt="test group/system/test_marks.py::test_a_group_that_starts_on_a_full_disk_waits_for_room",
     ),
     Mutant(
         "restore-deletes-a-state-ahead",
@@ -143,7 +143,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:restoring",
         "files.ahead and",
         "False and",
-        hunt="test system/test_marks.py::test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log",
+        hunt="test group/system/test_marks.py::test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log",
     ),
     Mutant(
         "restart-forgets-what-the-log-lacked",
@@ -151,7 +151,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:open_all",
         "self._folders.is_ahead(files.folder)",
         "False",
-        hunt="test system/test_marks.py::test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log",
+        hunt="test group/system/test_marks.py::test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log",
     ),
     Mutant(
         "state-ahead-is-forgotten",
@@ -159,7 +159,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/life_cycle/failures.py:ahead",
         "self._note_wrong(why)",
         "pass",
-        hunt="test system/test_marks.py::test_a_state_ahead_of_the_cluster_is_never_deleted",
+        hunt="test group/system/test_marks.py::test_a_state_ahead_of_the_cluster_is_never_deleted",
     ),
     Mutant(
         "damaged-state-is-deleted",
@@ -167,7 +167,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:empty_folders",
         "keep=not self._rebuilds",
         "keep=False",
-        hunt="test system/test_marks.py::test_repairs_have_an_end",
+        hunt="test group/system/test_marks.py::test_repairs_have_an_end",
     ),
     Mutant(
         "damaged-mark-is-used",
@@ -175,7 +175,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:_read_marks",
         'checksum(data[4:]).to_bytes(4, "little") != data[:4]',
         "False",
-        hunt="test system/test_marks.py::test_a_state_with_a_wrong_mark_is_set_aside",
+        hunt="test group/system/test_marks.py::test_a_state_with_a_wrong_mark_is_set_aside",
     ),
     Mutant(
         "lost-marks-wait-for-a-restart",
@@ -183,7 +183,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:_commit",
         "files.given is not None",
         "False",
-        hunt="test system/test_marks.py::test_wrong_marks_do_not_wait_for_a_restart",
+        hunt="test group/system/test_marks.py::test_wrong_marks_do_not_wait_for_a_restart",
     ),
     Mutant(
         "stored-events-come-after-the-check",
@@ -191,7 +191,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:_apply",
         "if self._due_events:\n            self._emit_stored()",
         "if False:\n            self._emit_stored()",
-        hunt="test system/test_marks.py::test_the_checksum_of_an_orderly_close_covers_the_last_event",
+        hunt="test group/system/test_marks.py::test_the_checksum_of_an_orderly_close_covers_the_last_event",
     ),
     Mutant(
         "caught-damage-is-an-answer",
@@ -199,7 +199,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/applying/repair.py:read_batch",
         "(caught := caught_damage()) is None",
         "(caught := None) is None",
-        hunt="test system/test_marks.py::test_damage_that_a_lazy_answer_catches_is_no_answer",
+        hunt="test group/system/test_marks.py::test_damage_that_a_lazy_answer_catches_is_no_answer",
     ),
     Mutant(
         "late-damage-is-a-result",
@@ -207,7 +207,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:computed",
         "results if type(results) is list else list(results)",
         "results",
-        hunt="test system/test_marks.py::test_damage_that_a_lazy_answer_catches_is_no_answer",
+        hunt="test group/system/test_marks.py::test_damage_that_a_lazy_answer_catches_is_no_answer",
     ),
     Mutant(
         "damaged-checkpoint-is-not-replaced",
@@ -215,6 +215,6 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/manager.py:open",
         "self._tasks.start(self._replace_lost(lost))",
         "pass",
-        hunt="test system/test_marks.py::test_a_checkpoint_that_the_start_finds_damaged_is_replaced",
+        hunt="test group/system/test_marks.py::test_a_checkpoint_that_the_start_finds_damaged_is_replaced",
     ),
 )

@@ -17,7 +17,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/engine/known_members.py:decide",
         "    if not others:\n        return Others.NONE\n",
         "    if not others:\n        return Others.MAJORITY\n",
-        hunt="test cluster/test_lost_logs.py::test_the_last_voter_of_a_shrunk_cluster_changes_nothing",
+        hunt="test native/engine/test_lost_logs.py::test_the_last_voter_of_a_shrunk_cluster_changes_nothing",
     ),
     Mutant(
         "formation-told-before-durable",
@@ -32,7 +32,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_formation.pyx:formation_try",
         "if i != f.self and not starts_proved(&f.starts, f.members.members[i].node):",
         "if False:",
-        hunt="test protocol/test_formation.py::test_an_empty_copy_that_runs_elsewhere_does_not_count_for_its_node",
+        hunt="test native/protocol/test_formation.py::test_an_empty_copy_that_runs_elsewhere_does_not_count_for_its_node",
     ),
     Mutant(
         "believes-members-of-copies",
@@ -40,7 +40,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/engine/_member_gossip.pyx:_is_alone",
         "return r.role != ROLE_LEADER and not membership_alone(r) and h.now",
         "return True or h.now",
-        hunt="test cluster/test_old_copies.py::test_members_that_copies_have_chosen_are_not_believed",
+        hunt="test native/engine/test_old_copies.py::test_members_that_copies_have_chosen_are_not_believed",
     ),
     Mutant(
         "removed-nodes-keep-a-node-out",
@@ -48,7 +48,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/engine/_member_gossip.pyx:members_met",
         "if h.now - h.contact_at >= ALONE * <int64_t>1000000000:",
         "if True:",
-        hunt="test cluster/test_old_copies.py::test_a_node_that_is_added_again_does_not_wait_for_a_removed_one",
+        hunt="test native/engine/test_old_copies.py::test_a_node_that_is_added_again_does_not_wait_for_a_removed_one",
     ),
     Mutant(
         "removed-leader-keeps-a-node-out",
@@ -56,7 +56,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_election.pyx:election_leader_lost",
         "min(r.heard_leader, r.now - r.options.election_min - slack(r, index))",
         "r.now - r.options.election_min",
-        hunt="test cluster/test_old_copies.py::test_a_node_that_is_added_again_does_not_wait_for_a_removed_one",
+        hunt="test native/engine/test_old_copies.py::test_a_node_that_is_added_again_does_not_wait_for_a_removed_one",
     ),
     Mutant(
         "believes-strangers-too-soon",
@@ -64,7 +64,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/engine/_member_gossip.pyx:members_met",
         "h.met_at = h.now",
         "pass",
-        hunt="test cluster/test_old_copies.py::test_members_that_copies_have_chosen_are_not_believed",
+        hunt="test native/engine/test_old_copies.py::test_members_that_copies_have_chosen_are_not_believed",
     ),
     Mutant(
         "former-only-voter-leads-again",
@@ -72,7 +72,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "_core.pyx:replica_members",
         " and membership_has(m, r.options.node, r.inc_hi, r.inc_lo)",
         "",
-        hunt="test cluster/test_old_copies.py::test_a_former_only_voter_does_not_lead_from_an_old_copy",
+        hunt="test native/engine/test_old_copies.py::test_a_former_only_voter_does_not_lead_from_an_old_copy",
     ),
     Mutant(
         "only-voter-does-not-start",
@@ -80,7 +80,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_membership.pyx:membership_alone",
         "if s != NULL and s.value != NULL and s.value.kind == VALUE_CHANGE:",
         "if False:",
-        hunt="test cluster/test_old_copies.py::"
+        hunt="test native/engine/test_old_copies.py::"
         "test_an_only_voter_starts_although_a_removed_node_knows_its_newest_change",
     ),
     Mutant(
@@ -89,7 +89,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_membership.pyx:membership_alone",
         "not votes(r) or ",
         "",
-        hunt="test cluster/test_old_copies.py::test_a_node_without_a_vote_does_not_call_itself_the_only_voter",
+        hunt="test native/engine/test_old_copies.py::test_a_node_without_a_vote_does_not_call_itself_the_only_voter",
     ),
     Mutant(
         "only-voter-asks-nobody",
@@ -97,7 +97,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/network/_host.pyx:native_ask",
         "strangers = _strangers(n)",
         "strangers = 0",
-        hunt="test cluster/test_lost_logs.py::test_an_old_copy_from_before_the_cluster_grew_takes_no_writes",
+        hunt="test native/engine/test_lost_logs.py::test_an_old_copy_from_before_the_cluster_grew_takes_no_writes",
     ),
     Mutant(
         "new-member-is-not-heard",
@@ -105,7 +105,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_starts.pyx:starts_learn",
         "row[0] = met[0]",
         "pass",
-        hunt="test cluster/test_old_copies.py::test_a_new_member_is_heard_although_others_know_only_its_first_start",
+        hunt="test native/engine/test_old_copies.py::test_a_new_member_is_heard_although_others_know_only_its_first_start",
     ),
     Mutant(
         "members-lost-with-the-log",
@@ -113,7 +113,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/engine/_node_engine.pyx:put_aside",
         "save(folder)",
         "pass",
-        hunt="test cluster/test_lost_logs.py::test_a_log_that_is_set_aside_leaves_the_newest_members_behind",
+        hunt="test native/engine/test_lost_logs.py::test_a_log_that_is_set_aside_leaves_the_newest_members_behind",
     ),
     Mutant(
         "copy-joins-in-place-of-its-node",
@@ -121,7 +121,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/engine/_member_gossip.pyx:members_join",
         " and starts_newest(&h.formation.starts, frame):",
         ":",
-        hunt="test cluster/test_old_copies.py::test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node",
+        hunt="test native/engine/test_old_copies.py::test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node",
     ),
     Mutant(
         "member-calls-itself-empty",
@@ -191,7 +191,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "_core.pyx:replica_receive",
         "        learner_heard(r, index, frame)\n        _finish(r)\n",
         "",
-        hunt="test protocol/test_membership_changes.py::test_a_joining_node_learns_from_members_it_does_not_know",
+        hunt="test native/protocol/test_membership_changes.py::test_a_joining_node_learns_from_members_it_does_not_know",
     ),
     # -- rule 31: old copies of a directory
     Mutant(
@@ -200,7 +200,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_starts.pyx:starts_copied",
         "    if s.own_count == 0 or claim.inc_hi",
         "    if True or claim.inc_hi",
-        hunt="test cluster/test_old_copies.py::test_a_node_sets_an_old_copy_aside_when_it_starts",
+        hunt="test native/engine/test_old_copies.py::test_a_node_sets_an_old_copy_aside_when_it_starts",
     ),
     Mutant(
         "positions-not-told",
@@ -208,7 +208,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/engine/_effects.pyx:send",
         "    if value == NULL:\n",
         "    if False:\n",
-        hunt="test cluster/test_old_copies.py::test_a_node_sets_an_old_copy_aside_when_it_starts",
+        hunt="test native/engine/test_old_copies.py::test_a_node_sets_an_old_copy_aside_when_it_starts",
     ),
     Mutant(
         "position-told-before-durable",
@@ -223,7 +223,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_starts.pyx:starts_newest",
         "                return s.greeted[i] == s.rows[i].number\n",
         "                return True\n",
-        hunt="test cluster/test_old_copies.py::test_values_that_copies_choose_do_not_reach_their_cluster",
+        hunt="test native/engine/test_old_copies.py::test_values_that_copies_choose_do_not_reach_their_cluster",
     ),
     Mutant(
         "takes-a-hello-for-another-node",
@@ -239,7 +239,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/log/_segments.pyx:_end",
         "            return start.began\n",
         "            return durable\n",
-        hunt="test cluster/test_old_copies.py::test_an_old_copy_is_found_after_many_starts",
+        hunt="test native/engine/test_old_copies.py::test_an_old_copy_is_found_after_many_starts",
     ),
     Mutant(
         "quiet-start-tells-its-position",
@@ -247,7 +247,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/log/_log_writer.pyx:_written",
         "    if s.counts:\n",
         "    if True:\n",
-        hunt="test cluster/test_old_copies.py::test_a_node_that_lost_nothing_keeps_its_log",
+        hunt="test native/engine/test_old_copies.py::test_a_node_that_lost_nothing_keeps_its_log",
     ),
     # -- rule 32: bounds of counters
     Mutant(
@@ -256,7 +256,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_codec.pyx:_absurd",
         "    if _round(frame.type, body) > ROUND_MAX:\n",
         "    if False:\n",
-        hunt="test protocol/test_codec.py::test_counters_above_their_bound_are_refused",
+        hunt="test native/protocol/test_codec.py::test_counters_above_their_bound_are_refused",
     ),
     Mutant(
         "rounds-leap",
@@ -264,7 +264,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_election.pyx:election_leaps",
         "frame_round(frame) > known + ROUND_LEAP",
         "False",
-        hunt="test protocol/test_acceptor_and_election.py::test_one_forged_ballot_does_not_use_up_the_rounds",
+        hunt="test native/protocol/test_acceptor_and_election.py::test_one_forged_ballot_does_not_use_up_the_rounds",
     ),
     # -- rules 7, 8, 23 and 24: changes of the voters
     Mutant(
@@ -375,7 +375,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_membership.pyx:membership_chosen",
         "    if change.version != r.members.version or instance",
         "    if instance",
-        hunt="test protocol/test_membership.py::test_a_change_based_on_another_version_is_void",
+        hunt="test native/protocol/test_membership.py::test_a_change_based_on_another_version_is_void",
     ),
     Mutant(
         "two-changes-at-a-time",
@@ -398,7 +398,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_membership.pyx:votes",
         "    return (not r.outsider and r.chosen >= r.members.since[r.self] and r.chosen >= r.members.as_of\n",
         "    return (not r.outsider and r.chosen >= r.members.since[r.self]\n",
-        hunt="test protocol/test_membership.py::test_a_node_does_not_vote_below_the_instances_of_its_membership",
+        hunt="test native/protocol/test_membership.py::test_a_node_does_not_vote_below_the_instances_of_its_membership",
     ),
     Mutant(
         "table-without-a-watermark",
@@ -406,7 +406,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_learner.pyx:_choose",
         "    elif r.members.as_of == r.chosen:\n",
         "    elif False:\n",
-        hunt="test protocol/test_membership.py::test_each_membership_change_is_followed_by_a_watermark_record",
+        hunt="test native/protocol/test_membership.py::test_each_membership_change_is_followed_by_a_watermark_record",
     ),
     Mutant(
         "promise-kept-for-who-is-given-the-place",
@@ -439,7 +439,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_leadership.pyx:leadership_lease",
         " or r.members.lease == 0 or not membership_led(r):\n",
         " or r.members.lease == 0:\n",
-        hunt="test protocol/test_membership.py::test_new_voters_grant_no_lease_before_they_promise_the_ballot",
+        hunt="test native/protocol/test_membership.py::test_new_voters_grant_no_lease_before_they_promise_the_ballot",
     ),
     Mutant(
         "read-of-before-confirmed-by-who-votes-now",
@@ -455,7 +455,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_leadership.pyx:leadership_grant",
         "    if leadership_bound(r, ballot, NULL):\n        return 0\n",
         "",
-        hunt="test protocol/test_leadership.py::test_no_second_lease_is_granted_while_one_lasts",
+        hunt="test native/protocol/test_leadership.py::test_no_second_lease_is_granted_while_one_lasts",
     ),
     Mutant(
         "nameless-voter",
@@ -466,7 +466,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
             "            return False\n"
         ),
         "",
-        hunt="test protocol/test_membership.py::test_an_invalid_next_table_is_not_proposed_and_has_no_effect",
+        hunt="test native/protocol/test_membership.py::test_an_invalid_next_table_is_not_proposed_and_has_no_effect",
     ),
     Mutant(
         "checkpoint-with-a-table-from-the-future",
@@ -474,7 +474,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/manager.py:_begin",
         "        if true_from(membership) > applied + 1:\n",
         "        if False:\n",
-        hunt="test checkpoints/test_manifest_members.py::test_a_checkpoint_waits_until_its_membership_is_correct",
+        hunt="test group/checkpoints/test_manifest_members.py::test_a_checkpoint_waits_until_its_membership_is_correct",
     ),
     # -- liveness
     Mutant(
@@ -491,7 +491,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "_core.pyx:replica_tick",
         "        learner_wonder(r)\n",
         "        pass\n",
-        hunt="test protocol/test_membership.py::test_an_isolated_node_without_a_vote_asks_the_others_in_turn",
+        hunt="test native/protocol/test_membership.py::test_an_isolated_node_without_a_vote_asks_the_others_in_turn",
     ),
     Mutant(
         "observer-learns-from-anybody",
@@ -499,7 +499,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_learner.pyx:_source",
         "    for i in range(r.options.follow_count if not votes(r) else 0):\n",
         "    for i in range(0):\n",
-        hunt="test protocol/test_membership.py::test_an_observer_learns_from_its_given_sources_first",
+        hunt="test native/protocol/test_membership.py::test_an_observer_learns_from_its_given_sources_first",
     ),
     Mutant(
         "formation-not-repeated",
@@ -538,7 +538,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_formation.pyx:formation_answered",
         "    if formation_version(hello) == 0:\n",
         "    if f.state == STATE_FORMED:\n        return REFUSE_NONE\n    if formation_version(hello) == 0:\n",
-        hunt="test network/test_resolver.py::test_only_a_hello_is_sent_before_the_right_answer",
+        hunt="test native/network/test_resolver.py::test_only_a_hello_is_sent_before_the_right_answer",
     ),
     Mutant(
         "all-addresses-stored",
@@ -547,7 +547,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "        return table.put(",
         "        rows = [replace(row, address=situation.address(row)) for row in table.rows]\n"
         "        return replace(table, rows=tuple(rows)).put(",
-        hunt="test members/test_membership.py::test_a_change_stores_only_the_address_that_it_names",
+        hunt="test group/members/test_membership.py::test_a_change_stores_only_the_address_that_it_names",
     ),
     Mutant(
         "removed-without-a-table",
@@ -563,7 +563,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_formation.pyx:formation_newer",
         "        return m.version > f.members.version or membership_left(&f.members, m, f.node)\n",
         "        return True\n",
-        hunt="test network/test_resolver.py::test_only_a_newer_table_of_members_proves_a_removal",
+        hunt="test native/network/test_resolver.py::test_only_a_newer_table_of_members_proves_a_removal",
         more=(
             (
                 "native/protocol/_membership.pyx:membership_install",
@@ -578,7 +578,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_starts.pyx:starts_learn",
         "if not known and members",
         "if members",
-        hunt="test cluster/test_old_copies.py::test_a_learner_that_is_removed_restarted_and_added_again_is_not_ignored",
+        hunt="test native/engine/test_old_copies.py::test_a_learner_that_is_removed_restarted_and_added_again_is_not_ignored",
     ),
     Mutant(
         "removed-id-joins",
@@ -586,7 +586,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "group/members/member_table.py:_join",
         "node in situation.removed if",
         "False if",
-        hunt="test cluster/test_joining.py::test_the_cluster_remembers_a_removed_id",
+        hunt="test node/test_joining.py::test_the_cluster_remembers_a_removed_id",
     ),
     Mutant(
         "removal-not-noted",
@@ -594,7 +594,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "group/members/change_requests.py:_check_requests",
         "change.goes and not self._groups.note_removal(change.goes)",
         "False",
-        hunt="test cluster/test_joining.py::test_the_cluster_remembers_a_removed_id",
+        hunt="test node/test_joining.py::test_the_cluster_remembers_a_removed_id",
     ),
     Mutant(
         "removed-ids-not-in-checkpoints",
@@ -602,7 +602,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "group/system/group_table.py:snapshot",
         "sorted(self.removed)",
         "[]",
-        hunt="test cluster/test_joining.py::test_a_checkpoint_has_the_removed_ids",
+        hunt="test node/test_joining.py::test_a_checkpoint_has_the_removed_ids",
     ),
     Mutant(
         "joiner-takes-an-id",
@@ -610,7 +610,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "group/members/member_table.py:_join",
         "    _at_the_address(row, change.address, situation)\n",
         "",
-        hunt="test cluster/test_joining.py::test_a_node_takes_neither_the_id_nor_the_address_of_a_member",
+        hunt="test node/test_joining.py::test_a_node_takes_neither_the_id_nor_the_address_of_a_member",
     ),
     Mutant(
         "joins-without-tls",
@@ -618,7 +618,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/network/_host.pyx:asked_to_join",
         "conn.tls == NULL and not n.net.insecure",
         "False",
-        hunt="test cluster/test_joining.py::test_without_tls_the_cluster_needs_insecure",
+        hunt="test node/test_joining.py::test_without_tls_the_cluster_needs_insecure",
     ),
     Mutant(
         "joiner-forms-a-cluster",
@@ -626,7 +626,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "node/open_node.py:open_node",
         "joins=options.join is not None",
         "joins=False",
-        hunt="test cluster/test_joining.py::test_a_node_with_join_forms_no_cluster",
+        hunt="test node/test_joining.py::test_a_node_with_join_forms_no_cluster",
     ),
     Mutant(
         "forms-without-init",
@@ -634,7 +634,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "node/open_node.py:open_node",
         "auto_init=auto_init",
         "auto_init=True",
-        hunt="test cluster/test_init.py::test_empty_nodes_wait_for_init",
+        hunt="test node/test_init.py::test_empty_nodes_wait_for_init",
     ),
     Mutant(
         "consent-of-init-lingers",
@@ -642,7 +642,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/engine/_init_request.pyx:init_asked",
         "f.fresh_hi = f.fresh_lo = 0",
         "pass",
-        hunt="test cluster/test_init.py::test_the_coordinator_forgets_a_consent_that_it_cannot_use",
+        hunt="test node/test_init.py::test_the_coordinator_forgets_a_consent_that_it_cannot_use",
     ),
     Mutant(
         "init-for-later-directories",
@@ -650,7 +650,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "node/founding.py:form_cluster",
         "consent = consent or f",
         "consent = f",
-        hunt="test cluster/test_init.py::test_faults_during_init_form_no_cluster_later",
+        hunt="test node/test_init.py::test_faults_during_init_form_no_cluster_later",
     ),
     Mutant(
         "joiner-changes-its-cluster",
@@ -658,6 +658,6 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "node/joining.py:has_place",
         "signature_of(folder) or joined.signature",
         "joined.signature",
-        hunt="test cluster/test_joining.py::test_data_of_one_cluster_never_joins_another_one",
+        hunt="test node/test_joining.py::test_data_of_one_cluster_never_joins_another_one",
     ),
 )

@@ -31,7 +31,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "group/calls/reads.py:readable",
         " and self._asked[0][1] <= token:",
         ":",
-        hunt="test group/test_reads.py::test_far_from_the_leader_several_questions_are_under_way",
+        hunt="test group/calls/test_reads.py::test_far_from_the_leader_several_questions_are_under_way",
     ),
     Mutant(
         "read-before-the-take-over",
@@ -83,7 +83,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "_core.pyx:_receive_heartbeat_reply",
         "    if r.role == ROLE_LEADER and ballot_compare(&body.ballot, &r.ballot) == 0:\n",
         "    if r.role == ROLE_LEADER:\n",
-        hunt="test protocol/test_read_index.py::test_answers_under_another_ballot_do_not_count",
+        hunt="test native/protocol/test_read_index.py::test_answers_under_another_ballot_do_not_count",
     ),
     Mutant(
         "read-confirmed-without-a-vote",
@@ -121,7 +121,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "group/calls/_reads.pyx:add",
         "            self._new.append(read)\n",
         "            (self._asked[0][2] if self._asked else self._new).append(read)\n",
-        hunt="test group/test_reads.py::test_reads_that_arrive_during_a_question_wait_for_the_next",
+        hunt="test group/calls/test_reads.py::test_reads_that_arrive_during_a_question_wait_for_the_next",
     ),
     Mutant(
         "read-answered-for-an-earlier-life",
@@ -141,7 +141,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "node/assemble.py:_build",
         "self._read_tokens",
         "itertools.count(1)",
-        hunt="test cluster/test_group_voters.py::test_reads_are_fresh_after_a_group_has_returned",
+        hunt="test node/cluster/test_group_voters.py::test_reads_are_fresh_after_a_group_has_returned",
     ),
     Mutant(
         "reads-not-asked-again",
@@ -157,6 +157,6 @@ READING: Final[tuple[Mutant, ...]] = (
         "group/calls/_reads.pyx:answer",
         "            self.fresh_at = asked_at\n",
         "            self.fresh_at = self._engine.now()\n",
-        hunt="test group/test_reads.py::test_staleness_is_counted_from_when_the_question_was_sent",
+        hunt="test group/calls/test_reads.py::test_staleness_is_counted_from_when_the_question_was_sent",
     ),
 )

@@ -53,7 +53,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "group/applying/applier.py:begin_replay",
         "if chosen and results.revision is not None:",
         "if False:",
-        hunt="test cluster/test_checks.py::test_a_replay_with_other_rules_serves_nothing",
+        hunt="test group/checks/test_checks.py::test_a_replay_with_other_rules_serves_nothing",
     ),
     Mutant(
         "objections-ignored",
@@ -61,7 +61,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "group/checks/checksum_vote.py:_judged",
         "len(against) >= voters.majority",
         "False",
-        hunt="test cluster/test_checks.py::test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority",
+        hunt="test group/checks/test_checks.py::test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority",
     ),
     Mutant(
         "failure-stores-no-checksums",
@@ -69,7 +69,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "node/checks/shutdown_checksums.py:_follow",
         "change is Change.FAIL",
         "False",
-        hunt="test cluster/test_checks.py::test_a_hidden_change_undoes_no_acknowledged_write",
+        hunt="test group/checks/test_checks.py::test_a_hidden_change_undoes_no_acknowledged_write",
     ),
     Mutant(
         "kill-loses-the-checksums",
@@ -77,7 +77,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "node/checks/shutdown_checksums.py:_note_recent",
         "tail is not None",
         "False",
-        hunt="test cluster/test_checks.py::test_a_hidden_change_undoes_no_acknowledged_write",
+        hunt="test group/checks/test_checks.py::test_a_hidden_change_undoes_no_acknowledged_write",
     ),
     Mutant(
         "close-saves-an-unchecked-replay",
@@ -85,7 +85,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "node/checkpoints/last_checkpoints.py:_obstacle",
         "applier.unproven()",
         "False",
-        hunt="test node/test_last_checkpoints.py::test_the_close_says_why_it_makes_no_checkpoint",
+        hunt="test node/checkpoints/test_last_checkpoints.py::test_the_close_says_why_it_makes_no_checkpoint",
     ),
     Mutant(
         "mirror-not-compared",
@@ -93,7 +93,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/mirror.py:replayed",
         "state.compare(job.cut.instance, job.check)",
         "pass",
-        hunt="test cluster/test_checks.py::test_the_checkpoint_of_a_mirror_that_differs_is_discarded",
+        hunt="test group/checks/test_checks.py::test_the_checkpoint_of_a_mirror_that_differs_is_discarded",
     ),
     Mutant(
         "skip-voids-no-checksum",
@@ -101,7 +101,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "group/system/machines.py:apply",
         "self.skips.voids(instance)",
         "False",
-        hunt="test system/test_results.py::test_a_skip_voids_the_checksums_up_to_its_record",
+        hunt="test group/system/test_results.py::test_a_skip_voids_the_checksums_up_to_its_record",
     ),
     Mutant(
         "sample-counts-a-default",
@@ -109,7 +109,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "machine/samples.py:_entry",
         "0 if total == self.checksum(default, part, depth) else total",
         "total",
-        hunt="test test_samples.py::test_a_query_may_look_into_a_nested_defaultdict",
+        hunt="test machine/test_samples.py::test_a_query_may_look_into_a_nested_defaultdict",
     ),
     Mutant(
         "unfinished-sample-compared",
@@ -117,7 +117,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "group/system/results.py:_take",
         "None if None in taken else checksum_of(taken)",
         "checksum_of(taken)",
-        hunt="test test_samples.py::test_a_state_that_has_grown_too_large_is_not_compared",
+        hunt="test machine/test_samples.py::test_a_state_that_has_grown_too_large_is_not_compared",
     ),
     # -- more than three voters, and counters that have grown for years
     Mutant(
@@ -126,7 +126,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "native/protocol/_election.pyx:election_promise_value",
         "    if ballot_compare(&body.accepted, &s.report_ballot) > 0:\n",
         "    if True:\n",
-        hunt="test protocol/test_reports.py::test_a_new_leader_proposes_the_highest_ballot_of_all_reports",
+        hunt="test native/protocol/test_reports.py::test_a_new_leader_proposes_the_highest_ballot_of_all_reports",
     ),
     Mutant(
         "ring-of-proposals-not-emptied",
@@ -134,7 +134,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "native/protocol/_proposer.pyx:_take",
         "                o.bits[(i % CHUNK_WINDOW) // 64] &= ~(<uint64_t>1 << (i % 64))\n",
         "                pass\n",
-        hunt="test protocol/test_first_numbers.py::test_a_leader_takes_more_than_65536_chunks_of_a_node",
+        hunt="test native/protocol/test_first_numbers.py::test_a_leader_takes_more_than_65536_chunks_of_a_node",
     ),
     Mutant(
         "segment-number-cut-off",
@@ -142,7 +142,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "native/log/_recovery.pyx:_note",
         "    cdef uint64_t oldest = segment >> 32 << 32 | write.oldest\n",
         "    cdef uint64_t oldest = write.oldest\n",
-        hunt="test log/test_first_numbers.py::test_a_log_does_not_depend_on_its_first_numbers",
+        hunt="test native/log/test_first_numbers.py::test_a_log_does_not_depend_on_its_first_numbers",
     ),
     Mutant(
         "never-leads-after-a-full-disk",
@@ -186,7 +186,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "native/engine/_orders.pyx:_for_group",
         "min(h.options.priority, 1) if o.node",
         "1 if o.node",
-        hunt="test cluster/test_leadership.py::test_a_node_of_priority_0_never_leads",
+        hunt="test native/protocol/test_leadership_on_nodes.py::test_a_node_of_priority_0_never_leads",
     ),
     Mutant(
         "damaged-checkpoint-deleted",
@@ -194,7 +194,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/retention.py:_verify_or_set_aside",
         "self.store.set_aside(instance)",
         "self.store.remove(instance)",
-        hunt="test checkpoints/test_scrub.py::test_a_damaged_checkpoint_stays_until_it_is_replaced",
+        hunt="test group/checkpoints/test_scrub.py::test_a_damaged_checkpoint_stays_until_it_is_replaced",
     ),
     Mutant(
         "doubt-for-ever",
@@ -202,7 +202,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/retention.py:read_again",
         "        self.doubted.remove(instance)\n",
         "        if error is not None or reading.result() is None:\n            self.doubted.remove(instance)\n",
-        hunt="test checkpoints/test_scrub.py::test_a_checkpoint_is_kept_after_one_failed_read",
+        hunt="test group/checkpoints/test_scrub.py::test_a_checkpoint_is_kept_after_one_failed_read",
     ),
     Mutant(
         "silence-counted-again",
@@ -210,7 +210,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "native/engine/_alive.pyx:long_write_pause",
         "now - max(h.now, h.paused_at)",
         "now - h.now",
-        hunt="test cluster/test_large_values.py::test_time_without_listening_counts_once_during_a_long_write",
+        hunt="test native/network/test_large_values.py::test_time_without_listening_counts_once_during_a_long_write",
     ),
     Mutant(
         "result-before-its-caller",
@@ -226,7 +226,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "native/protocol/_leadership.pyx:leadership_lease",
         "r.granted_until[k] >= until",
         "r.granted_until[k] > r.now",
-        hunt="test protocol/test_leadership.py::test_a_lease_lasts_as_long_as_a_quorum_has_granted_it",
+        hunt="test native/protocol/test_leadership.py::test_a_lease_lasts_as_long_as_a_quorum_has_granted_it",
     ),
     Mutant(
         "lease-off-is-not-told",
@@ -234,7 +234,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "native/engine/_effects.pyx:execute_effects",
         "(g.replica.members.lease or g.leased)",
         "g.replica.members.lease",
-        hunt="test cluster/test_leases_over_changes.py::test_nobody_reads_old_data_under_a_lease_after_a_change",
+        hunt="test native/protocol/test_leases_over_changes.py::test_nobody_reads_old_data_under_a_lease_after_a_change",
     ),
     Mutant(
         "round-cut-off",
@@ -242,7 +242,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "native/protocol/_election.pyx:_own_ballot",
         "uint64_t round)",
         "uint32_t round)",
-        hunt="test protocol/test_first_numbers.py::test_a_cluster_does_not_depend_on_its_first_numbers",
+        hunt="test native/protocol/test_first_numbers.py::test_a_cluster_does_not_depend_on_its_first_numbers",
     ),
     Mutant(
         "parts-not-in-checkpoints",
@@ -257,6 +257,6 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "group/system/parts.py:join",
         "waiting is None or waiting.number != number:",
         "waiting is None:",
-        hunt="test group/test_large_values.py::test_parts_of_an_earlier_process_are_not_mixed_in",
+        hunt="test group/calls/test_large_values.py::test_parts_of_an_earlier_process_are_not_mixed_in",
     ),
 )

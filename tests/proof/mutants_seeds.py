@@ -15,7 +15,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "group/life_cycle/state.py:await_seed",
         "self._awaits_seed = waits",
         "pass",
-        hunt="test offline/test_seed_simulated.py::test_a_late_node_never_shows_the_empty_state",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_a_late_node_never_shows_the_empty_state",
     ),
     Mutant(
         "seed-undoes-a-removal",
@@ -23,7 +23,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "node/cluster/group_member_steps.py:follow_cluster",
         "if row.restoring:",
         "if False:",
-        hunt="test offline/test_seed_simulated.py::test_a_removal_waits_for_the_restore",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_a_removal_waits_for_the_restore",
     ),
     Mutant(
         "seed-is-missing-in-a-recovery",
@@ -31,7 +31,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "offline/recovery/recover.py:_judge",
         "found.kept < row.start or",
         "False or",
-        hunt="test offline/test_seed.py::test_a_node_that_has_missed_the_seed_gives_no_empty_group",
+        hunt="test offline/backups/test_restore_group.py::test_a_node_that_has_missed_the_seed_gives_no_empty_group",
     ),
     Mutant(
         "seed-takes-a-living-name",
@@ -39,7 +39,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "group/system/group_table.py:_create",
         "there.restoring or isinstance(record, r.RestoreGroup)",
         "there.restoring",
-        hunt="test offline/test_seed_simulated.py::test_a_name_that_is_taken_meanwhile_keeps_its_data",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_a_name_that_is_taken_meanwhile_keeps_its_data",
     ),
     Mutant(
         "seed-comes-twice",
@@ -47,7 +47,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "node/cluster/restore_group.py:offer",
         "restore.offered = True",
         "pass",
-        hunt="test offline/test_seed_simulated.py::test_a_group_takes_one_seed",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_a_group_takes_one_seed",
     ),
     Mutant(
         "seed-opens-early",
@@ -55,7 +55,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "node/cluster/restore_group.py:finish",
         "if running.applied < start:",
         "if False:",
-        hunt="test offline/test_seed_simulated.py::test_the_group_opens_only_after_a_majority_has_the_seed",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_the_group_opens_only_after_a_majority_has_the_seed",
     ),
     Mutant(
         "seed-is-not-paused",
@@ -63,7 +63,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "offline/backups/restore_group.py:run",
         "paused=True",
         "paused=False",
-        hunt="test offline/test_seed_simulated.py::test_the_group_has_a_new_epoch_and_its_timer_waits",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_the_group_has_a_new_epoch_and_its_timer_waits",
     ),
     Mutant(
         "seed-is-not-awaited",
@@ -71,7 +71,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "node/cluster/groups.py:get",
         "if row.restoring:",
         "if False:",
-        hunt="test offline/test_seed_simulated.py::test_no_call_reaches_an_unfinished_group",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_no_call_reaches_an_unfinished_group",
     ),
     Mutant(
         "seed-is-missing-in-a-read",
@@ -79,7 +79,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "node/cluster/groups.py:_lacks_seed",
         "group.applied + 1 < row.start",
         "False",
-        hunt="test offline/test_seed_simulated.py::test_a_late_node_never_shows_the_empty_state",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_a_late_node_never_shows_the_empty_state",
     ),
     Mutant(
         "seed-undoes-a-join",
@@ -87,7 +87,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "node/cluster/groups.py:_start",
         "if row.restoring and",
         "if False and",
-        hunt="test offline/test_seed_simulated.py::test_a_node_that_loses_its_disk_joins_after_the_seed",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_a_node_that_loses_its_disk_joins_after_the_seed",
     ),
     Mutant(
         "seed-keeps-old-code",
@@ -95,7 +95,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:move",
         "= version, newest",
         "= version, version",
-        hunt="test offline/test_seed_simulated.py::test_the_state_gets_the_code_in_force",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_the_state_gets_the_code_in_force",
     ),
     Mutant(
         "seed-stays-after-an-interrupt",
@@ -103,6 +103,6 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "offline/backups/restore_group.py:run",
         "await self._cancel(error)",
         "pass",
-        hunt="test offline/test_seed_simulated.py::test_an_interrupt_drops_the_group",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_an_interrupt_drops_the_group",
     ),
 )

@@ -8,7 +8,7 @@ from proof.mutant import Mutant
 
 __all__ = ["SEGMENTS"]
 
-_AT_THE_END: Final = "test log/test_segment_lengths.py::test_crashes_at_the_end_of_a_segment_lose_no_record"
+_AT_THE_END: Final = "test native/log/test_segment_lengths.py::test_crashes_at_the_end_of_a_segment_lose_no_record"
 
 SEGMENTS: Final[tuple[Mutant, ...]] = (
     Mutant(

@@ -8,8 +8,8 @@ from proof.mutant import Mutant
 
 __all__ = ["SKIPS"]
 
-FAILED: Final = "test cluster/test_failed_groups.py::"
-RESCUE: Final = "test cluster/test_rescue.py::"
+FAILED: Final = "test group/life_cycle/test_failed_groups.py::"
+RESCUE: Final = "test group/applying/test_rescue.py::"
 
 SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
@@ -58,7 +58,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "group/life_cycle/state.py",
         "State.FAILED: {Change.RETRY:",
         "State.FAILED: {Change.RECOVER: State.RUNNING, Change.RETRY:",
-        hunt="test group/test_life_cycle.py::test_no_order_of_changes_lets_a_stopped_group_go_on_by_accident",
+        hunt="test group/life_cycle/test_life_cycle.py::test_no_order_of_changes_lets_a_stopped_group_go_on_by_accident",
     ),
     Mutant(
         "differing-node-takes-a-checkpoint",
@@ -98,7 +98,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "group/checks/skip_vote.py:_reply",
         "max(self._applier.sure, self._checkpoints.newest)",
         "self._applier.applied + 1",
-        hunt="test cluster/test_groups_simulated.py::test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value",
+        hunt="test node/cluster/test_groups_simulated.py::test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value",
     ),
     Mutant(
         "agreed-value-applied",

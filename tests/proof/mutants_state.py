@@ -13,7 +13,7 @@ _AT_OPEN: Final = "test machine/test_state.py::test_a_mistake_is_refused_at_open
 _AT_CHECKPOINT: Final = (
     "test machine/test_state.py::test_a_checkpoint_fails_with_the_path_to_the_value_and_the_advice_works"
 )
-_BY_NAMES: Final = "test machine/test_by_names.py::"
+_BY_NAMES: Final = "test machine/deploy/test_by_names.py::"
 
 STATE: Final = (
     Mutant(
@@ -118,6 +118,6 @@ STATE: Final = (
         "machine/deploy/in_place.py:_class_for",
         " or has_cache or not all(_is_ordinary(new, name) for name in names)",
         "",
-        hunt="test machine/test_in_place.py::test_the_result_is_that_of_a_checkpoint",
+        hunt="test machine/deploy/test_in_place.py::test_the_result_is_that_of_a_checkpoint",
     ),
 )

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from proof.mutant import Mutant
 
-_MODEL = "test machine/test_table_model.py::test_"
-_UPGRADE = "test machine/test_table_upgrades.py::test_"
-_CHECK = "test cluster/test_checks.py::test_one_different_row_stops_its_node"
+_MODEL = "test machine/tables/test_table_model.py::test_"
+_UPGRADE = "test machine/tables/test_table_upgrades.py::test_"
+_CHECK = "test group/checks/test_checks.py::test_one_different_row_stops_its_node"
 
 TABLES = (
     Mutant(
@@ -63,7 +63,7 @@ TABLES = (
         "machine/tables/stored.py:read_tables",
         "rows.checksum != head.checksum",
         "False",
-        hunt="test machine/test_tables.py::test_a_checkpoint_and_a_restore_find_a_damaged_row",
+        hunt="test machine/tables/test_tables.py::test_a_checkpoint_and_a_restore_find_a_damaged_row",
     ),
     Mutant(
         "new-default-changes-old-rows",

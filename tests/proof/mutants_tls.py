@@ -8,9 +8,9 @@ from proof.mutant import Mutant
 
 __all__ = ["TLS"]
 
-_ACCEPTS: Final = "test network/test_tls.py::test_only_the_certificate_of_a_member_gets_an_answer"
-_FLOODS: Final = "test network/test_tls.py::test_strangers_use_up_only_their_own_budget"
-_DIALS: Final = "test network/test_tls.py::test_a_node_tells_nothing_to_a_stranger_at_the_address_of_a_member"
+_ACCEPTS: Final = "test native/network/test_tls.py::test_only_the_certificate_of_a_member_gets_an_answer"
+_FLOODS: Final = "test native/network/test_tls.py::test_strangers_use_up_only_their_own_budget"
+_DIALS: Final = "test native/network/test_tls.py::test_a_node_tells_nothing_to_a_stranger_at_the_address_of_a_member"
 
 TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
@@ -75,7 +75,7 @@ TLS: Final[tuple[Mutant, ...]] = (
         "native/network/_conn.pyx:drop",
         "conn.tls.obstacle == OBSTACLE_LACKS_TLS",
         "conn.tls.closed and not conn.tls.heard",
-        hunt="test network/test_tls.py::test_an_insecure_node_gives_up_tls_only_if_the_peer_says_that_it_has_none",
+        hunt="test native/network/test_tls.py::test_an_insecure_node_gives_up_tls_only_if_the_peer_says_that_it_has_none",
     ),
     Mutant(
         "plain-dialled",

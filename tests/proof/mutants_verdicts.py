@@ -23,7 +23,8 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/life_cycle/failures.py:_missed_failure",
         "each.instance > error.instance",
         "False",
-        hunt="test cluster/test_failed_calls.py::test_an_overruled_node_keeps_no_wrong_checksum_and_offers_no_wrong_checkpoint",
+        hunt="test group/checks/test_failed_calls.py::"
+        "test_an_overruled_node_keeps_no_wrong_checksum_and_offers_no_wrong_checkpoint",
     ),
     Mutant(
         "reads-before-the-verdict",
@@ -127,7 +128,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/mirror.py:replayed",
         "job.failures is not None",
         "False",
-        hunt="test cluster/test_failed_calls.py::test_a_mirror_must_have_the_failed_calls_of_its_node",
+        hunt="test group/checks/test_failed_calls.py::test_a_mirror_must_have_the_failed_calls_of_its_node",
     ),
     Mutant(
         "restore-releases-answers",
@@ -159,7 +160,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/system/failed_calls.py:compare",
         "raise OtherInitial(why, instance)",
         "pass",
-        hunt="test cluster/test_initial.py::test_other_arguments_are_refused_after_a_kill",
+        hunt="test node/cluster/deploy/test_initial.py::test_other_arguments_are_refused_after_a_kill",
     ),
     Mutant(
         "added-attribute-not-recorded",
@@ -167,7 +168,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/system/deploy/initial.py:initial_checksums",
         "new[place] != old.get(place)",
         "not old",
-        hunt="test cluster/test_initial.py::test_a_replay_across_an_upgrade_compares_only_new_attributes",
+        hunt="test node/cluster/deploy/test_initial.py::test_a_replay_across_an_upgrade_compares_only_new_attributes",
     ),
     Mutant(
         "initial-state-of-a-minority",
@@ -175,6 +176,6 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "group/checks/failed_call_vote.py:_own_answer",
         "each.key",
         "each[:2]",
-        hunt="test cluster/test_initial.py::test_the_majority_decides_and_a_checkpoint_helps_the_other_node",
+        hunt="test node/cluster/deploy/test_initial.py::test_the_majority_decides_and_a_checkpoint_helps_the_other_node",
     ),
 )

@@ -15,8 +15,7 @@ from paxos.errors import ConfigError
 from proof.hunt import CAUGHT, main
 from proof.mutants import MUTANTS, Mutant
 from proof.mutating import LIKELY_SEEDS, build, extent, find, hunt, record_seed, without_comments
-
-TOP = Path(__file__).resolve().parent.parent.parent
+from sources import TOP
 
 
 def label_of(mutant: Mutant) -> str:
@@ -196,5 +195,5 @@ def test_without_the_bug_the_hunters_find_nothing(tmp_path: Path) -> None:
     build(same, tmp_path)
     for kind in ("cluster", "log"):
         assert hunt(replace(same, hunt=kind), tmp_path) == (0, "6 seeds: nothing found")
-    name = "group/test_reads.py::test_an_answer_to_an_older_question_is_ignored"
+    name = "group/calls/test_reads.py::test_an_answer_to_an_older_question_is_ignored"
     assert hunt(replace(same, hunt=f"test {name}"), tmp_path) == (0, f"{name}: nothing found")

@@ -1,4 +1,4 @@
-"""A node for tests/cluster/test_pythons.py. Its state has the values whose text or names depend on the version of Python."""
+"""A node for tests/node/test_pythons.py. Its state has the values whose text or names depend on the version of Python."""
 
 from __future__ import annotations
 

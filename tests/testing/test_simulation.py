@@ -9,7 +9,6 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -24,9 +23,9 @@ from paxos.testing import (
     Violation,
     simulate,
 )
+from sources import TOP
 from user_machines import Counter, clients
 
-TOP = Path(__file__).resolve().parent.parent.parent
 MakeSimCluster = Callable[..., SimCluster]
 
 

@@ -43,8 +43,8 @@ LEFT_BEHIND: Final = (
 class Applier(Receiver):
     """Runs the state machines of one group on the applying thread. Use it on that thread only.
 
-    ``last`` has the last instance that each state machine had applied at its start. :mod:`paxos.group.applying.own_thread` has the
-    other kinds of appliers.
+    ``last`` has the last instance that each state machine had applied at its start. :mod:`paxos.group.applying.own_thread` has
+    the other kinds of appliers.
     """
 
     #: Whether the methods of the state machines run on other threads.

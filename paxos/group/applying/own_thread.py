@@ -8,8 +8,8 @@ Time limits hold meanwhile. Only the applier notices that its state machine is s
 pause the delivery of values.
 
 After ``stuck_limit``, the method *hangs*. The group then does the work of a failed group until the method returns: it leads
-only as a last resort, follows changes of the members, and frees the log. See :mod:`paxos.group.applying.recovery` for the way back.
-A restore hangs only after ``stuck_limit`` without progress.
+only as a last resort, follows changes of the members, and frees the log. See :mod:`paxos.group.applying.recovery` for the way
+back. A restore hangs only after ``stuck_limit`` without progress.
 
 A state on disk may take minutes to restore. So its restores run on these threads also without ``own_thread``.
 """

@@ -1,4 +1,7 @@
-"""The usual path of a call of ``execute``: its batch is applied at the first attempt. :mod:`paxos.node.calls.execute` has the rest."""
+"""The usual path of a call of ``execute``: its batch is applied at the first attempt.
+
+:mod:`paxos.node.calls.execute` has the rest.
+"""
 
 from collections.abc import Callable
 from typing import Any, TypeAlias, final

@@ -1,4 +1,7 @@
-"""Accepts reads, and answers them. :class:`paxos.group.calls.reads.Reads` adds the questions to the leader, and the time limits."""
+"""Accepts reads, and answers them.
+
+:class:`paxos.group.calls.reads.Reads` adds the questions to the leader, and the time limits.
+"""
 
 import threading
 from collections import deque

@@ -1,4 +1,7 @@
-"""The limits of batches, and the numbers of a caller; see :mod:`paxos.group.system.callers`. Nodes and clients use the same ones."""
+"""The limits of batches, and the numbers of a caller; see :mod:`paxos.group.system.callers`.
+
+Nodes and clients use the same ones.
+"""
 
 from __future__ import annotations
 

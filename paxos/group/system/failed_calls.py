@@ -1,7 +1,8 @@
 """Compares the calls that have raised an undeclared exception here with the verdicts in the log (rule 64).
 
-A :class:`paxos.group.system.records.Verdict` names all failed calls of some instances. Only the first verdict on an instance counts.
-:mod:`paxos.group.checks.failed_call_vote` writes these records. This module applies them, in a node, a mirror and a replay alike.
+A :class:`paxos.group.system.records.Verdict` names all failed calls of some instances. Only the first verdict on an instance
+counts. :mod:`paxos.group.checks.failed_call_vote` writes these records. This module applies them, in a node, a mirror and a
+replay alike.
 """
 
 from __future__ import annotations

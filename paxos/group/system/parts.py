@@ -1,8 +1,8 @@
 """The parts of large values that wait for the record that joins them.
 
 A large value travels in parts, so that a log write of one group never delays the other groups for long; see
-:mod:`paxos.group.calls.large_values`. All nodes apply the whole value at the place of its ``JoinParts`` record, which also contains the
-beginning of the value. If parts are missing there, no node applies the value (rule 36).
+:mod:`paxos.group.calls.large_values`. All nodes apply the whole value at the place of its ``JoinParts`` record, which also
+contains the beginning of the value. If parts are missing there, no node applies the value (rule 36).
 
 Each node proposes one large value at a time in a group. So the first record of another value replaces the parts of a value
 that was never joined.

@@ -3,10 +3,10 @@
 The chain checksum finds values that differ. This check finds the same values with another effect: a state machine that is not
 deterministic, changed code, or another setting of the process.
 
-:class:`paxos.group.system.records.Check` records divide the log into ranges. Each range has two checksums: one of all its results,
-and one of a sample of the state at its end. A record carries the checksums on which a majority of the voters has agreed, for
-the range that it ends or for the one before. :mod:`paxos.group.checks.checksum_vote` writes the records. This module applies them, in a node,
-a mirror and a replay alike.
+:class:`paxos.group.system.records.Check` records divide the log into ranges. Each range has two checksums: one of all its
+results, and one of a sample of the state at its end. A record carries the checksums on which a majority of the voters has
+agreed, for the range that it ends or for the one before. :mod:`paxos.group.checks.checksum_vote` writes the records. This
+module applies them, in a node, a mirror and a replay alike.
 
 A checksum is None if this copy of the state cannot know it. Such a checksum is never compared.
 """

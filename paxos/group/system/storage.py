@@ -7,7 +7,10 @@ from contextlib import AbstractContextManager, nullcontext
 
 
 class Storage:
-    """Gives the answers for a state without marks, which needs no care. :mod:`paxos.group.system.marks` has those for one on disk."""
+    """Gives the answers for a state without marks, which needs no care.
+
+    :mod:`paxos.group.system.marks` has those for one on disk.
+    """
 
     #: The state must not be used before this instance is applied. It is not known to be right, or it has gone back.
     goal = -1

@@ -42,4 +42,7 @@ class LogTail:
     def confirm(self, group: int, chosen: int, chain: int) -> None:
         """Takes a chosen watermark that the log may not have yet, with its chain checksum."""
     def take(self) -> list[tuple[int, int, int, int, int, int, int, bytes]]:
-        """Returns the runs since the last call; see :class:`paxos.node.archive.archive_format.Run`. One after a gap may be empty."""
+        """Returns the runs since the last call; see :class:`paxos.node.archive.archive_format.Run`.
+
+        One after a gap may be empty.
+        """

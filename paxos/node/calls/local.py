@@ -63,7 +63,10 @@ class Applying:
 
 
 class LocalGroup:
-    """The calls of one group. ``reference`` is set as long as they must find it by its name; see :mod:`paxos.node.cluster.lookups`."""
+    """The calls of one group.
+
+    ``reference`` is set as long as they must find it by its name; see :mod:`paxos.node.cluster.lookups`.
+    """
 
     __slots__ = ("_applying", "_last", "_reference", "_runtime")
     in_process: ClassVar[bool] = True

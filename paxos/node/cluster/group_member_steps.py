@@ -1,4 +1,7 @@
-"""The steps by which the members of all groups follow those of the cluster. :mod:`paxos.group.members.group_members` has the rules."""
+"""The steps by which the members of all groups follow those of the cluster.
+
+:mod:`paxos.group.members.group_members` has the rules.
+"""
 
 from __future__ import annotations
 

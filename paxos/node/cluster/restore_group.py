@@ -1,4 +1,5 @@
-"""Gives a new group an old state, while the cluster runs (rule 73). :mod:`paxos.offline.backups.restore_group` is the side of the tool.
+"""Gives a new group an old state, while the cluster runs (rule 73). :mod:`paxos.offline.backups.restore_group` is the side of
+the tool.
 
 The old state comes as a checkpoint, the *seed*. Its instance ``start`` is far above all that the empty group chooses.
 

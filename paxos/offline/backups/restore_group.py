@@ -1,4 +1,7 @@
-"""Brings one group back under a new name, in a running cluster (rule 73). :mod:`paxos.node.cluster.restore_group` is the node's side."""
+"""Brings one group back under a new name, in a running cluster (rule 73).
+
+:mod:`paxos.node.cluster.restore_group` is the node's side.
+"""
 
 from __future__ import annotations
 

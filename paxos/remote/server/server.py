@@ -18,9 +18,11 @@ The first call is HELLO, and its result names the cluster. If the node has no cl
 with the number 0. That reply comes before all results from the cluster.
 
 :mod:`paxos.remote.rpc.verbs` describes the calls that carry no values, :mod:`paxos.remote.server.backups` the call BACKUP, and
-:mod:`paxos.remote.rpc.events` the call EVENTS. :mod:`paxos.remote.server.life_signs` describes the replies that are only a number.
+:mod:`paxos.remote.rpc.events` the call EVENTS. :mod:`paxos.remote.server.life_signs` describes the replies that are only a
+number.
 
-People may also send ``AUTH``, ``PING`` and ``ACL LOAD``. Each call and each command needs a right of :mod:`paxos.remote.rpc.rights`.
+People may also send ``AUTH``, ``PING`` and ``ACL LOAD``. Each call and each command needs a right of
+:mod:`paxos.remote.rpc.rights`.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from nodes import DEADLINE, Journal, book
 from paxos import recipes
 from paxos.machine.deploy.nondeterminism import mistakes_in
 from paxos.offline import Recovery, make_cluster
-from test_docs import TOP, examples
+from project.test_docs import TOP, examples
 
 Load = Callable[[str], Any]
 

@@ -23,6 +23,7 @@ from paxos.config import parse_address
 from paxos.group.members.member_table import ChangeKind, MembershipChange
 from paxos.native.log._segments import LogStore
 from paxos.testing.cluster import MS, Cluster, Replica
+from sources import TOP
 from virtual_time import raise_it
 
 
@@ -158,7 +159,7 @@ def test_a_copied_directory_is_found_among_real_nodes(tmp_path: Path) -> None:
 
 
 def test_a_starting_copy_waits_until_far_nodes_have_connected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.syspath_prepend(Path(__file__).parents[2] / "benchmarks")
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
     c = Engines(tmp_path)
     with importlib.import_module("harness.proxy").Proxy(binds := c.addresses, dict) as proxy:
         c.addresses = {node: parse_address(proxy.front(node, port)) for node, (_, port) in binds.items()}

@@ -1,4 +1,4 @@
-"""Each limit shows its use, and raises an alarm before it refuses a write. ``tests/cluster/test_keys.py`` has the keys."""
+"""Each limit shows its use, and raises an alarm before it refuses a write. ``tests/node/calls/test_keys.py`` has the keys."""
 
 from __future__ import annotations
 

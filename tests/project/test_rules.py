@@ -12,7 +12,7 @@ PAGE = TOP / "docs/internals/rules.md"
 #: "rule 5", "rules 1 and 2", "rules 7, 8 and 10".
 CITED = re.compile(r"\brules? (\d+(?:(?:, | and |, and | or | to )\d+)*)", re.IGNORECASE)
 #: This file only gives examples of citations.
-OTHER = {"tests/test_rules.py"}
+OTHER = {"tests/project/test_rules.py"}
 
 
 def rules() -> dict[int, str]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import struct
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
 import google_crc32c
@@ -48,8 +47,8 @@ from frames import (
 )
 from paxos.native.protocol._codec import checksum
 from proof._bare_core import Core, FormationCore, check_frame, highest_common_version
+from sources import TOP
 
-TOP = Path(__file__).resolve().parent.parent.parent
 OK, SHORT, MAGIC, VERSION, LENGTH, CRC, TYPE, BODY = range(8)
 
 BATCH = frames.chunk(2, 1, [b"one", b"", b"three"]) + frames.chunk(3, 9, [b"x" * 50])

@@ -43,7 +43,7 @@ def test_the_checks_see_all_kinds_of_files() -> None:
     assert {
         "paxos/native/protocol/_types.pxd",
         "setup.py",
-        "tests/test_sourcecode.py",
+        "tests/project/test_sourcecode.py",
         "tests/support/shim/shim.h",
         ".ci/run",
     } <= set(found)

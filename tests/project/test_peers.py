@@ -13,8 +13,7 @@ import pytest
 
 import paxos
 from nodes import Journal, book
-
-TOP = Path(__file__).resolve().parent.parent
+from sources import TOP
 
 
 def peers(folder: Path, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:

@@ -19,6 +19,7 @@ from emitting import Board, Said, ThreadBoard, everywhere
 from nodes import DEADLINE, book
 from paxos.metrics import Collector
 from process_cluster import wait_until
+from sources import TOP
 
 
 @pytest.fixture
@@ -91,7 +92,7 @@ def test_the_metrics_show_events_and_subscribers(group: paxos.SyncGroup, node: p
 
 
 def run(program: str, address: str) -> None:
-    head = f"import os, sys\nsys.path.insert(0, {str(Path(__file__).parent.parent / 'support')!r})\nADDRESS = {address!r}\n"
+    head = f"import os, sys\nsys.path.insert(0, {str(TOP / 'tests/support')!r})\nADDRESS = {address!r}\n"
     done = subprocess.run(
         [sys.executable, "-c", head + program], capture_output=True, text=True, timeout=120, check=False
     )

@@ -1,6 +1,7 @@
 """A data directory of an older or a newer format is refused, and nothing in it is changed.
 
-``offline/test_backup_files.py`` has the same test for backups, and ``network/test_connections.py`` for other nodes.
+``offline/backups/test_backup_files.py`` has the same test for backups, and ``native/network/test_connections.py`` for other
+nodes.
 """
 
 from __future__ import annotations

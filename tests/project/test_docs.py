@@ -26,8 +26,8 @@ import paxos
 from marks import proofs
 from paxos.cli.app import cli
 from paxos.remote.metrics import catalog
+from sources import TOP
 
-TOP = Path(__file__).resolve().parent.parent
 RUN = {"python", "py", "sh", "bash", "shell", "console"}
 LIMIT = 120  # seconds for one block; a block that hangs is a failure
 # Examples that measure or search do so for a shorter time here.

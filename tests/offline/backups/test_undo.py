@@ -18,9 +18,10 @@ from paxos.offline import group_in_backup, restore_group
 from paxos.offline.backups import restore
 from ports import free_port
 from process_cluster import wait_until
+from sources import TOP
 from sql_nodes import SqlNodes
 
-PAGE = Path(__file__).parents[2] / "docs/how-to/backup.md"
+PAGE = TOP / "docs/how-to/backup.md"
 
 
 def blocks(heading: str) -> list[str]:

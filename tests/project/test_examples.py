@@ -27,8 +27,8 @@ import paxos
 from marks import proofs
 from nodes import until
 from paxos.machine.statemachine import has_snapshot
+from sources import TOP
 
-TOP = Path(__file__).resolve().parent.parent
 EXAMPLES = sorted((TOP / "examples").glob("*.py"))
 DEMOS = [path for path in EXAMPLES if "--demo" in path.read_text()]
 

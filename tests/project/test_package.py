@@ -13,8 +13,7 @@ import pytest
 
 import paxos
 from ports import free_port
-
-TOP = Path(__file__).resolve().parent.parent
+from sources import TOP
 
 
 def loaded_by(statement: str) -> set[str]:

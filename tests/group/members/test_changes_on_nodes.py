@@ -460,7 +460,7 @@ def test_membership_changes_are_reported_in_order_and_logged(tmp_path: Path, cap
         run(main)
     for line in (
         "node 4 is a member now, as a learner, at 127.0.0.1:",
-        "node 4 has joined (change ",  # a busy node skips steps; tests/members/test_known.py has the line of each step
+        "node 4 has joined (change ",  # a busy node skips steps; tests/group/members/test_known.py has the line of each step
         "node 4 is a voter now, and was a learner (change 3)",
         "node 4 is no member any more (change 4)",
     ):

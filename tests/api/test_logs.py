@@ -14,9 +14,8 @@ import pytest
 import paxos
 from nodes import DEADLINE, book, cluster, until
 from paxos import recipes
+from sources import TOP
 from user_machines import Counter
-
-TOP = Path(__file__).resolve().parent.parent
 
 
 def named(caplog: pytest.LogCaptureFixture, text: str) -> set[int]:

@@ -29,6 +29,7 @@ from paxos.kv import values as v
 from paxos.offline import Recovery, StoppedNode, make_cluster
 from ports import free_port
 from process_cluster import DEADLINE, Load, MakeCluster
+from sources import TOP
 
 OPTIONS: dict[str, Any] = {
     "tuning": paxos.Tuning(segment_bytes=1 << 18, batch_bytes=1 << 16),
@@ -252,7 +253,7 @@ def command(*arguments: object) -> list[str]:
 
 
 def environment(added: Mapping[str, str]) -> dict[str, str]:
-    top = str(Path(__file__).resolve().parent.parent.parent)
+    top = str(TOP)
     return {**os.environ, **added, "PYTHONPATH": os.pathsep.join(filter(None, [top, os.environ.get("PYTHONPATH", "")]))}
 
 
