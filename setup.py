@@ -248,8 +248,16 @@ def extensions() -> list[Extension]:
         )
         for source in sources
     ]
-    shared = Extension(SHARED, [], language="c", extra_compile_args=compile_args, extra_link_args=link_args)
-    return [shared, *modules]
+    return [*modules, Extension(SHARED, [shared_helpers()], extra_compile_args=compile_args, extra_link_args=link_args)]
+
+
+def shared_helpers() -> str:
+    """Generates the C file of ``SHARED``, and returns its path."""
+    source = Path(f"build/cython-shared-{Cython.__version__}/_cython_shared.c")
+    if not source.exists():
+        source.parent.mkdir(parents=True, exist_ok=True)
+        subprocess.check_call([sys.executable, "-m", "cython", "-3", f"--generate-shared={source}"])
+    return source.as_posix()
 
 
 def translated(modules: list[Extension]) -> list[Extension]:
@@ -264,7 +272,8 @@ def translated(modules: list[Extension]) -> list[Extension]:
         cache=str(KEPT / "c"),
         quiet=True,
     )
-    built, progress = [], Progress("translating to C", len(modules))
+    *modules, shared = modules
+    built, progress = [shared], Progress("translating to C", len(modules))
     with ProcessPoolExecutor(JOBS) as pool:
         for (module,) in pool.map(translate, modules):
             built.append(module)

@@ -5,9 +5,8 @@
 set -euo pipefail
 python=$1
 shift
-tests=(tests/native/protocol tests/native/log tests/native/network tests/group tests/group/members tests/node tests/group/system
-    tests/group/checkpoints tests/machine/codec tests/testing tests/remote/server/test_requests.py tests/sql/test_like_a_file.py
-    tests/sql/test_connection.py)
+tests=(tests/native tests/group tests/node tests/machine/codec tests/testing tests/remote/server/test_requests.py
+    tests/sql/test_like_a_file.py tests/sql/test_connection.py)
 top=$(pwd)
 tree=$top/build/debug
 mkdir -p "$tree"

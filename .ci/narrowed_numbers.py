@@ -15,13 +15,12 @@ import sys
 import sysconfig
 from pathlib import Path
 
-FOLDERS = ("protocol", "engine", "log", "network")
 WIDE = re.compile(r"warning: conversion from .(?:u?int64_t|size_t|(?:long )+unsigned int). .*may change value")
 
 
 def main() -> int:
     built = Path("build/cython-release/paxos")
-    files = [built / "_core.c", *(file for folder in FOLDERS for file in sorted((built / folder).glob("_*.c")))]
+    files = [built / "_core.c", *sorted(built.glob("native/*/_*.c"))]
     if len(files) < 2:
         print("there are no C files: run `make build` first", file=sys.stderr)
         return 2

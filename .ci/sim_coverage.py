@@ -29,7 +29,7 @@ TOP = Path(__file__).resolve().parent.parent
 TREE = TOP / "build" / "coverage"
 
 CORE = ["acceptor", "proposer", "learner", "election", "core", "replica", "formation", "codec"]
-CORE += ["log", "recovery", "store", "segment_pool", "segments"]
+CORE += ["log_format", "recovery", "log_writer", "segment_pool", "segments"]
 BESIDE = ["effects", "chosen_cache", "round"]
 
 # Not measured, by function or class, with the reason. Everything else counts.

@@ -24,7 +24,7 @@ class Target:
 
 
 CODEC = ("native/protocol/_codec", "native/protocol/_membership")
-CORE = ("protocol/*", "_core")
+CORE = ("native/protocol/*", "_core")
 
 TARGETS = {
     "frames": Target(

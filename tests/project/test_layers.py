@@ -2,34 +2,46 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
 
 from sources import TOP, imports
 
-#: From the top down. The modules of the layers "words" and "_core" are in ``paxos/`` itself.
+#: From the top down. A module belongs to the longest name that fits it. "" has the modules of ``paxos/`` itself.
 LAYERS = (
-    "words",
-    "codec",
+    "",
+    "machine.codec",
     "machine",
-    "protocol",
+    "native",
+    "native.protocol",
     "_core",
-    "log",
-    "engine",
-    "network",
-    "tasks",
-    "members",
-    "system",
-    "checkpoints",
+    "native.log",
+    "native.engine",
+    "native.network",
+    "group.tasks",
+    "group.events",
+    "group.members",
+    "group.system",
+    "group.checkpoints",
+    "group.backups",
+    "group.life_cycle",
+    "group.calls",
+    "group.applying",
+    "group.checks",
+    "group.events.publisher",
     "group",
-    "cluster",
-    "archive",
+    "node.cluster",
+    "node.archive",
     "node",
-    "calls",
-    "rpc",
-    "client",
-    "server",
+    "node.backups",
+    "node.calls",
+    "remote",
+    "remote.rpc",
+    "remote.client",
+    "remote.server",
+    "remote.metrics",
     "metrics",
     "api",
     "recipes",
@@ -38,45 +50,31 @@ LAYERS = (
     "testing",
     "kv",
     "cli",
+    "__main__",
 )
-WORDS = {
-    "_kernel",
-    "_kernel_maps",
-    "alarm",
-    "children",
-    "config",
-    "errors",
-    "garbage",
-    "hints",
-    "kernel",
-    "logger",
-    "mounts",
-    "release",
-    "signatures",
-    "status",
-}
-#: The layers that a folder must not import, although they are above it.
+#: The layers that a folder must not import, although they are above it. Both are patterns.
 APART = {
-    **{name: {"network"} for name in ("tasks", "members", "system", "checkpoints", "group", "cluster", "archive")},
-    "rpc": {*LAYERS[: LAYERS.index("rpc")]} - {"words", "codec", "machine", "tasks", "members"},
-    "client": {"protocol", "_core", "log", "engine", "network", "checkpoints", "cluster", "archive", "node", "calls"},
-    "server": {"client"},
+    "group.*|node.cluster|node.archive": "native.network",
+    "remote.rpc": "native.*|_core|node.*|group(?!.tasks|.events$|.members).*",
+    "remote.client": "native.*|_core|node.*|group.checkpoints",
+    "remote.server": "remote.client",
 }
 #: Modules for the operating system, time and random numbers, which pure functions do not use.
 IMPURE = {"posix", "os", "time", "socket", "random", "threading"}
-PURE = ("protocol/*", "_core", "native/log/_log_format", "native/log/_recovery")
+PURE = ("native/protocol/*", "_core", "native/log/_log_format", "native/log/_recovery")
 
 
 def layer(module: str) -> str:
     """The layer of a dotted module name, or of a name inside such a module."""
-    parts = module.split(".")[1:]
-    if not parts:
-        return "api"
-    if parts[0] in WORDS:
-        return "words"
-    if parts[0] == "__main__":
-        return "cli"
-    return parts[0] if parts[0] in LAYERS else "api"
+    name = module.partition(".")[2]
+    if fitting := [each for each in LAYERS if each and f"{name}.".startswith(f"{each}.")]:
+        return max(fitting, key=len)
+    return "" if (TOP / "paxos" / f"{name}.py").exists() else "api"
+
+
+def may_import(user: str, used: str) -> bool:
+    apart = any(re.fullmatch(users, user) and re.fullmatch(others, used) for users, others in APART.items())
+    return LAYERS.index(used) <= LAYERS.index(user) and not apart
 
 
 def sources() -> list[Path]:
@@ -94,7 +92,7 @@ def against_the_rule(path: Path, text: str) -> list[str]:
         f"{path.relative_to(TOP)}:{line}: {layer(own)} imports {module}, which is in {layer(module)}"
         for line, module in imports(path, text)
         if module.split(".")[0] == "paxos"
-        if LAYERS.index(layer(module)) > LAYERS.index(layer(own)) or layer(module) in APART.get(layer(own), ())
+        if not may_import(layer(own), layer(module))
     ]
 
 
@@ -105,7 +103,8 @@ def test_folders_import_only_from_folders_above_them() -> None:
 
 def test_every_folder_of_the_package_is_a_layer() -> None:
     folders = {path.parent.name for path in (TOP / "paxos").glob("*/__init__.py")}
-    assert folders == set(LAYERS) - {"words", "_core"}
+    assert folders <= set(LAYERS)
+    assert len(folders) <= 12
 
 
 @pytest.mark.parametrize(
@@ -144,7 +143,7 @@ def test_roles_of_the_protocol_do_not_import_each_other() -> None:
     wrong = [
         f"{role} imports {module}"
         for role in sorted(roles)
-        for path in (TOP / "paxos" / "protocol").glob(f"{role}.p*")
+        for path in (TOP / "paxos/native/protocol").glob(f"{role}.p*")
         if path.suffix != ".pyi"
         for _, module in imports(path, path.read_text())
         if module.split(".")[-1] in roles - {role}
@@ -158,9 +157,9 @@ def test_recipes_service_and_command_line_use_the_public_api(package: str) -> No
     public = {
         "errors",
         "config",
-        "children",
-        "rpc",
-        "server",
+        "remote",
+        "group",
+        "machine",
         "metrics",
         "kv",
         "cli",

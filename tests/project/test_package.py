@@ -67,17 +67,8 @@ def test_a_client_loads_no_engine_and_no_server() -> None:
     loaded = loaded_by("import paxos; paxos.Replicated, paxos.connect, paxos.connect_sync")
     assert below("paxos.native.engine", loaded) == {"_wakeups"}  # it only wakes tasks
     assert not {"keys", "group_table", "system_machine"} & below("paxos.group.system", loaded)
-    assert (
-        not {
-            "paxos.native.protocol",
-            "paxos.native.log",
-            "paxos.group.checkpoints",
-            "paxos.node",
-            "paxos.native.network",
-        }
-        & loaded
-    )
-    assert not {"paxos.node.cluster", "paxos.node.calls", "paxos.remote.server"} & loaded
+    assert not {"protocol", "log", "network"} & below("paxos.native", loaded)
+    assert not {"paxos.group.checkpoints", "paxos.node", "paxos.remote.server"} & loaded
     assert not {"zstandard", "google_crc32c", "multiprocessing", *UNUSED} & loaded
 
 

@@ -1,7 +1,7 @@
 # cython: language_level=3
 """The byte layout of the log, without I/O. docs/internals/log-format.md describes every byte.
 
-_recovery checks the bytes of an existing log. _store and _segments read and write the files.
+_recovery checks the bytes of an existing log. _log_writer and _segments read and write the files.
 """
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free

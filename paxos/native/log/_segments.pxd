@@ -2,7 +2,7 @@
 """The log of a data directory, as a Python object.
 
 Only the engine's thread may use a log. A preparer thread makes spare segments at the same time. The C functions come
-from _store. Other modules cimport them from here.
+from _log_writer. Other modules cimport them from here.
 """
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from paxos.native.log._data_dir cimport DataDir

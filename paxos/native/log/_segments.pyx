@@ -7,9 +7,9 @@
 Related modules:
 
 - _data_dir handles the files.
-- _log defines their byte layout.
+- _log_format defines their byte layout.
 - _recovery checks their contents.
-- _store reads and writes a running log.
+- _log_writer reads and writes a running log.
 """
 import os
 import threading

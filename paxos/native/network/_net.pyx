@@ -1,7 +1,7 @@
 # cython: language_level=3
 """The sockets of the engine. This module accepts connections, reads and sends frames, and refuses bad input.
 
-The module _dial connects to other nodes. Incoming connections have these limits (rule 22):
+The module _dial_peers connects to other nodes. Incoming connections have these limits (rule 22):
 
 - This node closes a connection at the first wrong byte. Refusals are counted by reason. For each reason, there is at
   most one log message in ten seconds.
