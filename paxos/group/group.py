@@ -393,7 +393,8 @@ class Group:
         # proves nothing, because that leader may have been replaced in the meantime.
         if leader_id == self.node_id:
             heard_chosen, _, _ = self.engine.backlog()
-            self.applier.check_watermark(heard_chosen)
+            # The instances of a checkpoint are chosen, too. The engine hears of a fetched one only in its next round.
+            self.applier.check_watermark(max(heard_chosen, self.checkpoints.newest))
         self._readiness.notify()
 
     def _do_due_work(self) -> None:

@@ -14,7 +14,9 @@ from banks import Bank, FeeBank
 from campaign.brought_back import call, newest_checkpoint
 from marks import proofs
 from paxos.errors import ChangeRefused, NotAvailable, PaxosError, UnknownVersion
+from paxos.group.applying.fetcher import Fetcher
 from paxos.group.life_cycle.state import GroupState
+from paxos.native.engine.engine_events import LeaderChanged
 from paxos.offline import GroupSource, RestoredGroup
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.testing import SimCluster
@@ -98,6 +100,27 @@ def test_the_group_has_a_new_epoch_and_its_timer_waits(world: World) -> None:
         await world.sleep(5)
         assert await world.balances() == {14}
 
+    world.run(main())
+
+
+def test_a_node_that_takes_over_while_it_installs_the_checkpoint_is_not_ahead(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The event of the takeover waits for the restore. The engine hears of the checkpoint only in its next round."""
+    take = Fetcher.take
+
+    def take_and_lead(fetcher: Fetcher, seed: Any) -> None:
+        take(fetcher, seed)
+        group = world.cluster.replicas[0].groups.running[world.table.find("new").id]
+        assert group.applied > group.engine.chosen()
+        real = LeaderChanged(group.id, group.leadership.leader_id, 1, group.leadership.settled)
+        group.handle([LeaderChanged(group.id, 1, 1, True), real], lambda _: None)
+
+    async def main() -> None:
+        await world.restore(await world.source())
+        assert await world.balances() == {7}
+
+    monkeypatch.setattr(Fetcher, "take", take_and_lead)
     world.run(main())
 
 
