@@ -1,4 +1,4 @@
-"""``make campaign``: simulates clusters with many seeds, or repeats the run of one seed."""
+"""``make proof KIND=campaign``: simulates clusters with many seeds, or repeats the run of one seed."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from paxos.testing.settings import parse_keep
 
 @dataclass(frozen=True)
 class SimOptions:
-    """The options of ``make campaign``."""
+    """The options of ``make proof KIND=campaign``."""
 
     seeds: range
     nodes: str
@@ -232,7 +232,9 @@ def _tell(found: dict[str, Any]) -> None:
     click.echo(f"faults that are needed ({len(found['schedule'])} of {found['faults_before_shrinking']}):")
     for line in found["schedule"]:
         click.echo(f"  {line}")
-    click.echo(f"to repeat it, with a timeline:\n  make campaign ARGS='{found['replay']} --trace timeline.json'")
+    click.echo(
+        f"to repeat it, with a timeline:\n  make proof KIND=campaign ARGS='{found['replay']} --trace timeline.json'"
+    )
 
 
 def _replay(options: SimOptions) -> bool:
@@ -299,10 +301,10 @@ def parse_faults(text: str) -> tuple[str, ...]:
     "campaign",
     epilog="""\b
 Examples:
-  make campaign ARGS='--seeds 0:1000 --nodes 3 --minutes 0.5 --faults all'
-  make campaign ARGS='--seeds 0:1000 --faults crash,disk --json'
-  make campaign ARGS='--seeds 17 --trace timeline.json'        # one run; open the file at https://ui.perfetto.dev
-  make campaign ARGS='--seeds 0:100000 --ray --ray-address auto'
+  make proof KIND=campaign ARGS='--seeds 0:1000 --nodes 3 --minutes 0.5 --faults all'
+  make proof KIND=campaign ARGS='--seeds 0:1000 --faults crash,disk --json'
+  make proof KIND=campaign ARGS='--seeds 17 --trace timeline.json'        # one run; open the file at https://ui.perfetto.dev
+  make proof KIND=campaign ARGS='--seeds 0:100000 --ray --ray-address auto'
 """,
 )
 @click.option("--seeds", metavar="A:B", callback=parsed(parse_seeds), default="0:100", show_default=True,

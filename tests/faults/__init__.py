@@ -1,1 +1,1 @@
-"""``make faults``: real processes under faults, judged by Porcupine. See docs/internals/simulation.md."""
+"""``make proof KIND=faults``: real processes under faults, judged by Porcupine. See docs/internals/simulation.md."""

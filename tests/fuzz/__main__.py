@@ -1,4 +1,4 @@
-"""The command behind ``make fuzz``. It runs one target after the other, each on one core."""
+"""The command behind ``make proof KIND=fuzz``. It runs one target after the other, each on one core."""
 
 from __future__ import annotations
 
@@ -148,9 +148,9 @@ def main(names: tuple[str, ...], seconds: int | None, runs: int | None, save: bo
     """Fuzzes the named targets, or all of them. A later run continues with the inputs of earlier runs.
 
     \b
-    make fuzz
-    make fuzz ARGS="replica records --seconds 3600 --save"
-    make fuzz ARGS="frames --planted"
+    make proof KIND=fuzz
+    make proof KIND=fuzz ARGS="replica records --seconds 3600 --save"
+    make proof KIND=fuzz ARGS="frames --planted"
     """
     if planted and save:
         raise click.UsageError("--planted runs without the corpus, so --save would lose inputs. Use only one of them.")

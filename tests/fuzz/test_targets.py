@@ -1,4 +1,4 @@
-"""CI does not run ``make fuzz ARGS=--planted``. This test keeps its bugs up to date."""
+"""CI does not run ``make proof KIND=fuzz ARGS=--planted``. This test keeps its bugs up to date."""
 
 from __future__ import annotations
 

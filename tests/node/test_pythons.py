@@ -1,4 +1,7 @@
-"""Nodes with different Pythons form one cluster. ``make newest`` gives this test another Python; see ``other_pythons``."""
+"""Nodes with different Pythons form one cluster.
+
+``make proof KIND=newest`` gives this test another Python; see ``other_pythons``.
+"""
 
 from __future__ import annotations
 

@@ -77,7 +77,7 @@ def test_one_file_runs_the_class_and_a_database_on_three_nodes(tmp_path: Path) -
 
 
 def test_the_named_commands_and_files_exist() -> None:
-    targets = re.findall(r"^([\w-]+):", (TOP / "Makefile").read_text(), re.MULTILINE)
+    targets = re.findall(r"^## make (\w+)", (TOP / "Makefile").read_text(), re.MULTILINE)
     assert set(re.findall(r"(?:^|`)make ([\w-]+)", README, re.MULTILINE)) <= set(targets)
     assert [
         name for name in re.findall(r"\b(?:tests|benchmarks)/[\w/]+\.py", README) if not (TOP / name).exists()

@@ -1,7 +1,7 @@
 """Runs Django's own tests on a plain file and on three nodes, and compares the outcome of each test.
 
-``make django-suite`` runs this script. It is no part of CI, because it downloads the sources of the installed Django, and takes
-some minutes. The exit status is 1 if an outcome differs.
+``make proof KIND=django`` runs this script. It is no part of CI, because it downloads the sources of the installed Django, and
+takes some minutes. The exit status is 1 if an outcome differs.
 """
 
 from __future__ import annotations

@@ -100,7 +100,11 @@ def test_a_stopping_node_lets_a_transaction_end_and_no_other_begin(site: Site) -
         except paxos.NotAvailable as error:
             return "is stopping" in str(error)
 
-    for limit in "node.checkpoints.last_checkpoints.FINISH", "node.checkpoints.last_checkpoints.SETTLE", "api.sync.SETTLE":
+    for limit in (
+        "node.checkpoints.last_checkpoints.FINISH",
+        "node.checkpoints.last_checkpoints.SETTLE",
+        "api.sync.SETTLE",
+    ):
         site.patch.setattr(f"paxos.{limit}", DEADLINE)
     db, reader = site.connect(), site.session()
     db.executescript(f"begin; {CREATE}")

@@ -11,7 +11,10 @@ from paxos.testing.settings import current
 
 
 def proofs(*cases: object) -> list[object]:
-    """Returns cases for ``parametrize`` that only ``make proofs`` runs. A tuple holds the values of several parameters."""
+    """Returns cases for ``parametrize`` that only ``make proof KIND=long`` runs.
+
+    A tuple holds the values of several parameters.
+    """
     return [pytest.param(*(case if isinstance(case, tuple) else [case]), marks=pytest.mark.proof) for case in cases]
 
 
@@ -22,7 +25,7 @@ def nightly(*cases: object) -> list[object]:
 
 
 def first_seeds(count: int) -> Callable[[Callable[[], None]], Callable[..., None]]:
-    """Put it above ``@simulate``. Then ``make test`` runs only ``count`` seeds, and ``make proofs`` runs all."""
+    """Put it above ``@simulate``. Then ``make test`` runs only ``count`` seeds, and ``make proof KIND=long`` runs all."""
 
     def decorate(simulation: Callable[[], None]) -> Callable[..., None]:
         @pytest.mark.parametrize("seeds", [count, *proofs(None)], ids=["first", "all"])

@@ -45,9 +45,7 @@ def test_all_features_together_keep_their_promises_under_faults(spares: int, fir
     total = Outcome()
     for seed in range(first, first + seeds):
         outcome = run(plan, seed)
-        command = (
-            f"make campaign ARGS='--seeds {seed} --nodes mixed --minutes 0.1 --spares {spares} --workload service'"
-        )
+        command = f"make proof KIND=campaign ARGS='--seeds {seed} --nodes mixed --minutes 0.1 --spares {spares} --workload service'"
         assert outcome.violation is None, f"{command}: {outcome.violation}"
         total.add(outcome)
     assert total.operations["upgrades"] == seeds
