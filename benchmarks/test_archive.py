@@ -27,8 +27,7 @@ from harness.nodes import LIMIT, STEP, Nodes
 from harness.report import Report
 from harness.store import Store
 from paxos.node.archive.backlog import INSTANCE_COST, PACK_COST
-from paxos.offline import list_archive
-from paxos.offline.backups import restore
+from paxos.offline import list_archive, restore
 from ports import free_port
 
 pytestmark = pytest.mark.long

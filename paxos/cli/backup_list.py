@@ -21,8 +21,7 @@ from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import json_option
 from paxos.cli.target import PATIENCE, NotRunning, Operator, RequestFailed, Target, own_node
 from paxos.errors import group_title, listed
-from paxos.offline import ArchiveInfo, StoppedNode, StoredGroup, id_of, list_archive
-from paxos.offline.backups import restore
+from paxos.offline import ArchiveInfo, StoppedNode, StoredGroup, id_of, list_archive, restore
 from paxos.offline.backups.archive_catalog import choose_cluster, has_cluster
 from paxos.offline.moments import time_text
 from paxos.offline.rehearsal import Rehearsal, replayed

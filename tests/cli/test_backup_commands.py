@@ -25,7 +25,7 @@ from mirror_machines import Bare, Journal
 from nodes import DEADLINE, book, story, until
 from paxos.cli import main
 from paxos.kv import KvServer, KvStateMachine
-from paxos.offline.backups import restore
+from paxos.offline import restore
 from paxos.remote.client.link import Call, Link, Target
 from paxos.remote.server.backups import BackupSender
 

@@ -14,8 +14,7 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.offline import Recovery, make_cluster, verify, verify_backup
-from paxos.offline.backups import restore
+from paxos.offline import Recovery, make_cluster, restore, verify, verify_backup
 from ports import free_port
 from promise.service import DEADLINE, KINDS, check, running
 from promise.versions import spoken

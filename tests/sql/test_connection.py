@@ -29,7 +29,7 @@ import paxos
 import paxos.sql
 from marks import proofs
 from nodes import DEADLINE, book
-from paxos.offline.backups import restore
+from paxos.offline import restore
 from paxos.sql import Database, MayBeCommitted, NotCommitted, Unavailable, file, session, write_lock
 from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import Reader, Store

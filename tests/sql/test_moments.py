@@ -18,8 +18,7 @@ import pytest
 from paxos import ConfigError, Tuning
 from paxos.cli import main
 from paxos.cli.params import parse_moment
-from paxos.offline import group_in_archive
-from paxos.offline.backups import restore
+from paxos.offline import group_in_archive, restore
 from paxos.sql import session
 from process_cluster import wait_until
 from sql_site import Site

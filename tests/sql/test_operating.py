@@ -15,8 +15,8 @@ import paxos
 import paxos.sql
 from kv_certificates import certificate
 from nodes import DEADLINE, PATIENT, book
+from paxos.offline import restore
 from paxos.offline.authority import Authority
-from paxos.offline.backups import restore
 from ports import free_port
 from process_cluster import wait_until
 from scraping import figure

@@ -29,8 +29,7 @@ from emitting import (
 from nodes import DEADLINE, book, until
 from paxos.machine.deploy.schema import differences, schema_of
 from paxos.machine.replicated import state_in
-from paxos.offline import Recovery, make_cluster
-from paxos.offline.backups import restore
+from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster
 from releases import named
 

@@ -18,7 +18,7 @@ from marks import first_seeds
 from nodes import DEADLINE, Cluster, book, run
 from paxos.group.checkpoints import maker
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
-from paxos.offline.backups import restore
+from paxos.offline import restore
 from paxos.testing import SimCluster, simulate
 from releases import follows, named
 

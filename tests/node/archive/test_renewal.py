@@ -10,8 +10,7 @@ from archives import Archiving, notes_in, scene
 from paxos.group.checks.checksum_vote import Checks
 from paxos.node.archive.archive_format import Run, Saved
 from paxos.node.archive.backlog import Coverage
-from paxos.offline import list_archive
-from paxos.offline.backups import restore
+from paxos.offline import list_archive, restore
 
 WINDOW, DAY = 28, 86400
 

@@ -11,8 +11,7 @@ import pytest
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
-from paxos.offline import NewCluster, StoppedNode, StoredGroup
-from paxos.offline.backups import restore
+from paxos.offline import NewCluster, StoppedNode, StoredGroup, restore
 from paxos.offline.rehearsal import Rehearsal, replayed
 
 

@@ -22,8 +22,7 @@ from paxos.node.archive import archive_format
 from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive, Date, Index, Notice, Run, Volume
 from paxos.node.archive.pruning import prune
 from paxos.node.archive.stores import Folder
-from paxos.offline import list_archive
-from paxos.offline.backups import restore
+from paxos.offline import list_archive, restore
 
 ID = "0123456789abcdef"
 

@@ -17,8 +17,7 @@ from paxos.errors import StorageError
 from paxos.group.system.deploy.schemas import Schemas
 from paxos.node.archive import checkpoint_uploads
 from paxos.node.archive.archive_format import ClusterArchive, Date, Saved
-from paxos.offline import StoppedNode, StoredGroup, group_in_archive
-from paxos.offline.backups import restore
+from paxos.offline import StoppedNode, StoredGroup, group_in_archive, restore
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.offline.moments import cut, time_text
 from paxos.offline.rehearsal import Rehearsal, replayed

@@ -18,8 +18,7 @@ from paxos.machine import samples
 from paxos.node.archive import archiver, checkpoint_uploads
 from paxos.node.archive.archive_format import Archive, Span
 from paxos.node.archive.uploaders import Uploaders
-from paxos.offline import list_archive
-from paxos.offline.backups import restore
+from paxos.offline import list_archive, restore
 from paxos.testing.simarchive import SimStore
 
 SMALL_LOG = {"log_budget": 1 << 20, "tuning": paxos.Tuning(segment_bytes=1 << 16)}

@@ -19,8 +19,7 @@ from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import main
 from paxos.errors import RecoveryRefused
 from paxos.node.backups import backup_stream
-from paxos.offline import Recovery, value_checksum
-from paxos.offline.backups import restore
+from paxos.offline import Recovery, restore, value_checksum
 from support.alarm_causes import causes
 
 KINDS: dict[str, Any] = {"sum": Sum, "journal": Journal}

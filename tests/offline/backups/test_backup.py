@@ -24,8 +24,7 @@ from mirror_machines import Bare, Counted
 from nodes import DEADLINE, PATIENT, book, cluster, merged, story, until
 from paxos.errors import RecoveryRefused
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.offline import group_in_backup, verify_backup
-from paxos.offline.backups import restore
+from paxos.offline import group_in_backup, restore, verify_backup
 
 
 class Listed(Counted):

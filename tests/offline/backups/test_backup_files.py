@@ -20,8 +20,7 @@ from paxos.errors import DamagedBackup, RecoveryRefused
 from paxos.group.backups.backup_format import MAGIC, BackupReader, GroupHead
 from paxos.group.system.records import SYSTEM
 from paxos.native.protocol._codec import checksum
-from paxos.offline import save_backup, verify_backup
-from paxos.offline.backups import restore
+from paxos.offline import restore, save_backup, verify_backup
 from paxos.offline.log_records import membership_bytes
 
 GOOD = framed(bodies())

@@ -14,7 +14,7 @@ from nodes import DEADLINE, book, story, until
 from paxos.cli import main
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.records import NewEpoch
-from paxos.offline.backups import restore
+from paxos.offline import restore
 from paxos.recipes import Effect, Lock, Outbox, Queue, run_outbox
 from paxos.sql import Database
 

@@ -12,8 +12,7 @@ import pytest
 import paxos
 from backups import SMALL
 from paxos.group.system.epochs import epoch_at
-from paxos.offline import Recovery, make_cluster
-from paxos.offline.backups import restore
+from paxos.offline import Recovery, make_cluster, restore
 from paxos.recipes import Dict, Lock, Queue, run_on_leader
 from paxos.testing import SimCluster
 from ports import free_port

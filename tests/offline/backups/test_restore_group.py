@@ -23,8 +23,16 @@ from nodes import DEADLINE, book
 from paxos.group.life_cycle.state import GroupState
 from paxos.kv.machine import KvStateMachine
 from paxos.kv.values import OP_GET, encode_key, encode_set
-from paxos.offline import Recovery, StoppedNode, StoredGroup, group_in_backup, make_cluster, restore_group, verify
-from paxos.offline.backups import restore
+from paxos.offline import (
+    Recovery,
+    StoppedNode,
+    StoredGroup,
+    group_in_backup,
+    make_cluster,
+    restore,
+    restore_group,
+    verify,
+)
 from process_cluster import wait_until
 from sql_nodes import SqlNodes
 

@@ -14,8 +14,7 @@ import redis
 import paxos
 from commands import run
 from nodes import DEADLINE, book
-from paxos.offline import group_in_backup, restore_group
-from paxos.offline.backups import restore
+from paxos.offline import group_in_backup, restore, restore_group
 from ports import free_port
 from process_cluster import wait_until
 from sources import TOP

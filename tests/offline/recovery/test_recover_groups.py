@@ -20,8 +20,7 @@ from paxos.errors import RecoveryRefused
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import SYSTEM, CreateGroup, KnownKinds
 from paxos.node.cluster.groups import Groups
-from paxos.offline import Recovery, make_cluster
-from paxos.offline.backups import restore
+from paxos.offline import Recovery, make_cluster, restore
 from paxos.offline.log_records import ballot_bytes, base_bytes, batch_value, incarnation_text, learn_bytes
 from paxos.offline.stopped_node import StoppedNode
 

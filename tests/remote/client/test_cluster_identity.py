@@ -16,8 +16,7 @@ from backups import SMALL
 from fake_node import Fake, done, hang_up, told
 from handles import submit
 from nodes import DEADLINE, book, until
-from paxos.offline import Recovery, make_cluster
-from paxos.offline.backups import restore
+from paxos.offline import Recovery, make_cluster, restore
 from paxos.recipes import Counter
 from paxos.remote.rpc.cluster_identity import Identity
 

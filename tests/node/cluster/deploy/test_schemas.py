@@ -27,8 +27,7 @@ from paxos.group.system.machines import Machines
 from paxos.group.system.skip_list import SkipList
 from paxos.machine.deploy.schema import CODE
 from paxos.node.backups import backup_stream
-from paxos.offline import Recovery, make_cluster
-from paxos.offline.backups import restore
+from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster, simulate
 from releases import follows
 from support.alarm_causes import causes
