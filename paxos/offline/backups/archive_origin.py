@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from typing import IO
 
 from paxos.errors import RecoveryRefused, UnknownVersion, kind_title, listed
@@ -20,7 +19,7 @@ from paxos.offline.backups.archive_catalog import Catalog
 from paxos.offline.backups.archive_reader import ArchiveSource, Limit, fetch_values, runs_of
 from paxos.offline.log_records import batch_value, membership_fields
 from paxos.offline.moments import Moment
-from paxos.offline.recovery.new_cluster import NewCluster, Origin, Recovered
+from paxos.offline.recovery.new_cluster import Origin, Recovered
 from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
 from paxos.offline.recovery.survivors import Checkpoint
 from paxos.offline.replay import OwnStorage, cluster_state, machines_of
@@ -33,9 +32,7 @@ class ArchivedCluster:
     """Fetches the groups to ``files`` and ``spool``. If ``before`` is an instance, it is one of the group ``name``, and all other
     groups end at its time. Raises the errors of ``group_in_archive``."""
 
-    def __init__(
-        self, catalog: Catalog, before: Moment | None, name: str, code: CodeOf, files: Files, spool: IO[bytes]
-    ) -> None:
+    def __init__(self, catalog: Catalog, before: Moment | None, name: str, files: Files, spool: IO[bytes]) -> None:
         self._catalog, self._files, self._spool = catalog, files, spool
         self._sources: dict[int, ArchiveSource] = {}
         limit = Limit.of(before)
@@ -58,7 +55,6 @@ class ArchivedCluster:
         ]
         living = {0, *(row.id for row in rows)}
         self._sources = {id_: each for id_, each in self._sources.items() if id_ in living and not each.dropped}
-        self._code = self._needed_code(code)
 
     def _fetch(self, limits: dict[int, Limit]) -> None:
         wanted = [ArchiveSource(self._catalog, id_, limit, self._files, self._spool) for id_, limit in limits.items()]
@@ -106,7 +102,7 @@ class ArchivedCluster:
                 )
         return needed
 
-    def refuse_loss(self) -> None:
+    def _refuse_loss(self) -> None:
         """Raises RecoveryRefused if the new cluster would lack something that the old one had at the moment."""
         advice = ". Choose another moment, or accept the loss (--accept-loss)"
         for each in self._sources.values():
@@ -118,17 +114,17 @@ class ArchivedCluster:
                 f"for this moment, the archive lacks the groups {names}; see `paxos backup list`{advice}"
             )
 
-    def described(self, made: NewCluster) -> NewCluster:
-        sources = self._sources.values()
-        return replace(
-            made, lost_groups=tuple(row.name for row in self.lost), time=max(each.time for each in sources),
-            cut_short={each.name: each.time for each in sources if each.has_gap}, code=self._code,
-        )  # fmt: skip
-
-    def origin(self) -> Origin:
+    def origin(self, code_for: CodeOf, accept_loss: bool) -> Origin:
+        code, sources = self._needed_code(code_for), self._sources.values()
+        if not accept_loss:
+            self._refuse_loss()
         groups = {id_: _recovered(each) for id_, each in self._sources.items()}
         members = _numbers(self._sources[0])["version"] + 1
-        return Origin(self._catalog.signature, groups.pop(0), groups, self._table, members, self._table_in_log)
+        return Origin(
+            self._catalog.signature, groups.pop(0), groups, self._table, members, self._table_in_log,
+            lost_groups=tuple(row.name for row in self.lost), time=max(each.time for each in sources),
+            cut_short={each.name: each.time for each in sources if each.has_gap}, code=code,
+        )  # fmt: skip
 
 
 def _cluster_after(first: ArchiveSource) -> tuple[GroupTable, Schemas, bool]:

@@ -27,7 +27,7 @@ from paxos.group.checkpoints.files import PieceFile, StreamReader
 from paxos.group.checkpoints.manifest import Entry, Manifest
 from paxos.group.checkpoints.snapshot import TABLE_FILE, table_in
 from paxos.group.system.group_names import checked_name
-from paxos.group.system.group_table import MAX_GROUPS, GroupRow, GroupTable
+from paxos.group.system.group_table import MAX_GROUPS, GroupTable
 from paxos.group.system.records import SYSTEM
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
@@ -37,7 +37,7 @@ from paxos.offline.backups.archive_catalog import ArchivePlace, Catalog, is_arch
 from paxos.offline.backups.archive_origin import ArchivedCluster, CodeOf
 from paxos.offline.log_records import membership_fields
 from paxos.offline.moments import Moment, require_past
-from paxos.offline.recovery.new_cluster import NewCluster, Origin, Recovered, building, free_place, write_nodes
+from paxos.offline.recovery.new_cluster import ClusterMaker, NewCluster, Origin, Recovered, building, free_place
 from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
 from paxos.offline.recovery.survivors import Checkpoint
 from paxos.offline.stopped_node import Progress, silent
@@ -106,16 +106,13 @@ def restore(
         with building(place, room) as folder:
             with closing(DataDir(str(folder / "unpacked"))) as directory, tempfile.TemporaryFile(dir=folder) as spool:
                 directory.open()
-                found: _Unpacked | ArchivedCluster
                 if catalog is None:
-                    found = _Unpacked(directory.files(), readers)
+                    origin = _unpack(readers, directory.files(), accept_loss)
                 else:
-                    found = ArchivedCluster(catalog, before, group, code, directory.files(), spool)
-                if not accept_loss:
-                    found.refuse_loss()
-                made = write_nodes(replace(found.origin(), copy=copy), folder, place, nodes, progress)
+                    origin = ArchivedCluster(catalog, before, group, directory.files(), spool).origin(code, accept_loss)
+                made = ClusterMaker(replace(origin, copy=copy), folder, nodes, progress).make(place)
             shutil.rmtree(directory.path)
-    return found.described(made)
+    return made
 
 
 @contextmanager
@@ -142,62 +139,44 @@ def opened_backup(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
         yield BackupReader(read, name, progress)
 
 
-class _Unpacked:
-    """The newest checkpoint of each group in some backups."""
-
-    def __init__(self, files: Files, readers: Sequence[BackupReader]) -> None:
-        self._files = files
-        self._recovered: dict[int, Recovered] = {}
-        self._dropped: set[int] = set()
-        self._table = GroupTable()
-        self._membership = 0
-        self._signature = readers[0].head.signature
-        for reader in readers:
-            if reader.head.signature != self._signature:
-                raise RecoveryRefused(
-                    f"{readers[0].name} belongs to the cluster {id_of(self._signature)}, but "
-                    f"{reader.name} to the cluster {id_of(reader.head.signature)}: name backups of one cluster only"
-                )
-        for reader in readers:
-            self._add(reader)
-
-    def _add(self, reader: BackupReader) -> None:
+def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) -> Origin:
+    """Writes the newest checkpoint of each group in these backups to ``files``."""
+    signature = readers[0].head.signature
+    if other := next((reader for reader in readers if reader.head.signature != signature), None):
+        raise RecoveryRefused(
+            f"{readers[0].name} belongs to the cluster {id_of(signature)}, but "
+            f"{other.name} to the cluster {id_of(other.head.signature)}: name backups of one cluster only"
+        )
+    newest: dict[int, Recovered] = {}
+    dropped: set[int] = set()
+    for reader in readers:
         for section in reader.sections():
             id_, manifest = section.head.id, section.manifest
             if section.head.state == "dropped":
-                self._dropped.add(id_)
-            if manifest is None or (id_ in self._recovered and self._recovered[id_].end >= manifest.instance):
+                dropped.add(id_)
+            if manifest is None or (id_ in newest and newest[id_].end >= manifest.instance):
                 continue
             numbers = _numbers(reader, manifest)
             # Even the first group gets a prefix, so no node can find a checkpoint here.
-            store = CheckpointStore(self._files.part(f"u{id_}-"))
+            store = CheckpointStore(files.part(f"u{id_}-"))
             section.unpack(store)
-            self._recovered[id_] = Recovered(
+            newest[id_] = Recovered(
                 Checkpoint(reader.name, store.files, manifest), (), manifest.instance, beyond_lost_nodes(0),
                 beyond_lost_nodes(numbers["leadership"]), numbers["lease_ns"],
             )  # fmt: skip
-            if id_ == 0:
-                self._table = _table(reader, manifest, partial(table_in, store, manifest))
-                self._membership = numbers["version"] + 1
-
-    def lost(self) -> list[GroupRow]:
-        known = {*self._recovered, *self._dropped, *self._table.restoring}
-        return [row for id_, row in self._table.rows.items() if id_ not in known]
-
-    def refuse_loss(self) -> None:
-        if lost := self.lost():
-            named = listed([f"{row.name!r} (on the nodes {list(row.voters)})" for row in lost])
-            raise RecoveryRefused(
-                f"the new cluster would lack these groups: {named}. Also name backups of the nodes that have them. If none "
-                "exist, accept the loss (--accept-loss)"
-            )
-
-    def described(self, made: NewCluster) -> NewCluster:
-        return replace(made, lost_groups=tuple(row.name for row in self.lost()))
-
-    def origin(self) -> Origin:
-        groups = {id_: recovered for id_, recovered in self._recovered.items() if id_ and id_ not in self._dropped}
-        return Origin(self._signature, self._recovered[0], groups, self._table, self._membership)
+            if id_ == 0:  # each backup has this group
+                table = _table(reader, manifest, partial(table_in, store, manifest))
+                membership = numbers["version"] + 1
+    known = {*newest, *dropped, *table.restoring}
+    lost = [row for id_, row in table.rows.items() if id_ not in known]
+    if lost and not accept_loss:
+        named = listed([f"{row.name!r} (on the nodes {list(row.voters)})" for row in lost])
+        raise RecoveryRefused(
+            f"the new cluster would lack these groups: {named}. Also name backups of the nodes that have them. If none "
+            "exist, accept the loss (--accept-loss)"
+        )
+    groups = {id_: recovered for id_, recovered in newest.items() if id_ and id_ not in dropped}
+    return Origin(signature, newest[0], groups, table, membership, lost_groups=tuple(row.name for row in lost))
 
 
 def _check(reader: BackupReader, section: Section) -> None:

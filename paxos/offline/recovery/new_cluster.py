@@ -20,7 +20,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -158,6 +158,11 @@ class Origin:
     """Whether ``first.values`` has records for the table. These records must never be applied to the new table."""
     copy: bool = False
     """Whether the old cluster lives on. Then no client moves to the new one, and all its groups are paused (rules 43 and 47)."""
+    # These fields only describe the result; see NewCluster.
+    lost_groups: tuple[str, ...] = ()
+    cut_short: dict[str, int] = field(default_factory=dict)
+    time: int = 0
+    code: dict[str, dict[int, str]] = field(default_factory=dict)
 
 
 def check_place(recovery: Recovery, to: str | os.PathLike[str], nodes: Sequence[int]) -> Path:
@@ -228,18 +233,13 @@ def make_cluster(
     report = recovery.report
     groups = {id_: Recovered.of(judgement) for id_, judgement in recovery.groups.items()}
     origin = Origin(
-        report.signature, Recovered.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log
-    )
+        report.signature, Recovered.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log,
+        lost_groups=tuple(group.name for group in report.lost_groups),
+    )  # fmt: skip
     with building(place, f"Each node needs about {report.bytes} bytes and one more segment of the log") as folder:
-        made = write_nodes(origin, folder, place, nodes, progress)
+        made = ClusterMaker(origin, folder, nodes, progress).make(place)
         _write_report(recovery, made, folder, place)
-    return replace(made, lost_groups=tuple(group.name for group in report.lost_groups))
-
-
-def write_nodes(origin: Origin, folder: Path, place: Path, nodes: Sequence[int], progress: Progress) -> NewCluster:
-    """Writes the data directories into ``folder``, which will be renamed to ``place``, and verifies them."""
-    made = _Maker(origin, folder, sorted(nodes), progress).make()
-    return replace(made, directories={node: str(place / str(node)) for node in made.directories})
+    return made
 
 
 @contextmanager
@@ -392,8 +392,8 @@ def _table_file(table: GroupTable) -> tuple[Entry, list[bytes]]:
     ), pieces
 
 
-class _Maker:
-    """Writes the directories.
+class ClusterMaker:
+    """Writes the data directories into ``folder``.
 
     The groups of the old cluster get new ids. So the history of a group in the new cluster begins like that of any new
     group: the table of groups names its first members, and a node that joins later learns all changes of the members from
@@ -403,14 +403,14 @@ class _Maker:
     def __init__(self, origin: Origin, folder: Path, nodes: Sequence[int], progress: Progress) -> None:
         self.origin = origin
         self.folder = folder
-        self.nodes = nodes
+        self.nodes = sorted(nodes)
         self.progress = progress
         self.signature = new_signature()
         self.incarnations: Incarnations = {}
         self.written: dict[int, _Written] = {}
 
-    def make(self) -> NewCluster:
-        """Writes the data directories of all nodes. Then reads and verifies these directories."""
+    def make(self, place: Path) -> NewCluster:
+        """Writes the data directories of all nodes, and then verifies them. The caller will rename the folder to ``place``."""
         with ExitStack() as stack:
             logs: dict[int, LogStore] = {}
             for node in self.nodes:
@@ -450,10 +450,11 @@ class _Maker:
         for node in self.nodes:
             self._remove_spares(self.folder / str(node))
             self._verify_node(node)
-        first = self.written[0]
+        first, origin = self.written[0], self.origin
         return NewCluster(
-            self.signature.hex(), {node: str(self.folder / str(node)) for node in self.nodes}, first.end, first.chain
-        )
+            self.signature.hex(), {node: str(place / str(node)) for node in self.nodes}, first.end, first.chain,
+            origin.lost_groups, origin.cut_short, origin.time, origin.code,
+        )  # fmt: skip
 
     def _membership(self) -> bytes:
         """Returns the encoded membership of the new cluster. It includes the leadership and the length of leases.

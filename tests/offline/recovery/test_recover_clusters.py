@@ -362,7 +362,7 @@ def test_a_node_refuses_the_log_of_an_unfinished_recovery(
         raise KeyboardInterrupt
 
     monkeypatch.setattr("paxos.offline.recovery.new_cluster._remove", lambda folder: None)
-    monkeypatch.setattr(f"paxos.offline.recovery.new_cluster._Maker.{step}", broken_off)
+    monkeypatch.setattr(f"paxos.offline.recovery.new_cluster.ClusterMaker.{step}", broken_off)
     with Recovery([left]) as recovery, pytest.raises(KeyboardInterrupt):
         make_cluster(recovery, tmp_path / "new", [1])
     path = tmp_path / "new.unfinished" / "1"
@@ -385,7 +385,7 @@ def test_ctrl_c_ends_the_command_without_leftovers(
     def interrupted(self: object, *arguments: object) -> None:
         os.kill(os.getpid(), signal.SIGINT)
 
-    monkeypatch.setattr("paxos.offline.recovery.new_cluster._Maker._remove_spares", interrupted)
+    monkeypatch.setattr("paxos.offline.recovery.new_cluster.ClusterMaker._remove_spares", interrupted)
     assert main(["recover", str(left), "--new-cluster", "--to", str(tmp_path / "new"), "--yes"]) == 130
     assert capsys.readouterr().err.strip() == "paxos: interrupted"
     assert sorted(path.name for path in tmp_path.iterdir()) == ["old"]
