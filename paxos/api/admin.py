@@ -6,13 +6,16 @@ import io
 import math
 import os
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import BinaryIO
+from typing import Any, BinaryIO, Concatenate
 
 from paxos.api.backend import GroupCalls, NodeCalls
-from paxos.api.waiting import Waiter, blocking, blocking_iterator, changes, unchanged
+from paxos.api.waiting import P, Waiter, blocking, blocking_iterator, changes, unchanged
+from paxos.config import voter_ids
 from paxos.errors import ConfigError, NotAvailable
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
+from paxos.group.system.group_names import FIND_GROUP
 from paxos.group.tasks.callbacks import checked_callback
+from paxos.group.tasks.completion import Completion
 from paxos.status import BackupInfo, GroupInfo, Leader
 
 
@@ -33,15 +36,28 @@ class _Admin:
             )
         return self._first
 
-    async def _change(self, change: MembershipChange, timeout: float) -> Members:
+    async def _ask(
+        self,
+        verb: Callable[Concatenate[Completion, float, P], None],
+        timeout: float,
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Any:
         done = self._waiter.expect(timeout)
-        self._node.change_members(done, change, timeout)
-        members: Members = await done
+        verb(done, timeout, *args, **kwargs)
+        return await done
+
+    async def _change(self, change: MembershipChange, timeout: float) -> Members:
+        members: Members = await self._ask(
+            self._node.verbs.change_members, timeout, kind=change.kind.name, node_id=change.node_id, other=change.other,
+            address=change.address, give_up=sorted(change.given_up),
+        )  # fmt: skip
         return members
 
     async def _transfer(self, node_id: int, timeout: float) -> Leader:
         done = self._waiter.expect(timeout, NotAvailable)
-        self._group.transfer(done, node_id, timeout)
+        self._group.verbs.transfer(done, timeout, node_id=node_id)
         leader: Leader = await done
         return leader
 
@@ -69,7 +85,7 @@ class Admin(_Admin):
         :raises NodeClosed: the node was closed.
         """
         done = self._waiter.expect(math.inf)
-        self._group.checkpoint(done)
+        self._group.verbs.checkpoint(done, FIND_GROUP)
         instances: int = await done
         return instances
 
@@ -89,9 +105,7 @@ class Admin(_Admin):
         :raises OutcomeUnknown: the value may be skipped later. Call this method again.
         :raises NodeClosed: the node was closed.
         """
-        done = self._waiter.expect(timeout)
-        self._group.skip(done, instance, index, checksum, timeout)
-        await done
+        await self._ask(self._group.verbs.skip, timeout, instance=instance, index=index, checksum=checksum)
 
     async def transfer(self, node_id: int, timeout: float = 5.0) -> Leader:
         """Hands the leadership over to another node, and returns the new leader after it has taken over.
@@ -131,9 +145,7 @@ class Admin(_Admin):
         :raises OutcomeUnknown: the new length was not chosen in time, another node has become the leader, or the node
             was closed. The new length may still be chosen later. To be sure, call this method again on the leader.
         """
-        done = self._waiter.expect(timeout)
-        self._group.set_lease(done, seconds, timeout)
-        await done
+        await self._ask(self._group.verbs.set_lease, timeout, seconds=seconds)
 
     async def set_key_limit(self, keys: int, *, timeout: float = 5.0) -> None:
         """Sets how many keys of :meth:`Group.execute` this group keeps at most, on all nodes. The setting survives restarts.
@@ -141,18 +153,14 @@ class Admin(_Admin):
         The default is 2,500,000. A key takes 76 bytes on each node while it is kept. A full group refuses new keys, and
         forgets none early. The errors are those of :meth:`Group.propose`.
         """
-        done = self._waiter.expect(timeout)
-        self._group.set_key_limit(done, keys, timeout)
-        await done
+        await self._ask(self._group.verbs.set_key_limit, timeout, keys=keys)
 
     async def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
         """Sets for how long this group keeps new keys of :meth:`Group.execute`, on all nodes. The setting survives restarts.
 
         For the number of keys, see :meth:`set_key_limit`. The errors are those of :meth:`Group.propose`.
         """
-        done = self._waiter.expect(timeout)
-        self._group.set_key_lifetime(done, seconds, timeout)
-        await done
+        await self._ask(self._group.verbs.set_key_lifetime, timeout, seconds=seconds)
 
     async def set_event_limit(self, size: int, *, timeout: float = 5.0) -> None:
         """Sets how many bytes of events this group keeps for late subscribers, on all nodes. The setting survives restarts.
@@ -162,18 +170,14 @@ class Admin(_Admin):
 
         :param size: from 1 MiB to 256 MiB, in bytes. The default is 4 MiB.
         """
-        done = self._waiter.expect(timeout)
-        self._group.set_event_limit(done, size, timeout)
-        await done
+        await self._ask(self._group.verbs.set_event_limit, timeout, size=size)
 
     async def set_quota(self, size: int, *, timeout: float = 5.0) -> None:
         """Sets the bytes up to which the database of this group may grow, on all nodes. 0 removes the quota.
 
         Other state machines only find the number in :attr:`Context.quota`. The errors are those of :meth:`Group.propose`.
         """
-        done = self._waiter.expect(timeout)
-        self._group.set_quota(done, size, timeout)
-        await done
+        await self._ask(self._group.verbs.set_quota, timeout, size=size)
 
     async def resume(self, *, timeout: float = 5.0) -> None:
         """Lets a paused group act on the world: its timers run, and its outbox and its queues hand out their jobs.
@@ -181,9 +185,7 @@ class Admin(_Admin):
         A group that is restored as a copy is paused, because the original may have done this work already. The call does
         nothing in any other group. The errors are those of :meth:`Group.propose`. You may repeat the call.
         """
-        done = self._waiter.expect(timeout)
-        self._group.resume(done, timeout)
-        await done
+        await self._ask(self._group.verbs.resume, timeout)
 
     async def reset_time(self, *, timeout: float = 5.0) -> None:
         """Sets the agreed time of this group back to the wall clocks of a majority, after the alarm ``clock-wrong``.
@@ -191,9 +193,7 @@ class Admin(_Admin):
         Only this call makes ``self.paxos.now`` go back. It does not change the steady time, so leases, timers and keys stay as
         they are. The errors are those of :meth:`Group.propose`. You may repeat the call.
         """
-        done = self._waiter.expect(timeout)
-        self._group.reset_time(done, timeout)
-        await done
+        await self._ask(self._group.verbs.reset_time, timeout)
 
     # -- the members
 
@@ -307,9 +307,7 @@ class Admin(_Admin):
         :raises OutcomeUnknown, NotAvailable: the group does not have these voters yet. The message says what it waits for.
             The change may still happen.
         """
-        done = self._waiter.expect(timeout)
-        self._node.set_voters(done, name, voters, timeout)
-        info: GroupInfo = await done
+        info: GroupInfo = await self._ask(self._node.verbs.set_voters, timeout, name=name, voters=voter_ids(voters))
         return info
 
     async def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
@@ -322,7 +320,7 @@ class Admin(_Admin):
         :raises ConfigError: the other node has no vote, or is this node.
         """
         done = self._waiter.expect(timeout, NotAvailable)
-        self._node.transfer_all(done, node_id, timeout)
+        self._node.verbs.transfer_all(done, timeout, node_id=node_id)
         await done
 
     async def upgrade(self, *, kind: str | None = None, timeout: float = 10.0) -> int:
@@ -340,9 +338,7 @@ class Admin(_Admin):
             all members know were put in force nevertheless.
         :raises OutcomeUnknown, NotAvailable: the call has not ended in time, or this node has stopped.
         """
-        done = self._waiter.expect(timeout)
-        self._node.upgrade(done, kind, timeout)
-        version: int = await done
+        version: int = await self._ask(self._node.verbs.upgrade, timeout, kind=kind)
         return version
 
     async def rollback(self, *, drop: Sequence[str] = (), timeout: float = 60.0) -> dict[str, int]:
@@ -360,9 +356,7 @@ class Admin(_Admin):
         """
         if not isinstance(drop, list | tuple) or not all(isinstance(each, str) and each.isprintable() for each in drop):
             raise ConfigError(f"drop={drop!r:.80} must be a list of names, as in drop=['limit', 'Order.note']")
-        done = self._waiter.expect(timeout)
-        self._node.rollback(done, [*drop], timeout)
-        versions: dict[str, int] = await done
+        versions: dict[str, int] = await self._ask(self._node.verbs.rollback, timeout, drop=[*drop])
         return versions
 
     async def backup(

@@ -355,8 +355,9 @@ class Group:
             has no connection. A new cluster waits for all its nodes.
         :raises NodeClosed: the node was closed.
         """
-        done = self._expect(math.inf if timeout is None else timeout, NotAvailable)
-        self._calls.wait_ready(done, timeout)
+        seconds = math.inf if timeout is None else timeout
+        done = self._expect(seconds, NotAvailable)
+        self._calls.verbs.wait_ready(done, seconds)
         await done
 
     def status(self, *, timeout: float = 5.0) -> Pending[NodeStatus]:
@@ -368,7 +369,7 @@ class Group:
         :raises NotAvailable: only other nodes hold the group, or a client has reached no node within ``timeout``.
         """
         done = self._waiter.expect_fact(timeout)
-        self._calls.status(done, timeout)
+        self._calls.verbs.status(done, timeout)
         return pending(done)
 
     def leader(self, *, timeout: float = 5.0) -> Pending[Leader | None]:
@@ -377,7 +378,7 @@ class Group:
         Another node may already have taken over. So use the answer only to save time, never to protect data.
         """
         done = self._waiter.expect_fact(timeout)
-        self._calls.leader(done, timeout)
+        self._calls.verbs.leader(done, timeout)
         return pending(done)
 
     def leaders(self) -> AsyncIterator[Leader | None]:
@@ -460,13 +461,13 @@ class FirstGroup(Group):
         :raises OutcomeUnknown, NotAvailable: the group may still exist. Call this method again.
         """
         done = self._expect(timeout)
-        self._calls.drop_group(done, name, force, timeout)
+        self._calls.verbs.drop_group(done, timeout, name=name, force=bool(force))
         await done
 
     def groups(self, *, timeout: float = 5.0) -> Pending[list[GroupInfo]]:
         """Gives all groups that this node knows, also those that only other nodes hold; see :meth:`status`."""
         done = self._waiter.expect_fact(timeout)
-        self._calls.groups(done, timeout)
+        self._calls.verbs.groups(done, timeout)
         return pending(done)
 
     def members(self, *, timeout: float = 5.0) -> Pending[Members]:
@@ -476,7 +477,7 @@ class FirstGroup(Group):
         new node knows no members until it has joined.
         """
         done = self._waiter.expect_fact(timeout)
-        self._calls.members(done, timeout)
+        self._calls.verbs.members(done, timeout)
         return pending(done)
 
 

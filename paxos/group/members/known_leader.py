@@ -142,7 +142,7 @@ def lease_not_chosen(timeout: float) -> OutcomeUnknown:
     )
 
 
-def no_leader(timeout: float | None, engine: NodeEngine) -> NotAvailable:
+def no_leader(timeout: float, engine: NodeEngine) -> NotAvailable:
     """Returns the error that ``wait_ready()`` raises after its timeout."""
     missing = sorted(node for node, up in engine.peers().items() if not up)
     if engine.formed():

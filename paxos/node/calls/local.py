@@ -7,15 +7,14 @@ import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Final, NoReturn, cast
+from typing import Any, ClassVar, Final, NoReturn, Self, cast
 
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError, UnknownGroup, no_cluster_advice
 from paxos.group.events.feeds import Feed
 from paxos.group.group import Group
 from paxos.group.leader_calls import hand_over, set_lease
 from paxos.group.members.known_leader import Leader, lease_not_chosen, no_leader, not_taken_over
-from paxos.group.members.member_table import Members, MembershipChange
-from paxos.group.system.group_names import FIND_GROUP
+from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.group.system.outcome import required_key
 from paxos.group.system.records import EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, Quota, Record, ResetTime, Resume
 from paxos.group.system.skip_list import value_id
@@ -95,6 +94,10 @@ class LocalGroup:
     def id(self) -> int:
         """The id of the group, also if other nodes hold it. 0: the first group, or one that was not found yet."""
         return self._last.id if self._reference is None else self._reference.id
+
+    @property
+    def verbs(self) -> Self:
+        return self
 
     def _found(self) -> Group | None:
         """Returns the group that was found last. Raises NodeClosed in a forked child."""
@@ -272,11 +275,11 @@ class LocalGroup:
 
     # -- the leader, and the state of the node
 
-    def wait_ready(self, done: Completion, timeout: float | None) -> None:
-        engine, seconds = self._runtime.engine, math.inf if timeout is None else timeout
-        nanoseconds(seconds)
-        self._call(done, seconds, lambda group, done, _: group.ready(done))
-        self._end_after(done, seconds, lambda: no_leader(timeout, engine))
+    def wait_ready(self, done: Completion, timeout: float) -> None:
+        engine = self._runtime.engine
+        nanoseconds(timeout)
+        self._call(done, timeout, lambda group, done, _: group.ready(done))
+        self._end_after(done, timeout, lambda: no_leader(timeout, engine))
 
     def status(self, done: Completion, timeout: float) -> None:
         _tell(done, self._runtime.status(self.group), timeout)
@@ -311,14 +314,14 @@ class LocalGroup:
 
     # -- the calls of `admin`
 
-    def checkpoint(self, done: Completion) -> None:
-        self._call(done, FIND_GROUP, lambda group, done, _: group.checkpoint(done))
+    def checkpoint(self, done: Completion, timeout: float) -> None:
+        self._call(done, timeout, lambda group, done, _: group.checkpoint(done))
 
-    def skip(self, done: Completion, instance: int, index: int, checksum: str, timeout: float) -> None:
+    def skip(self, done: Completion, timeout: float, *, instance: int, index: int, checksum: str) -> None:
         nanoseconds(timeout)
         self.group.skip_vote.begin(done, value_id(instance, index, checksum), timeout)
 
-    def transfer(self, done: Completion, node_id: int, timeout: float) -> None:
+    def transfer(self, done: Completion, timeout: float, *, node_id: int) -> None:
         def begin(group: Group, done: Completion, _: float) -> None:
             self._runtime.balancer.appoint(group, hand_over(group, node_id, done), node_id)
 
@@ -326,28 +329,28 @@ class LocalGroup:
         self._call(done, timeout, begin)
         self._end_after(done, timeout, lambda: not_taken_over(node_id, timeout))
 
-    def set_lease(self, done: Completion, seconds: float, timeout: float) -> None:
+    def set_lease(self, done: Completion, timeout: float, *, seconds: float) -> None:
         nanoseconds(timeout)  # a wrong timeout must fail before the length is proposed
         self._call(done, timeout, lambda group, done, _: set_lease(group, seconds, done))
         self._end_after(done, timeout, lambda: lease_not_chosen(timeout))
 
-    def set_event_limit(self, done: Completion, size: int, timeout: float) -> None:
+    def set_event_limit(self, done: Completion, timeout: float, *, size: int) -> None:
         low, high = EVENT_LIMITS
         if type(size) is not int or not low <= size <= high:
             raise ConfigError(f"the limit of events must be a whole number of bytes from {low} to {high}, not {size!r}")
         self._set(done, EventLimit(size), timeout)
 
-    def set_quota(self, done: Completion, size: int, timeout: float) -> None:
+    def set_quota(self, done: Completion, timeout: float, *, size: int) -> None:
         if type(size) is not int or not 0 <= size < 1 << 63:
             raise ConfigError(f"a quota must be a whole number of bytes, or 0 for none, not {size!r}")
         self._set(done, Quota(size), timeout)
 
-    def set_key_limit(self, done: Completion, keys: int, timeout: float) -> None:
+    def set_key_limit(self, done: Completion, timeout: float, *, keys: int) -> None:
         if type(keys) is not int or not 1 <= keys <= MOST_KEYS:
             raise ConfigError(f"the limit of keys must be a whole number from 1 to {MOST_KEYS}, not {keys!r}")
         self._set(done, KeyLimit(keys), timeout)
 
-    def set_key_lifetime(self, done: Completion, seconds: float, timeout: float) -> None:
+    def set_key_lifetime(self, done: Completion, timeout: float, *, seconds: float) -> None:
         if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= YEAR:
             raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR} seconds, not {seconds!r}")
         self._set(done, Lifetime(int(seconds * 1e9)), timeout)
@@ -438,7 +441,7 @@ class LocalNode(LocalGroup):
     def groups(self, done: Completion, timeout: float) -> None:
         _tell(done, [info for info in self._runtime.groups.infos() if not info.restoring], timeout)
 
-    def drop_group(self, done: Completion, name: str, force: bool, timeout: float) -> None:
+    def drop_group(self, done: Completion, timeout: float, *, name: str, force: bool) -> None:
         self._runtime.cluster.drop_group(done, name, timeout, force)
 
     def members(self, done: Completion, timeout: float) -> None:
@@ -467,19 +470,22 @@ class LocalNode(LocalGroup):
 
         return partial(self._next_change, first, watch, lambda: cluster.groups_mark)
 
-    def change_members(self, done: Completion, change: MembershipChange, timeout: float) -> None:
+    def change_members(
+        self, done: Completion, timeout: float, *, kind: str, node_id: int, other: int, address: str, give_up: list[str]
+    ) -> None:
+        change = MembershipChange.checked(ChangeKind[kind], node_id, other, address, give_up)
         self._runtime.cluster.changes.request(done, change, timeout)
 
-    def set_voters(self, done: Completion, name: str, voters: Sequence[int] | None, timeout: float) -> None:
+    def set_voters(self, done: Completion, timeout: float, *, name: str, voters: Sequence[int] | None) -> None:
         self._runtime.cluster.set_voters(done, name, voters, timeout)
 
-    def upgrade(self, done: Completion, kind: str | None, timeout: float) -> None:
+    def upgrade(self, done: Completion, timeout: float, *, kind: str | None) -> None:
         self._runtime.cluster.versions.upgrade(done, timeout, kind)
 
-    def rollback(self, done: Completion, drop: list[str], timeout: float) -> None:
+    def rollback(self, done: Completion, timeout: float, *, drop: list[str]) -> None:
         self._runtime.cluster.rollbacks.start(done, drop, timeout)
 
-    def transfer_all(self, done: Completion, node_id: int, timeout: float) -> None:
+    def transfer_all(self, done: Completion, timeout: float, *, node_id: int) -> None:
         self._runtime.balancer.transfer_all(done, node_id, timeout)
 
     def open_backup(self, partial: bool, timeout: float) -> BackupStream:

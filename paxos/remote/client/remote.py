@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import io
-import math
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, ClassVar, Final, Protocol
 
 from paxos.config import voter_ids
 from paxos.errors import PartialOutcome, ValueTooLarge
 from paxos.group.events.feeds import Feed
-from paxos.group.members.member_table import Members, MembershipChange
-from paxos.group.system.group_names import FIND_GROUP, checked_name
+from paxos.group.members.member_table import Members
+from paxos.group.system.group_names import checked_name
 from paxos.group.system.outcome import required_key
 from paxos.group.tasks.callbacks import NextChange
 from paxos.group.tasks.completion import Completion, Then, ThenEach, nanoseconds
@@ -28,6 +28,7 @@ from paxos.remote.rpc.verbs import VERBS
 from paxos.status import Leader
 
 _MOST: Final = 90_000  # values in one call
+_VERB_OF_METHOD: Final = {verb.method: name for name, verb in VERBS.items()}
 
 _Value = bytes | Command[Any]
 
@@ -100,6 +101,22 @@ def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
             f"limits are {_MOST} values and {LARGEST} bytes"
         )
     return values
+
+
+class _Verbs:
+    """Has a method for each row of ``VERBS``. It sends the call to the node, which runs its own method with this name."""
+
+    def __init__(self, connection: Connection, target: Target) -> None:
+        self._connection, self._target = connection, target
+
+    def __getattr__(self, method: str) -> Callable[..., None]:
+        if method not in _VERB_OF_METHOD:
+            raise AttributeError(f"a client cannot call {method}(), because it has no row in VERBS")
+        return partial(self._send, _VERB_OF_METHOD[method])
+
+    def _send(self, name: str, done: Completion, timeout: float, /, **arguments: object) -> None:
+        nanoseconds(timeout)
+        self._connection.post(ask, done, self._target, name, timeout, VERBS[name].encode(arguments))
 
 
 class RemoteGroup:
@@ -201,21 +218,11 @@ class RemoteGroup:
     def subscribe(self, done: Completion, feed: Feed) -> None:
         self._post(subscribe, done, self._target, feed)
 
-    # -- the leader, and the state of the node
+    # -- the calls without values
 
-    def _ask(self, done: Completion, name: str, timeout: float, /, **arguments: object) -> None:
-        """Begins a call of :mod:`paxos.remote.rpc.verbs`."""
-        nanoseconds(timeout)
-        self._post(ask, done, self._target, name, timeout, VERBS[name].encode(arguments))
-
-    def wait_ready(self, done: Completion, timeout: float | None) -> None:
-        self._ask(done, "READY", math.inf if timeout is None else timeout)
-
-    def status(self, done: Completion, timeout: float) -> None:
-        self._ask(done, "STATUS", timeout)
-
-    def leader(self, done: Completion, timeout: float) -> None:
-        self._ask(done, "LEADER", timeout)
+    @property
+    def verbs(self) -> Any:
+        return _Verbs(self._connection, self._target)
 
     def on_leader_change(self, call: Callable[[Leader | None], object]) -> Callable[[], None]:
         return Watch(self._target, "NEXTLEADER").on_change(self._post, call)
@@ -226,38 +233,6 @@ class RemoteGroup:
     def _changes(self, name: str) -> NextChange:
         watch = Watch(self._target, name)
         return lambda done, known: watch.next_change(self._post, done, known)  # `self` keeps the connection
-
-    # -- the calls of `admin`
-
-    def checkpoint(self, done: Completion) -> None:
-        self._ask(done, "CHECKPOINT", FIND_GROUP)
-
-    def skip(self, done: Completion, instance: int, index: int, checksum: str, timeout: float) -> None:
-        self._ask(done, "SKIP", timeout, instance=instance, index=index, checksum=checksum)
-
-    def transfer(self, done: Completion, node_id: int, timeout: float) -> None:
-        self._ask(done, "TRANSFER", timeout, node_id=node_id)
-
-    def set_lease(self, done: Completion, seconds: float, timeout: float) -> None:
-        self._ask(done, "SETLEASE", timeout, seconds=seconds)
-
-    def set_event_limit(self, done: Completion, size: int, timeout: float) -> None:
-        self._ask(done, "SETEVENTLIMIT", timeout, size=size)
-
-    def set_quota(self, done: Completion, size: int, timeout: float) -> None:
-        self._ask(done, "SETQUOTA", timeout, size=size)
-
-    def set_key_limit(self, done: Completion, keys: int, timeout: float) -> None:
-        self._ask(done, "SETKEYLIMIT", timeout, keys=keys)
-
-    def set_key_lifetime(self, done: Completion, seconds: float, timeout: float) -> None:
-        self._ask(done, "SETKEYLIFETIME", timeout, seconds=seconds)
-
-    def resume(self, done: Completion, timeout: float) -> None:
-        self._ask(done, "RESUME", timeout)
-
-    def reset_time(self, done: Completion, timeout: float) -> None:
-        self._ask(done, "RESETTIME", timeout)
 
 
 class RemoteNode(RemoteGroup):
@@ -277,16 +252,7 @@ class RemoteNode(RemoteGroup):
             target.bind(id_)
             return RemoteGroup(self._connection, target)
 
-        self._ask(Then(done, made), "CREATEGROUP", timeout, name=name, kind=kind, voters=voter_ids(voters))
-
-    def groups(self, done: Completion, timeout: float) -> None:
-        self._ask(done, "GROUPS", timeout)
-
-    def drop_group(self, done: Completion, name: str, force: bool, timeout: float) -> None:
-        self._ask(done, "DROPGROUP", timeout, name=name, force=bool(force))
-
-    def members(self, done: Completion, timeout: float) -> None:
-        self._ask(done, "MEMBERS", timeout)
+        self.verbs.create_group(Then(done, made), timeout, name=name, kind=kind, voters=voter_ids(voters))
 
     # -- the calls of `admin`
 
@@ -298,24 +264,6 @@ class RemoteNode(RemoteGroup):
 
     def group_changes(self) -> NextChange:
         return self._changes("NEXTGROUPS")
-
-    def change_members(self, done: Completion, change: MembershipChange, timeout: float) -> None:
-        self._ask(
-            done, "CHANGEMEMBERS", timeout, kind=change.kind.name, node_id=change.node_id, other=change.other,
-            address=change.address, give_up=sorted(change.given_up),
-        )  # fmt: skip
-
-    def set_voters(self, done: Completion, name: str, voters: Sequence[int] | None, timeout: float) -> None:
-        self._ask(done, "SETVOTERS", timeout, name=name, voters=voter_ids(voters))
-
-    def upgrade(self, done: Completion, kind: str | None, timeout: float) -> None:
-        self._ask(done, "UPGRADE", timeout, kind=kind)
-
-    def rollback(self, done: Completion, drop: list[str], timeout: float) -> None:
-        self._ask(done, "ROLLBACK", timeout, drop=drop)
-
-    def transfer_all(self, done: Completion, node_id: int, timeout: float) -> None:
-        self._ask(done, "TRANSFERALL", timeout, node_id=node_id)
 
     def open_backup(self, partial: bool, timeout: float) -> io.RawIOBase:
         nanoseconds(timeout)

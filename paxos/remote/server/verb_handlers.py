@@ -12,7 +12,6 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from paxos.errors import ConfigError, NodeClosed, PaxosError
-from paxos.group.members.member_table import ChangeKind, MembershipChange
 from paxos.group.members.wait_reasons import waits_for
 from paxos.group.tasks.callbacks import ENDED
 from paxos.group.tasks.completion import Completion, Then, complete, complete_raised, complete_with, nanoseconds
@@ -52,10 +51,6 @@ class _Encoding(Then):
 
 def _create_group(calls: LocalNode, done: Completion, **arguments: Any) -> None:
     calls.create_group(Then(done, lambda made: made.id), **arguments)
-
-
-def _change_members(calls: LocalNode, done: Completion, kind: str, timeout: float, **arguments: Any) -> None:
-    calls.change_members(done, MembershipChange.checked(ChangeKind[kind], **arguments), timeout)
 
 
 def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object], timeout: float) -> None:
@@ -123,8 +118,6 @@ def _seeding(step: str, calls: LocalNode, done: Completion, timeout: float, **ar
 #: The methods that the backend lacks, or that take other arguments there.
 _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "create_group": _create_group,
-    "change_members": _change_members,
-    "checkpoint": lambda calls, done, timeout: calls.checkpoint(done),
     "catch_up": _catch_up,
     "try_upgrade": _try_upgrade,
     "waiting": _waiting,

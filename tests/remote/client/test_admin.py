@@ -136,7 +136,7 @@ async def test_a_group_that_is_made_after_a_move_works_there(tmp_path: Path) -> 
 async def test_a_checkpoint_may_take_any_time_but_needs_a_node_soon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.remote.client.remote.FIND_GROUP", 0.01)
+    monkeypatch.setattr("paxos.api.admin.FIND_GROUP", 0.01)
     monkeypatch.setattr("paxos.remote.client.link.GRACE", 0.0)
     async with Fake(tmp_path / "1", lambda words: None) as node:
         client = await paxos.connect(node.address)

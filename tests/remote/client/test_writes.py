@@ -5,10 +5,12 @@ from __future__ import annotations
 import math
 from concurrent.futures import Future
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import paxos
+from paxos.api.waiting import ThreadWaiter
 from paxos.errors import Applied, InvalidValue, NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge
 from paxos.remote.client import remote, writes
 from paxos.remote.client.link import Target
@@ -362,12 +364,12 @@ def test_many_values_count_with_their_lengths() -> None:
 def test_bad_options_are_refused_before_anything_is_sent(net: Net) -> None:
     node = RemoteNode(net.connect())
     for call in (
-        lambda: node.status(Future(), math.nan),
+        lambda: node.verbs.status(Future(), math.nan),
         lambda: node.open_backup(False, math.nan),
         lambda: node.read(Future(), [b""], True, "fresh", None, 1, None, False),
     ):
         with pytest.raises(paxos.ConfigError):
             call()
     for timeout in (None, 3.0):
-        node.wait_ready(Future(), timeout)
+        paxos.Group(node, ThreadWaiter(Mock())).wait_ready(timeout).send(None)  # runs until the call waits
     assert [sent.timeout for sent in net.requests()] == [math.inf, 3]
