@@ -90,7 +90,7 @@ class KvStateMachine(StateMachine):
     :param clock: the clocks of this process, which only queries use. A simulation gives its own.
     """
 
-    #: After the first release, a new operation needs a new version here: see CONTRIBUTING.md.
+    #: After the first release, a new operation needs a new version here: see docs/internals/changes.md.
     versions = (1,)
 
     def __init__(self, clock: Clock | None = None) -> None:

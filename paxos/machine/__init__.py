@@ -1,1 +1,12 @@
-"""The state machines and commands that a user writes."""
+"""The classes that users write. Nothing here knows of a node or of the log.
+
+    statemachine   the base class: it takes values as bytes
+    replicated     its subclass with typed commands and queries. Begin here
+    codec/         Python values to bytes and back, exactly
+    tables/        tables, and the transaction that undoes a failed command
+    deploy/        the code of one class across releases: schemas, frozen copies and conversions
+
+**The way of a command.** The caller encodes it once. Each node then decodes and runs it.
+
+    Bank.deposit(5) --methods--> bytes in the log --_calls--> bank.deposit(5) --outcomes--> result or exception
+"""

@@ -46,9 +46,9 @@ LAYERS = (
     "api",
     "recipes",
     "sql",
+    "kv",
     "offline",
     "testing",
-    "kv",
     "cli",
     "__main__",
 )
@@ -115,7 +115,7 @@ def test_every_folder_of_the_package_is_a_layer() -> None:
         ("group/group.py", "def f():\n    from paxos.node import groups"),
         ("group/group.py", "from ..api.node import Node"),
         ("remote/server/backups.py", "from paxos.remote.client.link import Link"),
-        ("testing/cluster.py", "from paxos import kv"),
+        ("testing/cluster.py", "from paxos import cli"),
     ],
 )
 def test_an_import_from_below_is_found(file: str, text: str) -> None:

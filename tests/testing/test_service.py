@@ -45,8 +45,8 @@ def test_all_features_together_keep_their_promises_under_faults(spares: int, fir
     total = Outcome()
     for seed in range(first, first + seeds):
         outcome = run(plan, seed)
-        command = f"make proof KIND=campaign ARGS='--seeds {seed} --nodes mixed --minutes 0.1 --spares {spares} --workload service'"
-        assert outcome.violation is None, f"{command}: {outcome.violation}"
+        words = f"--seeds {seed} --nodes mixed --minutes 0.1 --spares {spares} --workload service"
+        assert outcome.violation is None, f"make proof KIND=campaign ARGS='{words}': {outcome.violation}"
         total.add(outcome)
     assert total.operations["upgrades"] == seeds
     assert total.faults.total() > seeds
