@@ -156,43 +156,59 @@ class Group:
         A group with ``own_thread`` restores and applies after this method has returned, because its methods may hang. A
         state on disk restores later, too. The first group restores here in any case: the node needs its table of groups.
         """
-        applier = self.applier
         self.recovery.open_files()
         log = self.engine.recovered()
-        applier.begin_replay(log.chosen)
-        restores_later = applier.restores_apart and self.id != 0
-        manifest = self.recovery.open_checkpoints(restore=not restores_later)
-        restores_later = restores_later or self.recovery.awaited > 0
-        if manifest is not None and not restores_later:
-            applier.restored(manifest)
-        restores_later = restores_later and manifest is not None
-        if applier.applied + 1 < log.first_instance and not (applier.own_thread or restores_later):
-            while not applier.suspended and self.recovery.apply_piece(self._read_records):
-                pass
-        first = max(applier.applied + 1, 0 if manifest is None else manifest.instance)
-        later = applier.own_thread or applier.suspended or restores_later
-        replays = later and first < log.first_instance <= self.checkpoints.unapplied.end(first)
-        lacks_state = restores_later or (first < log.first_instance and not replays)
-        self.state.change(Change.LOSE_STATE if lacks_state else Change.RECOVER)
-        recovered(self)
-        applier.started(self.engine.start(first - 1))
-        if applier.marked is not None:
-            applier.marked.ask_log(log.first_instance)
-            self.publisher.tell_patience()
-        if replays:
-            applier.suspend()
-        if (replays or self.error is not None) and first < log.first_instance:
-            # The group must still see a tombstone, and the records that skip values.
-            self.engine.deliver_after(log.first_instance - 1)
-        if restores_later:
-            self.recovery.restore_newest()
+        self.applier.begin_replay(log.chosen)
+        at_once = self.id == 0 or not self.applier.restores_apart
+        manifest = self.recovery.open_checkpoints(restore=at_once)
+        if manifest is None or (at_once and not self.recovery.awaited):
+            self._recover_then_start(manifest, log.first_instance, recovered)
+        else:
+            self._start_then_recover(manifest, log.first_instance, recovered)
         self.skip_vote.await_decisions()
-        for id_, machine in applier.by_id.items():
+        for id_, machine in self.applier.by_id.items():
             start_hook(machine)(self.tasks.background.later, partial(self._propose_for, id_))
         if manifest is not None and log.formed and manifest.instance > log.chosen:
             # An earlier process of this node has installed this checkpoint, but ended before the log recorded the
             # installation.
             self.engine.install(manifest.instance, manifest.chain, manifest.membership)
+
+    def _recover_then_start(self, restored: Manifest | None, first_logged: int, recovered: Notify) -> None:
+        """The group is RUNNING if this node has all instances after its state. Else it is RECOVERING, and needs a checkpoint."""
+        applier = self.applier
+        if restored is not None:
+            applier.restored(restored)
+        if applier.applied + 1 < first_logged and not applier.own_thread:
+            while not applier.suspended and self.recovery.apply_piece(self._read_records):
+                pass
+        first = max(applier.applied + 1, 0 if restored is None else restored.instance)
+        from_files = (applier.own_thread or applier.suspended) and self._files_fill_gap(first, first_logged)
+        self.state.change(Change.RECOVER if first >= first_logged or from_files else Change.LOSE_STATE)
+        self._start_engine(first, first_logged, recovered, from_files=from_files)
+
+    def _start_then_recover(self, manifest: Manifest, first_logged: int, recovered: Notify) -> None:
+        """The group is RECOVERING until it has restored the checkpoint. The node votes meanwhile."""
+        first = max(self.applier.applied + 1, manifest.instance)
+        self.state.change(Change.LOSE_STATE)
+        self._start_engine(first, first_logged, recovered, from_files=self._files_fill_gap(first, first_logged))
+        self.recovery.restore_newest()
+
+    def _files_fill_gap(self, first: int, first_logged: int) -> bool:
+        """Whether the log begins after the instance ``first``, and the files of unapplied values have all that it lacks."""
+        return first < first_logged <= self.checkpoints.unapplied.end(first)
+
+    def _start_engine(self, first: int, first_logged: int, recovered: Notify, *, from_files: bool) -> None:
+        """``first`` is the next instance to apply. With ``from_files``, the group is suspended until it has reached the log."""
+        recovered(self)
+        self.applier.started(self.engine.start(first - 1))
+        if self.applier.marked is not None:
+            self.applier.marked.ask_log(first_logged)
+            self.publisher.tell_patience()
+        if from_files:
+            self.applier.suspend()
+        if from_files or (self.error is not None and first < first_logged):
+            # The group must still see a tombstone, and the records that skip values.
+            self.engine.deliver_after(first_logged - 1)
 
     def _propose_for(self, machine: int, value: bytes) -> Callable[[], bool]:
         """Makes one attempt. Returns a function that says whether it has ended; the state shows whether it has worked."""
@@ -213,28 +229,14 @@ class Group:
         applier = self.applier
         applier.close_fast_path()  # until all these events are handled
         try:
-            new = applier.admit(self._take_values(new))
-            if self.state.hangs:
-                self._handle_during_hang(new)
-                new = ()
-            for event in new:
-                if type(event) is Chosen and (runs := event.runs) and (len(runs) > 1 or runs[0][0] == SKIPS):
-                    self.guard(self.skip_vote.learn, event.instance, runs)
-            self._events += new
-            only_values = self._handle_events() and bool(new)
+            queued = self._queue(applier.admit(self._take_values(new)))
+            only_values = self._handle_events() and queued and not applier.suspended
             if applier.suspended and not applier.applying:
-                only_values = False
                 self.recovery.advance(self._read_records)
-            if applier.applying:
-                self._end_late()
-                applier.before_next_instance(partial(self.guard, notify, self), partial(self._continue, notify))
-                return
-            if not only_values or self.reads.ready() or self.members.now.pending:
-                self._do_due_work()
-            self.guard(notify, self)
-            # A pending change of the members takes effect at a certain instance, which `_do_due_work` must see.
-            if not (self._events or self.verdicts.busy or self.reads.ready() or self.members.now.pending):
-                applier.open_fast_path()
+            if applier.applying:  # on another thread
+                self._await_method(notify)
+            else:
+                self._finish(notify, only_values)
         except MemoryError as error:
             self.out_of_memory(error)
         except BaseException:
@@ -268,6 +270,17 @@ class Group:
                 self.applier.marked.log_has(event.instance, event.logged)
         return [event for event in new if type(event) is not Chosen] if self.applier.suspended else new
 
+    def _queue(self, new: Sequence[Event]) -> bool:
+        """Queues events for ``_handle_events``, unless a method hangs. Returns whether it has queued any."""
+        if self.state.hangs:
+            self._handle_during_hang(new)
+            return False
+        for event in new:
+            if type(event) is Chosen and (runs := event.runs) and (len(runs) > 1 or runs[0][0] == SKIPS):
+                self.guard(self.skip_vote.learn, event.instance, runs)
+        self._events += new
+        return bool(new)
+
     def _handle_during_hang(self, new: Sequence[Event]) -> None:
         """Handles the events that need no state machine. So the group keeps a leader, and follows its members."""
         self._events += new
@@ -297,6 +310,20 @@ class Group:
                 self.state.change(Change.DROP)
                 return True
         return False
+
+    def _finish(self, notify: Notify, only_values: bool) -> None:
+        """Does the work that the events have made due. Opens the fast path if nothing waits for a later instance."""
+        if not only_values or self.reads.ready() or self.members.now.pending:
+            self._do_due_work()
+        self.guard(notify, self)
+        # A pending change of the members takes effect at a certain instance, which `_do_due_work` must see.
+        if not (self._events or self.verdicts.busy or self.reads.ready() or self.members.now.pending):
+            self.applier.open_fast_path()
+
+    def _await_method(self, notify: Notify) -> None:
+        """Only ends the calls that are late. All other work waits until the method of the state machines has returned."""
+        self._end_late()
+        self.applier.before_next_instance(partial(self.guard, notify, self), partial(self._continue, notify))
 
     def _continue(self, notify: Notify) -> None:
         """Continues after a method of the state machines has returned on another thread."""

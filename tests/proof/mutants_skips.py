@@ -71,8 +71,8 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "record-hidden-by-the-cut-log",
         "34: a failed node whose log was cut does not see the record that skips a value",
-        "group/group.py:start",
-        "self.engine.deliver_after(log.first_instance - 1)",
+        "group/group.py:_start_engine",
+        "self.engine.deliver_after(first_logged - 1)",
         "pass",
         hunt="explore skip",
     ),
