@@ -1,1 +1,23 @@
-"""One Paxos group: its proposals, reads and chosen values."""
+"""One Paxos group on one node: it takes calls, applies the chosen values in order, and answers. Read `group.py` first.
+
+The engine chooses the values; see `_core.pyx`. `Group` hands the events of the engine to these parts:
+
+    calls         holds proposals and reads until they have their answers
+    applying      applies the chosen instances, and brings the state back after a restart or after damage
+    system        has the library's own replicated state, and gives each value to its state machine
+    life_cycle    says whether the group runs, recovers, has failed, has diverged or was dropped
+    members       knows the members and the leader; `leader_calls.py` has the calls that only the leader answers
+    checkpoints   saves the state, so that old log can be deleted, and fetches the checkpoints of other nodes
+    checks        compares the values, results and states of the nodes
+    events        stores the events that commands emit, and sends them to subscribers
+    backups       has the format of a backup
+    tasks         runs work that takes time, and sends messages to other nodes
+
+**How a proposal gets its result.** Most values skip `Group.handle`: they take the fast path in `native/engine/_receiver.pyx`.
+
+    the group                                                        the engine
+    Proposals.submit stores the future     |-- the value --------->| a quorum logs it as instance 42
+    Group.handle                           |<--------- Chosen 42 --|
+    Applier.apply runs the state machines  |                       |
+    Proposals.answer_all sets the result   |                       |
+"""

@@ -1,1 +1,21 @@
-"""The parts that exist once in a node, and the function that builds a node."""
+"""A node: it runs groups that share one log, one set of connections and one applying thread. Read `runtime.py` first.
+
+`open_node.py` opens a real node. `assemble.py` builds its parts, and those of a simulated node; `platform.py` has what differs.
+Each part exists once in a node. The parts that exist once in each group are in `paxos.group`.
+
+    cluster       follows what all nodes agree on: the table of groups, their members, and the versions of the code
+    calls         takes the calls of this process, and lets each write apply exactly once
+    checkpoints   decides when each group makes a checkpoint, and how much of the disk it may take
+    checks        decides when each group compares its checksums with other nodes
+    backups       sends a backup or an excerpt to a tool
+    archive       uploads values and checkpoints to a folder or a bucket
+    status        collects the facts for `paxos status`, the metrics and the health checks
+
+**The life of a node.** Its owner is a `Node`, a `SyncNode` or the simulator.
+
+    the owner                                        NodeRuntime
+    opens the node          |-- start ------------>| Group.start restores the first group, whose table names the others
+    the engine has events   |-- drain ------------>| Group.handle, for each group that has events
+    a second has passed     |-- do_regular_work -->| ends late calls; `upkeep.py` limits the time for work that can wait
+    closes the node         |-- close ------------>| Group.close ends the calls that still wait
+"""
