@@ -13,10 +13,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-import time
 from collections import deque
 from collections.abc import Sequence
-from typing import Final, cast
+from typing import Final
 
 from paxos import PaxosError
 from paxos.kv._fast_path import fast_path_commands, fast_path_replies
@@ -26,11 +25,10 @@ from paxos.kv.command_table import Entry, dispatch
 from paxos.kv.resp_replies import ErrorReply, Local, Reply, encode, size_of
 from paxos.kv.transactions import Transaction
 from paxos.kv.values import OP_SCAN
-from paxos.remote.rpc.tls_contexts import reason_of
-from paxos.remote.server._resp_parser import ProtocolError, RequestReader
-from paxos.remote.server.budgets import BYTE, MANY, SMALL, Account, Budgets
+from paxos.remote.server._resp_parser import ProtocolError
+from paxos.remote.server.budgets import BYTE, MANY, SMALL
 from paxos.remote.server.permits import error_without_data
-from paxos.remote.server.tls_transport import Certificates, Handshakes, Tunnel
+from paxos.remote.server.port import PortClients, PortConnection
 from paxos.remote.server.users import NOBODY
 
 logger = logging.getLogger("paxos")
@@ -43,48 +41,27 @@ _PAUSE_BYTES: Final = 4 * 1024 * 1024
 _WRITE_BYTES: Final = 256 * 1024
 #: A connection that holds fewer bytes is not counted.
 _FEW_BYTES: Final = 4096
-#: Seconds between two warnings about clients.
-_WARN_PERIOD: Final = 60.0
 
 
-class Clients:
-    """All connections of a server, and their common limits: ``most`` connections, and the budgets of the node."""
+class Clients(PortClients["Connection"]):
+    """All connections of a server."""
 
-    def __init__(self, most: int, budgets: Budgets) -> None:
-        self.most = most
-        self.connections: set[Connection] = set()
-        self.budgets = budgets
-        self.handshakes = Handshakes()
-        self.working: set[asyncio.Task[None]] = set()
+    def __init__(self, node: object, most: int) -> None:
+        super().__init__(node, most)
         self.ids = itertools.count(1)
         self._past_commands = 0  # of the connections that have ended
-        self._warned = -_WARN_PERIOD
 
-    def warn(self, text: str) -> None:
-        """Logs a warning about a client, at most one a minute. So clients cannot fill the log."""
-        now = time.monotonic()
-        if now - self._warned >= _WARN_PERIOD:
-            self._warned = now
-            logger.warning("%s. Further warnings about clients are suppressed for %d s", text, _WARN_PERIOD)
-
-    def release(self, connection: Connection) -> None:
-        """Forgets a connection that has ended. You may repeat the call."""
+    def keep_count(self, connection: Connection) -> None:
+        """Keeps the number of commands of a connection that ends. You may repeat the call after its end."""
         if connection in self.connections:
-            self.connections.remove(connection)
             self._past_commands += connection.commands
-        self.handshakes.discard(connection)
 
     def count_commands(self) -> int:
         """Returns the number of commands that all clients have sent since the start."""
         return self._past_commands + sum([connection.commands for connection in self.connections])
 
-    def work(self, connection: Connection, work: Work) -> None:
-        """Starts an action of this node. Its result becomes the reply to the connection."""
-        task = asyncio.get_running_loop().create_task(self._work(connection, work))
-        self.working.add(task)
-        task.add_done_callback(self.working.discard)
-
-    async def _work(self, connection: Connection, work: Work) -> None:
+    async def work(self, connection: Connection, work: Work) -> None:
+        """Runs an action of this node. Its result becomes the reply to the connection."""
         reply: Reply
         try:
             reply = await work.start()
@@ -96,7 +73,7 @@ class Clients:
         connection.complete([reply])
 
 
-class Connection(asyncio.Protocol):
+class Connection(PortConnection, asyncio.Protocol):
     """The connection to one client.
 
     New commands wait in ``_queue``. The commands that the node is working on are in ``_batch``. Replies wait in
@@ -109,57 +86,41 @@ class Connection(asyncio.Protocol):
     skips ``_queue`` and ``_ready``; see :mod:`paxos.kv._fast_path`.
     """
 
-    def __init__(self, server: Service, clients: Clients, certificates: Certificates | None) -> None:
+    no_address = "?"  # CLIENT LIST allows no spaces
+    _clients: Clients
+
+    def __init__(self, server: Service, clients: Clients) -> None:
+        super().__init__(clients, server.gate, server.max_value)
         self._server = server
-        self._clients = clients
-        self._certificates = certificates
-        self._reader = RequestReader(server.max_value)
         self._queue: deque[Entry] = deque()
         self._unanswered = 0  # size of the commands in `_queue` and `_batch`, and of the Local replies that wait
         self._batch: Sequence[Entry] = ()
         self._batch_size = 0
         self._transaction: Transaction | None = None  # the batch, if it was sent as a transaction
         self._ready: deque[object] = deque()
-        self._transport: asyncio.Transport | None = None
-        self._tunnel: Tunnel | None = None
         self._protocol = 2  # RESP version of the next reply to send; session.protocol is that of the newest command
-        self._reading = True
         self._writable = True
-        self._taking = False  # whether `_take` will be called soon
-        self._closing = False  # True: take no more commands, and close after the last reply
         self._idle = False  # True: `_send_and_start` has nothing to do, also not after the batch
         self._batch_limit = min(BATCH_BYTES, server.max_value)
         self.commands = 0  # number of commands that the client has sent
 
-    def connection_made(self, base: asyncio.BaseTransport) -> None:
-        # Do not use isinstance() here, because the transports of uvloop are not subclasses of asyncio.Transport.
-        transport = cast("asyncio.Transport", base)
-        peer = transport.get_extra_info("peername")
-        address = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "?"
-        self.session = Session(self._server, next(self._clients.ids), address)
-        self._transport = transport
-        self.account = Account(self._clients.budgets, "redis", self._take, lambda error: self._reject(str(error)))
-        self._clients.connections.add(self)
-        if self._certificates is not None:
-            self._tunnel = Tunnel(self._certificates.context, transport)
-        self._limit_stranger(0)
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.session = Session(self._server, next(self._clients.ids), self.address)
+        self._limit_stranger(self.session.user, 0)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._transport = None
-        self._closing = True
         self._queue.clear()
         self._ready.clear()
-        self._reader = RequestReader(0)  # these bytes must not wait for the garbage collector
         self.session.end_transaction()
         self.account.leave_behind(self._batch_size + _FEW_BYTES if self._batch else 0)
-        self.account.close()
-        self._clients.release(self)
-        self._limit_stranger(0)
+        self._clients.keep_count(self)
+        super().connection_lost(exc)
 
     def eof_received(self) -> bool:
         # The client has closed its side of the connection. Its commands still get their replies.
         self.finish()
-        return self._transport is not None
+        return not self.gone
 
     def pause_writing(self) -> None:
         self._writable = False
@@ -168,36 +129,14 @@ class Connection(asyncio.Protocol):
         self._writable = True
         self._send_and_start()
 
-    def data_received(self, data: bytes) -> None:
-        if (tunnel := self._tunnel) is None or tunnel.open:
-            self._receive(data)
-        elif not self._closing:
-            self._pause(True)
-            self._clients.handshakes.add(self, lambda: tunnel.shake(data), lambda: self._receive(data))
-            self.account.hold(len(data), 0, 0)
-
     def _receive(self, data: bytes) -> None:
-        if self._closing:
-            return
-        if (stranger := self.account.stranger) is not None:
-            if len(data) > (left := stranger.bytes_left):  # the rest is taken only if the first part authenticates
-                self._receive(data[:left])
-                self._receive(data[left:])
-                return
-            stranger.count_bytes(len(data))
-        if self._tunnel is not None:
-            try:
-                data = self._tunnel.receive(data)
-            except OSError as error:
-                self._reject(f"TLS has failed: {reason_of(error)}")
-                return
-            if self._tunnel.ended:
-                self._idle = False
+        if self._tunnel is not None and self._tunnel.ended:
+            self._idle = False
         paced = self._clients.budgets.alone is not self.account.share
         if (
             self._idle
             and not self._batch
-            and stranger is None
+            and self.account.stranger is None
             and not self.account.share.left_behind
             and (most := self.account.time_slice(BATCH_VALUES) if paced else BATCH_VALUES)
             and (fast_path := fast_path_commands(data, self.session.user.unchecked, most, self._batch_limit))
@@ -217,14 +156,6 @@ class Connection(asyncio.Protocol):
                 self.account.owe(len(data) * BYTE)
             self._reader.feed(data)
             self._take()
-
-    def _limit_stranger(self, commands: int) -> None:
-        full = len(self._clients.connections) >= self._clients.most
-        self.account.limit_stranger(self.session.user, self._tunnel, commands, full)
-
-    def _reject(self, why: str) -> None:
-        self._clients.warn(f"{self.session.address} was disconnected: {why}")
-        self.drop(why)
 
     def _take(self) -> None:
         """Queues commands that have arrived. If there are many, the others wait as bytes, which need less memory."""
@@ -268,7 +199,7 @@ class Connection(asyncio.Protocol):
         elif len(commands) > MANY:
             self._clients.budgets.begin_rounds()
         if stranger is not None or session.user is not account.user or session.user is NOBODY:
-            self._limit_stranger(len(commands))
+            self._limit_stranger(session.user, len(commands))
             if not self._closing:
                 self._send_and_start()  # it counts the bytes for the new user
         if self._tunnel is not None and self._tunnel.ended and not (self._reader.more or account.waits):
@@ -286,7 +217,7 @@ class Connection(asyncio.Protocol):
         batch, self._batch = self._batch, ()
         transaction, self._transaction = self._transaction, None
         self._unanswered -= self._batch_size
-        if self._transport is None:
+        if self.gone:
             self.account.leave_behind(0)
             return
         if transaction is not None:
@@ -296,7 +227,7 @@ class Connection(asyncio.Protocol):
             and self._writable  # so no earlier replies wait
             and (out := fast_path_replies(outcomes, self._protocol, _WRITE_BYTES))
         ):
-            (self._tunnel or self._transport).write(out)
+            (self._tunnel or self.transport).write(out)
             if not (self._idle and self._writable):
                 self._send_and_start()
             return
@@ -316,28 +247,14 @@ class Connection(asyncio.Protocol):
         self._pause(True)
         self._send_and_start()
 
-    def end(self) -> None:
-        """Closes the connection now. Replies that the transport has accepted are still sent."""
-        if self._transport is not None:
-            if self._tunnel is not None:
-                self._tunnel.close()
-            self._transport.close()
-
-    def drop(self, why: str) -> None:
-        """Ends the connection at once, and frees its memory. The client gets an error if it takes its replies."""
-        transport = self._transport
-        assert transport is not None, "a connection that has ended holds nothing"
-        if not transport.get_write_buffer_size():
-            code = "UNKNOWN" if self._batch else "ERR"  # the node may still execute a batch that is under way
-            (self._tunnel or transport).write(f"-{code} {why}\r\n".encode())
-        transport.abort()
-        self.connection_lost(None)
+    def _last_reply(self, why: str | PaxosError) -> bytes:
+        code = "UNKNOWN" if self._batch else "ERR"  # the node may still execute a batch that is under way
+        return f"-{code} {why}\r\n".encode()
 
     def _send_and_start(self) -> None:
         """Sends replies, starts the next batch, and decides whether to read from the client. Call this after each
         event."""
-        transport = self._transport
-        if transport is None:
+        if self.gone:
             return
         queue = self._queue
         ready = self._ready
@@ -345,13 +262,13 @@ class Connection(asyncio.Protocol):
             while queue and type(queue[0]) is Local:
                 ready.append(queue.popleft())
         if ready:
-            self._send(transport)
+            self._send()
         if queue and not self._batch and self._writable:
             self._start()
         arriving = self._reader.held
         if self.session.multi is not None:
             arriving += self.session.multi.size
-        unread = 0 if self._writable else transport.get_write_buffer_size() + sum(map(size_of, ready))
+        unread = 0 if self._writable else self.transport.get_write_buffer_size() + sum(map(size_of, ready))
         held = arriving + self._unanswered + unread
         if held > _FEW_BYTES or self.account.held:
             self.account.hold(arriving, self._unanswered, unread)
@@ -382,7 +299,7 @@ class Connection(asyncio.Protocol):
         self._batch_size = 0
         if type(first) is Work:
             batch.append(queue.popleft())
-            self._clients.work(self, first)
+            self._clients.spawn(self._clients.work(self, first))
             return
         if type(first) is Transaction:
             batch.append(queue.popleft())
@@ -408,14 +325,14 @@ class Connection(asyncio.Protocol):
         self._batch_size = size
         self._transaction = self._server.batcher.submit(self, values, size)
 
-    def _send(self, transport: asyncio.Transport) -> None:
+    def _send(self) -> None:
         """Writes replies while the transport accepts them."""
         ready = self._ready
         while ready and self._writable:
             out = bytearray()
             while ready and len(out) < _WRITE_BYTES:
                 self._encode(ready.popleft(), out)
-            (self._tunnel or transport).write(out)
+            (self._tunnel or self.transport).write(out)
 
     def _encode(self, reply: object, out: bytearray) -> None:
         if type(reply) is Local:
@@ -432,12 +349,3 @@ class Connection(asyncio.Protocol):
             else:
                 logger.error("no reply for a result of type %s", type(reply).__name__)
                 encode(ErrorReply("UNKNOWN the command was executed, but its result cannot be sent"), 2, out)
-
-    def _pause(self, pause: bool) -> None:
-        transport = self._transport
-        if transport is not None and pause is self._reading and not transport.is_closing():
-            self._reading = not pause
-            if pause:
-                transport.pause_reading()
-            else:
-                transport.resume_reading()

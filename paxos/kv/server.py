@@ -24,8 +24,6 @@ from paxos.kv.connection import Clients, Connection
 from paxos.kv.info import Usage, info_text
 from paxos.kv.resp_replies import OK, Reply
 from paxos.kv.values import OP_MEMORY, encode_bare
-from paxos.remote.server.budgets import budgets_of
-from paxos.remote.server.listener import Listener
 from paxos.remote.server.permits import status_without_data
 from paxos.remote.server.users import User
 
@@ -72,14 +70,12 @@ class KvServer:
         self.gate = RedisGate(access)
         self.node: Node = node
         self.max_value = max_value
-        self.clients = Clients(max_clients, budgets_of(node))
+        self.clients = Clients(node, max_clients)
         if client_memory:
             self.clients.budgets.bytes.resize(client_memory)
         self.batcher = Batcher(group or (lambda: node), timeout, reads)
         self._timeout = timeout
-        self._renewing: asyncio.Task[None] | None = None
         self._started = time.monotonic()
-        self._listener: Listener | None = None
 
     async def start(self, host: str = "127.0.0.1", port: int = 0, *, sock: socket.socket | None = None) -> None:
         """Listens on ``host:port``, or on ``sock``, which must be bound already. Raises ``OSError`` if that fails.
@@ -96,30 +92,18 @@ class KvServer:
         except ConfigError:
             sock.close()
             raise
-        self._renewing = self.gate.watch(self.node)
-        self._listener = Listener(
-            sock,
-            lambda: Connection(self, self.clients, self.gate.certificates),
-            lambda starting: (
-                len(self.clients.connections) + starting >= self.clients.most or self.clients.budgets.full(starting)
-            ),
-            self.warn,
-        )
+        self.clients.listen(sock, self.gate, lambda: Connection(self, self.clients))
 
     @property
     def address(self) -> tuple[str, int]:
         """Host and port on which the server listens. Raises ``RuntimeError`` if it does not listen."""
-        if self._listener is None:
+        if not self.clients.listeners:
             raise RuntimeError("the server is not listening")
-        return self._listener.address
+        return self.clients.listeners[0].address
 
     async def close(self, grace: float = 2.0) -> None:
         """Stops listening, waits up to ``grace`` seconds for commands under way, and ends all connections."""
-        if self._listener is not None:
-            self._listener.close()
-            self._listener = None
-        if self._renewing is not None:
-            self._renewing.cancel()
+        self.clients.stop_listening()
         for connection in list(self.clients.connections):
             connection.finish()
         self.clients.handshakes.close()

@@ -19,7 +19,7 @@ from typing import Any, Final, cast
 from paxos.api.client import Client, connect
 from paxos.api.node import Node, server_of
 from paxos.errors import PaxosError
-from paxos.remote.server.endpoint import Endpoint, ServeGate
+from paxos.remote.server.endpoint import ServeGate
 from paxos.remote.server.server import Server
 from paxos.testing.cluster import Violation
 from paxos.testing.loop import SimLoop
@@ -49,10 +49,8 @@ class _Client:
     free_at: list[float] = field(default_factory=lambda: [0.0, 0.0])  # of the link: towards the nodes, and back
 
 
-class _Port(Endpoint):
+class _Port:
     """Takes the place of the socket at which the process of a node listens."""
-
-    make: Callable[[], asyncio.BaseProtocol]
 
     def __init__(self, node: Node) -> None:
         self.gate = ServeGate()
@@ -60,17 +58,12 @@ class _Port(Endpoint):
         self._node = node
         self._server: Server | None = None
 
-    def listen(
-        self, make: Callable[[], asyncio.BaseProtocol], full: Callable[[int], bool], warn: Callable[[str], object]
-    ) -> None:
-        self.make = make
-
     async def accept(self) -> asyncio.BaseProtocol:
         """Returns the protocol for a new connection. The first connection starts the server."""
         if self._server is None:
-            self._server = server_of(self._node, [self])
+            self._server = server_of(self._node, [])
             await self._server.start()
-        return self.make()
+        return self._server.new_connection(self.gate)
 
 
 class _End(asyncio.Transport):

@@ -68,7 +68,7 @@ def test_the_client_of_the_guide_repeats_no_write_whose_reply_is_lost(way: str, 
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
         def apply(instance: int, values: list[bytes]) -> object:
             for connection in [*kv.clients.connections] if instance == int(way == "watch") else []:
-                connection._transport.abort()
+                connection.transport.abort()
             return KvStateMachine.apply_batch(node.machine, instance, values)
 
         with patch.object(node.machine, "apply_batch", apply):

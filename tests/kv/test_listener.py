@@ -53,8 +53,7 @@ async def test_silent_clients_are_asked_for_a_sign_of_life(kv: KvServer, wire: W
     wire.send("PING")
     assert await wire.reply() == b"PONG"
     (connection,) = kv.clients.connections
-    assert connection._transport is not None
-    sock = connection._transport.get_extra_info("socket")
+    sock = connection.transport.get_extra_info("socket")
     assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
     assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 

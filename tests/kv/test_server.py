@@ -196,8 +196,7 @@ async def test_replies_wait_while_the_client_does_not_read(kv: KvServer, wire: W
     wire.send(*["GET k"] * 100)
     connection = next(iter(kv.clients.connections))
     await until(lambda: len(connection._ready) > 0)
-    assert connection._transport is not None
-    assert connection._transport.get_write_buffer_size() < 4_000_000
+    assert connection.transport.get_write_buffer_size() < 4_000_000
     assert await wire.replies(100) == [value.encode()] * 100
 
 

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import fcntl
 import os
 import socket
 import stat
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -19,7 +17,6 @@ from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.rights import CREATE, FOR_PROGRAMS, READ, STATUS, WRITE
 from paxos.remote.rpc.verbs import VERBS
 from paxos.remote.server.access import Gate
-from paxos.remote.server.listener import Listener
 from paxos.remote.server.users import DEFAULT, Port, Right, User
 
 _FOR_ADMINS: Final = sorted({b"BACKUP", *(verb.right for verb in VERBS.values())} - FOR_PROGRAMS)
@@ -120,12 +117,6 @@ class Endpoint:
             return sock
         finally:
             os.close(folder)
-
-    def listen(
-        self, make: Callable[[], asyncio.BaseProtocol], full: Callable[[int], bool], warn: Callable[[str], object]
-    ) -> Listener | None:
-        """Begins to accept clients; see :class:`Listener`. A simulated endpoint needs no listener, and returns None."""
-        return Listener(self.socket, make, full, warn)
 
     def close(self) -> None:
         """Stops listening."""

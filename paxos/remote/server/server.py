@@ -30,14 +30,13 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple
 from weakref import ref
 
 import msgspec
 
-from paxos.config import address_text
 from paxos.errors import (
     AccessDenied,
     Applied,
@@ -59,27 +58,24 @@ from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
 from paxos.remote.rpc.rights import ANY_USER, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
-from paxos.remote.rpc.tls_contexts import reason_of
 from paxos.remote.rpc.verbs import VERBS, Scope, Verb
 from paxos.remote.server import repeated_writes
-from paxos.remote.server._resp_parser import ProtocolError, RequestReader
+from paxos.remote.server._resp_parser import ProtocolError
 from paxos.remote.server.access import Gate
 from paxos.remote.server.backups import BackupSender
-from paxos.remote.server.budgets import BYTE, MANY, Account, Share, budgets_of
+from paxos.remote.server.budgets import BYTE, MANY, Share
 from paxos.remote.server.endpoint import Endpoint
 from paxos.remote.server.events import Channels
 from paxos.remote.server.life_signs import LifeSigns
-from paxos.remote.server.listener import Listener
 from paxos.remote.server.new_groups import NewGroups
 from paxos.remote.server.permits import error_without_data, hidden, lacking_group
-from paxos.remote.server.tls_transport import Handshakes, Tunnel
+from paxos.remote.server.port import PortClients, PortConnection
 from paxos.remote.server.users import DEFAULT, NOBODY, digest_of
 from paxos.remote.server.verb_handlers import serve_verb
 from paxos.remote.server.waves import FEW, WAVE, pause_after
 
 _FEW_BYTES: Final = 1 << 14  # a connection that holds no more is not counted
 _RECEIVED: Final = 1 << 18  # bytes that a connection receives at once
-_WARN_PERIOD: Final = 60.0  # seconds
 _AT_ONCE: Final = 1024  # calls of one connection that start before the event loop can serve other clients
 #: The budgets of one connection, in bytes: for its calls under way, and for replies that wait for the client.
 _CALL_BYTES: Final = 64 << 20
@@ -90,43 +86,32 @@ _RESULT_BYTES: Final = 2 * LARGEST
 _EACH_CALL: Final = 1024
 
 
-class Server:
+class Server(PortClients["_Connection"]):
     """Serves one node. ``here`` says whether the event loop runs on the applying thread of the node.
 
     The clients of ``endpoints`` wait until ``start`` is called, in the event loop that will serve them.
     """
 
     def __init__(self, endpoints: Sequence[Endpoint], calls: LocalNode, here: bool) -> None:
+        super().__init__(calls.runtime)
         self.calls = calls
         self.runtime = calls.runtime
         self.here = here
-        self.connections: set[_Connection] = set()
         self.new_groups = NewGroups(self.runtime)
-        self._tasks: set[asyncio.Task[None]] = set()
         # All connections receive into one buffer. A new buffer for each call would take longer than the call itself.
         self.buffer = memoryview(bytearray(_RECEIVED))
-        self.budgets = budgets_of(self.runtime)
-        self.handshakes = Handshakes()
-        self._renewing: list[asyncio.Task[None]] = []
         self._endpoints = endpoints
-        self._listeners: list[Listener] = []
-        self._warn_at = 0.0  # time of the event loop from which on the next warning is logged
 
     async def start(self) -> None:
         """Begins to accept clients."""
         self.loop = asyncio.get_running_loop()
+        self._now = self.loop.time  # the loop may be simulated
         for endpoint in self._endpoints:
-            if renewing := endpoint.gate.watch(self.runtime):
-                self._renewing.append(renewing)
-            if listener := endpoint.listen(partial(_Connection, self, endpoint.gate), self.budgets.full, self.warn):
-                self._listeners.append(listener)
+            self.listen(endpoint.socket, endpoint.gate, partial(self.new_connection, endpoint.gate))
 
-    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        """Runs a coroutine until the server closes."""
-        task = self.loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+    def new_connection(self, gate: Gate) -> _Connection:
+        """Returns the protocol for a new client. The simulator calls this without a socket."""
+        return _Connection(self, gate)
 
     def end_wave(self, share: Share) -> None:
         """Begins the next wave of a user, after a pause if another user needs one."""
@@ -139,27 +124,18 @@ class Server:
                 lambda _: self.budgets.give_way(share, 0 if wave.cancelled() else wave.result(), share.go_on)
             )
 
-    def warn(self, text: str) -> None:
-        """Logs a warning about clients, at most one a minute."""
-        if self.loop.time() >= self._warn_at:
-            self._warn_at = self.loop.time() + _WARN_PERIOD
-            logger.warning("%s", text)
-
     async def stop(self) -> None:
         """Accepts no more clients. Calls under way still get their results."""
         for endpoint in self._endpoints:
             endpoint.remove()  # first, because another process may replace a socket that does not listen
-        for listener in self._listeners:
-            listener.close()
+        self.stop_listening()
         for endpoint in self._endpoints:
             endpoint.socket.close()
-        for renewing in self._renewing:
-            renewing.cancel()
 
     async def close(self) -> None:
         """Sends the last replies, and ends all connections. Call this after the node has ended all calls."""
-        if self._tasks:
-            _, hanging = await asyncio.wait(self._tasks, timeout=1)
+        if self.working:
+            _, hanging = await asyncio.wait(self.working, timeout=1)
             for task in hanging:
                 task.cancel()
         for connection in list(self.connections):
@@ -178,25 +154,19 @@ class Server:
         give_up([one.transport.get_extra_info("socket") for one in self.connections])
 
 
-class _Connection(asyncio.BufferedProtocol):
+class _Connection(PortConnection, asyncio.BufferedProtocol):
     """The connection to one client. ``answer``, ``put_off`` and ``held`` may be used on any thread."""
 
-    transport: asyncio.Transport
-
     def __init__(self, server: Server, gate: Gate) -> None:
-        self.server, self.gate = server, gate
-        self._reader = RequestReader(LARGEST)
+        super().__init__(server, gate, LARGEST)
+        self.server = server
         self.owes_cluster = False  # whether the client has heard that the node has no cluster
         self._todo: deque[list[bytes]] = deque()  # calls that have arrived or were put off, and are not under way
-        self.gone = False  # whether the connection has ended
-        self._taking = False  # whether `_take` will be called soon
-        self._reading = True
         self.backup = BackupSender(server.calls.open_backup)
         self.signs = LifeSigns(server.loop, server.runtime, self._send_sign)
         self._loading_users = False  # whether ACL LOAD is under way
         self.user = gate.first_user()
         self._digest = b""  # the hash of the password with which the client has logged in
-        self._tunnel: Tunnel | None = None
         self._lock = threading.Lock()  # for the next five attributes
         self._out: list[bytes] = []
         self._sending = False  # whether `_flush` will be called soon
@@ -205,31 +175,20 @@ class _Connection(asyncio.BufferedProtocol):
         self.held = 0  # bytes of replies: `_buffered`, and those in `_out`
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast("asyncio.Transport", transport)
-        peer = transport.get_extra_info("peername")
-        self.address = address_text(*peer[:2]) if isinstance(peer, tuple) else "the local socket"
+        super().connection_made(transport)
         server = self.server
-        self.account = Account(server.budgets, "serve", self._take, self._reject)
         self.channels = Channels(
             server.runtime.tasks.background, server.here, server.budgets.subscriptions, self.account, self._count_soon
         )
-        server.connections.add(self)
-        if (certificates := self.gate.certificates) is not None:
-            self._tunnel = Tunnel(certificates.context, self.transport)
-        self.account.limit_stranger(self.user, self._tunnel, 0)
+        self._limit_stranger(self.user, 0)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.gone = True
-        self.server.connections.discard(self)
         self.backup.close()
         self.signs.close()
         self.channels.close()
         self._todo.clear()
-        self._reader = RequestReader(LARGEST)  # its bytes must not wait for the garbage collector
         self.account.leave_behind(self._asked)
-        self.account.close()
-        self.server.handshakes.discard(self)
-        self.account.limit_stranger(self.user, self._tunnel, 0)
+        super().connection_lost(exc)
         with self._lock:
             self.held += _RESULT_BYTES  # so the calls under way make no more replies
 
@@ -241,46 +200,25 @@ class _Connection(asyncio.BufferedProtocol):
         return self.server.buffer if stranger is None else self.server.buffer[: stranger.bytes_left]
 
     def buffer_updated(self, nbytes: int) -> None:
-        if self.account.stranger is not None:
-            self.account.stranger.count_bytes(nbytes)
-        elif nbytes > _FEW_BYTES:
+        known = self.account.stranger is None
+        if known and nbytes > _FEW_BYTES:
             self.account.owe(nbytes * BYTE)
-        if (tunnel := self._tunnel) is None:
+        if known and self._tunnel is None:  # the short way saves a copy and two calls
             self._reader.feed(self.server.buffer[:nbytes])
             self._take()
-            return
-        data = bytes(self.server.buffer[:nbytes])
-        if tunnel.open:
-            self._decrypt(tunnel, data)
         else:
-            self._reading = False
-            self.transport.pause_reading()
-            self.server.handshakes.add(self, lambda: tunnel.shake(data), lambda: self._decrypt(tunnel, data))
+            self.data_received(bytes(self.server.buffer[:nbytes]))
 
-    def _decrypt(self, tunnel: Tunnel, data: bytes) -> None:
-        if self.transport.is_closing():
-            return
-        try:
-            self._reader.feed(tunnel.receive(data))
-        except OSError as error:
-            self._reject(f"TLS has failed: {reason_of(error)}")
-            return
+    def _receive(self, data: bytes) -> None:
+        self._reader.feed(data)
         self._take()
-        if tunnel.ended:
+        if self._tunnel is not None and self._tunnel.ended:
             self.end()
 
+    def _last_reply(self, why: str | PaxosError) -> bytes:
+        return encode(AccessDenied(why) if isinstance(why, str) else why)
+
     # -- the user
-
-    def _reject(self, why: str | PaxosError) -> None:
-        self.server.warn(f"{self.address} was disconnected: {why}")
-        self._drop(why)
-
-    def _drop(self, why: str | PaxosError) -> None:
-        """Ends the connection at once."""
-        if not (self.transport.is_closing() or self.transport.get_write_buffer_size()):
-            (self._tunnel or self.transport).write(encode(AccessDenied(why) if isinstance(why, str) else why))
-        self.transport.abort()
-        self.connection_lost(None)
 
     def log_in(self, name: bytes, password: bytes) -> bool:
         """Changes the user, or returns False and keeps the user."""
@@ -347,9 +285,9 @@ class _Connection(asyncio.BufferedProtocol):
             if one is self:  # it still gets the reply
                 if self.user is NOBODY:
                     self.channels.end_all()
-                self.account.limit_stranger(self.user, self._tunnel, 0)
+                self._limit_stranger(self.user, 0)
             elif one.user is NOBODY and one.account.stranger is None:
-                one._drop("the password or the rights of this user have changed: connect again")
+                one.drop("the password or the rights of this user have changed: connect again")
 
     # -- calls and commands
 
@@ -385,7 +323,7 @@ class _Connection(asyncio.BufferedProtocol):
             self._run(todo.popleft())
         self._taking = False
         if account.stranger is not None:
-            account.limit_stranger(self.user, self._tunnel, len(arrived))
+            self._limit_stranger(self.user, len(arrived))
         if paced:
             account.spend(len(arrived))
         elif count > MANY:
@@ -397,8 +335,7 @@ class _Connection(asyncio.BufferedProtocol):
         # Until a call has to wait, the connection goes on reading. So it notices when the client has gone.
         reading = not (todo or self._reader.more or account.waits)
         if reading is not self._reading:
-            self._reading = reading
-            (self.transport.resume_reading if reading else self.transport.pause_reading)()
+            self._pause(not reading)
         if not reading:
             self._take_soon()
 
@@ -584,9 +521,7 @@ class _Connection(asyncio.BufferedProtocol):
     def end(self) -> None:
         """Ends the connection after the last reply."""
         self._flush()
-        if self._tunnel is not None and not self.transport.is_closing():
-            self._tunnel.close()
-        self.transport.close()
+        super().end()
 
 
 def _has_ended(reply: ref[_Reply]) -> bool:

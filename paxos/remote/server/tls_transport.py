@@ -183,10 +183,12 @@ class Tunnel:
                 used, self.open = self._step
             for at in range(used, len(data), _RECORD):
                 self._in.write(data[at : at + _RECORD])
-                with suppress(ssl.SSLWantReadError):  # the rest of a record has not arrived
+                try:  # suppress() would cost each request three calls
                     while self._in.pending and not self.ended:
                         cleartext.append(self._ssl.read(_RECORD))
                         self.ended = not cleartext[-1]
+                except ssl.SSLWantReadError:  # the rest of a record has not arrived
+                    continue
         except ssl.SSLError:
             self.open = False
             raise

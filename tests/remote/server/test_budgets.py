@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import hiredis
 import msgspec
@@ -132,7 +133,7 @@ class Ports:
 
     def __init__(self, node: Any, redis: KvServer, stack: AsyncExitStack) -> None:
         self.node, self.budgets, self._stack = node, node._server.budgets, stack
-        self._at = {"serve": node._server._listeners[0].address, "redis": redis.address}
+        self._at = {"serve": node._server.listeners[0].address, "redis": redis.address}
 
     async def bare(self, port: str, user: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         reader, writer = await asyncio.open_connection(*self._at[port])
@@ -385,7 +386,7 @@ def test_redis_commands_count_after_their_connection(tmp_path: Path, monkeypatch
 def test_local_replies_count_while_they_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(ports: Ports) -> None:
         waiting: list[Any] = []
-        monkeypatch.setattr(Clients, "work", lambda _, connection, work: waiting.append(connection))
+        monkeypatch.setattr(Clients, "work", AsyncMock(side_effect=lambda connection, work: waiting.append(connection)))
         reader, writer = await ports.bare("redis", "o")
         writer.write(b"ACL LOAD\r\n" + 5 * hiredis.pack_command(("ECHO", LARGE)))
         await until(lambda: any(len(one._queue) == 5 for one in waiting))
