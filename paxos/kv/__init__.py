@@ -1,4 +1,4 @@
-"""A replicated key-value service that speaks the Redis protocol. It uses only the public API of :mod:`paxos`.
+"""A replicated key-value service that speaks the Redis protocol.
 
 Any Redis client can use this service. Commands that change data go through the log. Read-only commands do not write to
 the log. Clients get linearizable results at every node, unless the server was made with ``reads="stale"``::

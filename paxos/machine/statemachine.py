@@ -144,6 +144,7 @@ class StateMachine:
     commands_of: ClassVar[type | None] = None
 
     # Private methods have a prefix, so that no helper of a subclass replaces them by accident.
+    # docs/internals/architecture.md lists those that recipes, sql and kv may use.
 
     def _paxos_check(self) -> None:
         """Raises ConfigError if this object has a mistake that can be found before any value is applied.

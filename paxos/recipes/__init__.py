@@ -1,4 +1,4 @@
-"""Ready-made parts for services, on the public API alone: a dict, counters, locks, queues, an outbox, and a job for one node."""
+"""Ready-made parts for services: a dict, counters, locks, queues, an outbox, and a job for one node."""
 
 from __future__ import annotations
 

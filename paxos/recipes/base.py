@@ -54,7 +54,7 @@ class Recipe(Replicated):
     def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
         """Converts the items of one recipe."""
 
-    def _before_upgrade(self) -> None:
+    def _paxos_before_upgrade(self) -> None:
         """Builds the indexes, because ``upgrade_from`` may call commands."""
         for recipe in _recipes(type(self), "after_restore"):
             recipe.after_restore(self)

@@ -1,4 +1,4 @@
-"""A replicated SQLite database for the module ``sqlite3``, on the public API alone."""
+"""A replicated SQLite database for the module ``sqlite3``."""
 
 from __future__ import annotations
 

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import ast
 import re
+from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
 
+import paxos
 from sources import TOP, imports
 
 #: From the top down. A module belongs to the longest name that fits it. "" has the modules of ``paxos/`` itself.
@@ -151,33 +155,106 @@ def test_roles_of_the_protocol_do_not_import_each_other() -> None:
     assert not wrong, wrong
 
 
-@pytest.mark.parametrize("package", ["kv", "cli", "recipes", "sql"])
-def test_recipes_service_and_command_line_use_the_public_api(package: str) -> None:
-    """Like other users, they may import ``paxos`` and its public modules only."""
-    public = {
-        "errors",
-        "config",
-        "remote",
-        "group",
-        "machine",
-        "metrics",
-        "kv",
-        "cli",
-        "testing",
-        "offline",
-        "recipes",
-        "sql",
-    }
-    public.add("kernel")  # not for users, but no other module may make these system calls
-    public.add("hints")  # not for users; it only hides the differences between Pythons
-    if package == "cli":
-        public.add("client")  # for the calls of VERBS that the public classes do not offer
-        public.add("garbage")  # only the command line owns its process
-    modules = {path.stem for path in (TOP / "paxos").glob("*")}
-    wrong = [
-        f"{path.relative_to(TOP)}:{line}: {module}"
-        for path in (TOP / "paxos" / package).rglob("*.py")
-        for line, module in imports(path, path.read_text())
-        if module.split(".")[0] == "paxos" and module.partition(".")[2].partition(".")[0] in modules - public
-    ]
-    assert not wrong, wrong
+# -- what is built on top
+
+ON_TOP = ("recipes", "sql", "kv")
+PAGE = "docs/internals/architecture.md"
+#: What the command line may import besides the public names.
+FOR_CLI = {
+    *(f"paxos.{name}" for name in (*ON_TOP, "__version__", "errors", "config", "metrics", "offline", "testing")),
+    "paxos.kernel",  # no other module may make these system calls
+    "paxos.group.tasks.children",
+    "paxos.group.tasks.garbage",  # only the command line owns its process
+    "paxos.remote.client",  # for the calls of VERBS that the public classes do not offer
+    "paxos.remote.rpc",
+    "paxos.remote.server",
+    "paxos.remote.metrics.health",
+}
+#: An import of Python or Cython, which may have several lines.
+IMPORT = re.compile(
+    r"^ *((?:from +[\w.]+ +c?import|c?import(?= .*\bpaxos\b)) +(?:\([^)]*\)|(?:.*\\\n)*.*))", re.MULTILINE
+)
+
+
+def within(name: str, outer: str) -> bool:
+    return f"{name}.".startswith(f"{outer}.")
+
+
+def interface(folder: str) -> set[str]:
+    """The hooks and the dotted names that the tables of ``PAGE`` give to a folder."""
+    section = (TOP / PAGE).read_text().split("### The interface for recipes, sql and kv")[1].split("\n#")[0]
+    given: set[str] = set()
+    for row in re.findall(r"^\| (`.*)\|.*\|$", section, re.MULTILINE):
+        folders, first, *rest = (re.findall(r"`(.+?)`", cell) for cell in row.split("|"))
+        if folder in folders:
+            given.update([f"{first[0]}.{name}" for names in rest for name in names] or first)
+    return given
+
+
+@cache
+def hooks() -> set[str]:
+    """The private names by which the rest of the package may reach a state machine."""
+    found = {name for name in dir(paxos.Replicated) if re.match(r"_(?!_|abc_)", name)}
+    for path in sources():
+        if LAYERS.index(layer(module_of(path))) <= LAYERS.index("api"):
+            found.update(re.findall(r"\b_paxos_\w+", text := path.read_text()))
+            found.update(re.findall(r'(?:get|has)attr\(.*machine.*, "(_[a-z]\w*)"', text))
+    return found
+
+
+def names_in(path: Path, text: str) -> Iterator[str]:
+    """The dotted names that a file imports or cimports, or reaches after ``import paxos``."""
+    package = path.relative_to(TOP).parent.parts
+    for statement in IMPORT.findall(re.sub(r"#.*", "", text)):
+        node = ast.parse(statement.replace("cimport", "import")).body[0]
+        if isinstance(node, ast.ImportFrom):
+            base = package[: len(package) - node.level + 1] if node.level else ()
+            yield from (".".join(filter(None, [*base, node.module, alias.name])) for alias in node.names)
+        elif isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+    code = re.sub(r'(?s:""".*?""")|".*?"|#.*', "", IMPORT.sub("", text))
+    yield from re.findall(r"(?<![\w.])paxos(?:\.\w+)+", code)
+
+
+def private_uses(path: Path, text: str) -> set[str]:
+    """The hooks that a file names, and the private names of other folders that it uses."""
+    free = [f"paxos.{name}" for name in (path.relative_to(TOP).parts[1], *paxos.__all__)]
+    free += [f"paxos.errors.{name}" for name in paxos.errors.__all__]
+    names = {name for name in names_in(path, text) if name.startswith("paxos.")}
+    private = {name for name in names if not any(within(name, each) for each in free)}
+    return private | hooks().intersection(re.findall(r"\b_\w+", text))
+
+
+def beyond(used: set[str], folder: str) -> set[str]:
+    given = FOR_CLI if folder == "cli" else interface(folder)
+    return {name for name in used if not any(within(name, each) for each in given)}
+
+
+@pytest.mark.parametrize("folder", [*ON_TOP, "cli"])
+def test_folders_on_top_use_only_public_names_and_their_interface(folder: str) -> None:
+    files = [path for path in sources() if path.is_relative_to(TOP / "paxos" / folder)]
+    used = {name for path in files for name in private_uses(path, path.read_text())}
+    assert not beyond(used, folder), f"use public names, or extend the interface in {PAGE} (FOR_CLI for cli)"
+    unused = {each for each in interface(folder) if not any(within(name, each) for name in used)}
+    assert not unused, f"delete these from {PAGE}"
+
+
+@pytest.mark.parametrize(
+    ("file", "text"),
+    [
+        ("kv/server.py", "from paxos.remote.server.tls_transport import Tunnel"),
+        ("kv/server.py", "from paxos.remote.server.budgets import (\n    BYTE,  # (allowed)\n    Account,\n)"),
+        ("kv/server.py", "from paxos.sql import Database"),
+        ("kv/machine.py", "    def _paxos_scrub(self, piece): ..."),
+        ("sql/file.py", "def f():\n    from paxos.remote.server.port import PortClients"),
+        ("sql/file.py", "import paxos\npaxos.node.runtime.RUNTIMES.clear()"),
+        ("sql/_vfs.pyx", "from paxos.native.protocol._codec cimport crc32c, decode"),
+        ("sql/_tree.pxd", "cimport paxos.native.engine._state as state"),
+        ("recipes/lock.py", "from ..machine import replicated"),
+        ("recipes/lock.py", "self._paxos_refuse(value)"),
+        ("cli/run.py", "from paxos.group.tasks.runner import run_call"),
+        ("cli/run.py", "from paxos import machine"),
+    ],
+)
+def test_a_use_beyond_the_interface_is_found(file: str, text: str) -> None:
+    assert len(beyond(private_uses(TOP / "paxos" / file, text), file.partition("/")[0])) == 1

@@ -73,6 +73,13 @@ def test_a_client_loads_no_engine_and_no_server() -> None:
 
 
 @pytest.mark.proof
+def test_sql_loads_no_engine_and_no_server() -> None:
+    loaded = loaded_by("import paxos.sql; paxos.connect_sync")
+    assert below("paxos.native.engine", loaded) == {"_wakeups"}
+    assert not {"paxos._core", "paxos.native.log", "paxos.native.network", "paxos.node", "paxos.remote.server"} & loaded
+
+
+@pytest.mark.proof
 def test_a_node_loads_no_client_and_no_server() -> None:
     loaded = loaded_by("import paxos; paxos.Replicated, paxos.Node, paxos.SyncNode")
     assert not {"paxos.remote.rpc", "paxos.remote.client", "paxos.remote.server"} & loaded

@@ -299,7 +299,7 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
             # A loop that appends the new form of each old item to the same list would never end.
             is_carried = reader.stand_ins and type(value) is list and name not in changes.left
             vars(record)[name] = [*value] if is_carried and reader.stand_ins.keys() & map(type, value) else value
-        getattr(machine, "_before_upgrade", lambda: None)()  # recipes have it
+        getattr(machine, "_paxos_before_upgrade", lambda: None)()  # recipes have it
         given = vars(record).copy()
         getattr(machine, step)(record)
         take_rows(machine)
