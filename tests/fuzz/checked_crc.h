@@ -3,5 +3,5 @@
 
 void __asan_loadN(const void *data, size_t size);
 
-#define __pyx_v_5paxos_8protocol_6_codec__extend(crc, data, size) \
-    (__asan_loadN(data, size), __pyx_v_5paxos_8protocol_6_codec__extend(crc, data, size))
+#define __pyx_v_5paxos_6native_8protocol_6_codec__extend(crc, data, size) \
+    (__asan_loadN(data, size), __pyx_v_5paxos_6native_8protocol_6_codec__extend(crc, data, size))

@@ -13,13 +13,13 @@ from instructions.counting import NotCompared, Row, costs
 
 PROFILE = """\
 ob=tree/paxos/native/engine/_receiver.cpython-311.so
-fn=__pyx_f_5paxos_6engine_9_receiver_8Receiver_answer.isra.0
+fn=__pyx_f_5paxos_6native_6engine_9_receiver_8Receiver_answer.isra.0
 0 1
 cob=libc.so.6
 cfn=malloc
 calls=1 0
 0 20
-cfn=__pyx_f_5paxos_6engine_9_receiver_other
+cfn=__pyx_f_5paxos_6native_6engine_9_receiver_other
 calls=1 0
 0 300
 ob=libc.so.6
