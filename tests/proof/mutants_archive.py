@@ -52,7 +52,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
         "archive-takes-accepted-values",
         "74: a value that was never chosen is uploaded",
-        "native/log/_log_tail.pyx:_record",
+        "native/log/_log_tail.pyx:note_value",
         "ref.type == RECORD_LEARN and ",
         "",
         hunt="test node/archive/test_restores.py::test_a_value_that_was_never_chosen_stays_out",

@@ -17,7 +17,7 @@ from paxos.group.checkpoints.unapplied import reach, unapplied_in, values_in
 from paxos.group.system.answers import Runs
 from paxos.group.system.skip_list import SkipList
 from paxos.native.log._data_dir import segment_number
-from paxos.native.log._logreader import LogReader
+from paxos.native.log._log_tail import LogReader
 from paxos.native.log._python_files import Files
 
 #: A reader gives up if it finds no new data in the log for this number of seconds.

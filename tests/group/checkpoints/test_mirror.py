@@ -39,7 +39,7 @@ from paxos.group.system.skip_list import SkipList
 from paxos.kernel import PORTABLE
 from paxos.machine.statemachine import make_machines
 from paxos.native.log._data_dir import DataDir, segment_number
-from paxos.native.log._logreader import LogReader
+from paxos.native.log._log_tail import LogReader
 from ports import free_port
 
 DEADLINE = 60.0

@@ -13,7 +13,7 @@ import frames
 from engines import Engines
 from paxos.errors import StorageError
 from paxos.native.engine.engine_events import Chosen
-from paxos.native.log._logreader import LogReader
+from paxos.native.log._log_tail import LogReader
 from paxos.native.log._segments import LogStore
 
 ACCEPT, LEARN, WATERMARK = frames.RECORD_ACCEPT, frames.RECORD_LEARN, frames.RECORD_WATERMARK
