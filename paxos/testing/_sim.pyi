@@ -154,7 +154,7 @@ class World:
     def forge(self, index: int, source: int, type: int, body: bytes, own: bool, header: Mapping[str, int]) -> bool:
         """Delivers a forged frame to a node, as if ``source`` had sent the frame.
 
-        The checksum of the frame is correct. ``paxos.testing.forged_frames`` explains the other parameters.
+        The checksum of the frame is correct. tests/campaign/forged_frames.py explains the other parameters.
 
         Returns False if the node does not accept frames from ``source`` now.
         """

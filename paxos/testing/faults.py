@@ -14,11 +14,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from paxos.errors import PaxosError
+from paxos.errors import ConfigError, PaxosError
 from paxos.group.leader_calls import hand_over
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
-from paxos.testing.contradictory_logs import contradict
-from paxos.testing.forged_frames import FORGED
 from paxos.testing.simfolders import Image, image_of
 
 T = TypeVar("T")
@@ -66,6 +64,8 @@ LATER: Final = ("checkpoint", "configuration")
 #: Kinds of faults that act on one group of a node. All others act on the whole node, or on its first group.
 OF_GROUPS: Final = ("stand", "transfer")
 KINDS: Final = tuple(kind for kinds in GROUPS.values() for kind in kinds)
+#: These kinds test only the library itself. Their code is in tests/campaign/all_faults.py, and users' schedules lack them.
+CAMPAIGN_ONLY: Final = ("forged", "contradict")
 #: The settings of a network without faults.
 NETWORK: Final[dict[str, Any]] = {
     "loss": 0.0, "duplicate": 0.0, "late": (0.0, 0), "corrupt": 0.0, "delay": (50_000, 300_000),
@@ -347,7 +347,7 @@ class Faults:
         forming = not self.world.chosen and replica.handle is not None and not replica.handle.formed()
         hit = True
         if kind == "forged":
-            hit = self._forged(replica, fault)
+            hit = self._falsify(replica, fault)
         elif kind in GROUPS["network"]:
             self._network(kind, fault)
             hit = not (self.cluster.links and kind in ("duplicate", "picky"))  # TCP does neither
@@ -408,13 +408,9 @@ class Faults:
             self.world.network(**{name: settings.get(name, strength)})
             self._after(fault, lambda: self.world.network(**{name: NETWORK[name]}))
 
-    def _forged(self, replica: Replica, fault: Fault) -> bool:
-        """Sends a frame from FORGED to a node. The frame must not change the state of the node."""
-        others = [other for other in self.cluster.replicas if other is not replica]
-        if not others:
-            return False
-        source = others[fault.number % len(others)]
-        return self.world.forge(replica.index, source.index, *FORGED[fault.number // 32 % len(FORGED)])
+    def _falsify(self, replica: Replica, fault: Fault) -> bool:
+        """Causes a fault of CAMPAIGN_ONLY, in a subclass. Returns whether the fault had an effect."""
+        raise ConfigError(f"only the tests of the library have the fault {fault.kind!r}: remove it from the schedule")
 
     def _partition(self, kind: str, replica: Replica, fault: Fault) -> bool:
         cut, everyone = self.cluster.cut, self.cluster.replicas
@@ -575,10 +571,8 @@ class Faults:
                 self.cluster.crash(replica)
                 self.cluster.wipe(replica)
             elif kind == "contradict":
-                self.cluster.crash(replica)
-                if not contradict(world.folder(index), fault.number):
+                if not self._falsify(replica, fault):
                     return False
-                self.contradicted.add(replica.id)
             elif world.flip(index) is None:
                 return False
             self.rotten[replica.id] = incarnation

@@ -47,7 +47,7 @@ from paxos.node.archive.archive_format import Archive
 from paxos.node.cluster.kinds import Kinds
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machines, Replica, Violation, quiet
 from paxos.testing.connections import Connections
-from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw
+from paxos.testing.faults import CAMPAIGN_ONLY, GROUPS, KINDS, Fault, Faults, draw
 from paxos.testing.loop import Blocking, SimLoop
 from paxos.testing.simarchive import SimStore
 from paxos.testing.simlinks import Link, Links, each_direction
@@ -78,6 +78,7 @@ def fault_kinds(faults: str | Sequence[str]) -> tuple[str, ...]:
     Raises ConfigError if a name is unknown. The error lists all known names.
     """
     names = [name.strip() for name in faults.split(",")] if isinstance(faults, str) else list(faults)
+    known = [kind for kind in KINDS if kind not in CAMPAIGN_ONLY]
     kinds: dict[str, None] = {}
     for name in names:
         if name == "all":
@@ -86,12 +87,12 @@ def fault_kinds(faults: str | Sequence[str]) -> tuple[str, ...]:
             found = ()
         elif name in GROUPS:
             found = GROUPS[name]
-        elif name in KINDS:
+        elif name in known:
             found = (name,)
         else:
             raise ConfigError(
                 f"unknown fault {name!r}; there are: all, none, the groups {', '.join(GROUPS)}, "
-                f"and the kinds {', '.join(KINDS)}"
+                f"and the kinds {', '.join(known)}"
             )
         kinds.update(dict.fromkeys(found))
     return tuple(kind for kind in KINDS if kind in kinds)
@@ -102,7 +103,8 @@ def schedule_for(seed: int, nodes: int, seconds: float, kinds: Sequence[str]) ->
     if not kinds:
         return []
     dice = random.Random(seed * 2 + 1)
-    return draw(dice, nodes, int(seconds * SECOND), kinds, dice.choice([300, 1000, 3000]) * MS)
+    drawn = draw(dice, nodes, int(seconds * SECOND), kinds, dice.choice([300, 1000, 3000]) * MS)
+    return [fault for fault in drawn if fault.kind not in CAMPAIGN_ONLY]
 
 
 def _options(options: NodeOptions, defaults: Tuning) -> Options:
@@ -242,6 +244,8 @@ class SimCluster:
     :raises ConfigError: a parameter is invalid.
     """
 
+    _faults_class = Faults
+
     def __init__(
         self,
         machine: StateMachineFactory | None = None,
@@ -284,7 +288,7 @@ class SimCluster:
         self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, links=links, **below)
         self.loop = SimLoop(self.cluster.world)
         self.loop.on_iteration(self._raise_failure)
-        self.faults = Faults(self.cluster, self._started)
+        self.faults = self._faults_class(self.cluster, self._started)
         self.connections = Connections(self.loop, seed, lambda: not self.faults.over and self.now < seconds)
         self.cluster.when_ended(self.faults.ended)
         for replica, drift in zip(self.cluster.replicas, drifts, strict=True):

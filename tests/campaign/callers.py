@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
+from campaign.all_faults import AllFaults
 from campaign.many_groups import Majorities
 from paxos import Tuning
 from paxos.alarm import Alarm
@@ -37,6 +38,8 @@ MAX_VALUE: Final = 1 << 15
 
 class CallersCluster(SimCluster):
     """A cluster with a small log. The ``first`` nodes form it. Its first group is of the kind ``first_kind``."""
+
+    _faults_class = AllFaults
 
     def __init__(self, kinds: Mapping[str, Any], first_kind: str, first: int, **options: Any) -> None:
         self._first = first

@@ -32,6 +32,7 @@ from dataclasses import dataclass, field, replace
 from time import perf_counter
 from typing import Any, Final, TypeAlias
 
+from campaign.all_faults import AllFaults
 from campaign.archives import Archives, archiving, has_archive
 from campaign.callback import Callback
 from campaign.client_calls import ClientCalls, ClientsCluster, few_places
@@ -493,7 +494,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archiv
         links=_links(plan, seed, life.nodes),
         **life.options,
     )
-    faults: Faults = Faults(cluster)
+    faults: Faults = AllFaults(cluster)
     workload = Workload(
         cluster, dice, clients=life.clients, keys=life.keys, rate=life.rate, machines=len(life.modes[0])
     )
@@ -571,7 +572,7 @@ def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
         max_value=400_000, batch_bytes=400_000, segment_size=1 << 19, least_segment=0, log_budget=1 << 26, log_hold=10_000,
         node_options=Options(tuning=Tuning(scrub_rate=0), archive=_url(archives)),
     )  # fmt: skip
-    faults: Faults = Faults(cluster)
+    faults: Faults = AllFaults(cluster)
     workload = Workload(cluster, dice, clients=life.clients, keys=life.keys, rate=life.rate)
     workload.bursts, workload.timeouts = 0, (5.0,)
     workload.paddings = 0, 0, 5000, dice.choice([20_000, 150_000])

@@ -23,6 +23,7 @@ from functools import partial
 from typing import Any, Final, TypeVar, cast
 from zlib import crc32
 
+from campaign.all_faults import AllFaults
 from campaign.brought_back import bring_back
 from campaign.deployments import Deployments, judge_releases
 from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
@@ -154,6 +155,8 @@ class ServiceCluster(SimCluster):
 
     All nodes begin with ``release``, and perhaps with the ``disks`` of a restore. With ``on_disk``, the ledgers are in files.
     """
+
+    _faults_class = AllFaults
 
     def __init__(
         self,

@@ -11,8 +11,8 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
+from campaign.contradictory_logs import BLOCK, RECORD, seal, seed_of, writes_of
 from paxos.native.protocol._codec import checksum
-from paxos.testing.contradictory_logs import BLOCK, RECORD, seal, seed_of, writes_of
 
 __all__ = ["BODY", "FILES", "HEADERS", "WRITES", "Newest", "seal_header", "substitute"]
 

@@ -12,9 +12,12 @@ from unittest.mock import Mock
 import pytest
 
 from calls import Call, leader_of
+from campaign.all_faults import AllFaults
 from campaign.workload import Registers
+from paxos.errors import ConfigError
 from paxos.testing.cluster import MS, SECOND, Cluster
-from paxos.testing.faults import GROUPS, KINDS, LENGTHS, PATIENCE, Fault, Faults, draw, fewest
+from paxos.testing.faults import CAMPAIGN_ONLY, GROUPS, KINDS, LENGTHS, PATIENCE, Fault, Faults, draw, fewest
+from paxos.testing.simcluster import fault_kinds, schedule_for
 
 #: A kind and a number: the calls to the world or the nodes that end, at the beginning | at the end. Node 2 has the index 1.
 EFFECTS = {
@@ -81,7 +84,7 @@ def test_a_fault_acts_at_its_time_and_is_undone(case: str) -> None:
     (kind, number), calls = case.split(), []
     with closing(Cluster(lambda node, before: Registers())) as cluster:
         assert cluster.run_until(Call(leader_of(cluster), b"set:k:v:").done, 10)
-        faults, begin = Faults(Spy(cluster, calls)), cluster.now + 10 * MS
+        faults, begin = AllFaults(Spy(cluster, calls)), cluster.now + 10 * MS
         cluster.when_ended(faults.ended)
         faults.play([Fault(at * MS, kind, 2, 50 * MS, int(number)) for at in (10, 80)])
         cluster.run(0.059)
@@ -137,6 +140,15 @@ def test_schedules_have_the_requested_kinds_and_density(kinds: tuple[str, ...]) 
         assert low * MS <= fault.length <= high * MS
     for group in GROUPS.values():
         assert kinds == group or not all(any(fault.kind in group for fault in each) for each in schedules)
+
+
+def test_users_get_all_faults_but_those_of_the_campaign() -> None:
+    drawn = {fault.kind for seed in range(40) for fault in schedule_for(seed, 3, 50, fault_kinds("all"))}
+    assert drawn == {*KINDS} - {*CAMPAIGN_ONLY}
+    with pytest.raises(ConfigError, match="unknown fault 'forged'"):
+        fault_kinds("forged")
+    with pytest.raises(ConfigError, match="'forged': remove it from the schedule"):
+        Faults(Mock(replicas=[Mock()]))._begin(Fault(0, "forged", 1, MS))
 
 
 def test_the_search_finds_the_faults_that_matter_or_gives_up() -> None:

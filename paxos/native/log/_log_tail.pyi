@@ -16,7 +16,7 @@ def values_of_run(data: bytes, instance: int, chain: int) -> list[tuple[int, int
 
 @final
 class LogTail:
-    """Reads many groups in one pass, from ``segment`` of the log in ``folder`` on. Only one thread at a time may change an object.
+    """Reads many groups from the log in ``folder``, from ``segment`` on. Only one thread at a time may change an object.
 
     ``start_of(group)`` is called at the first record of each group. It returns the first wanted instance and the chain checksum
     before it, or None if the group is not wanted.
