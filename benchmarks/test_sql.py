@@ -182,7 +182,6 @@ def test_one_writer(report: Report, databases: Databases, tmp_path: Path, rows: 
     figures: dict[str, object] = {**medians(found)}
     for place in places:
         figures[f"{place} / dqlite"] = ratio(found, place, "dqlite") if "dqlite" in found else "needs libdqlite0"
-    figures["goal at the leader / dqlite"] = 1.3
     report.times("sql", times(found["leader"]), figures)
     # A lone writer keeps its turn. So a transaction needs one round trip for its read, and one for its commit.
     for place in places:
@@ -233,7 +232,7 @@ def test_several_writers(report: Report, databases: Databases, tmp_path: Path) -
             theirs = {f"{count} at dqlite": partial(window, [ports[0]] * NODES, count) for count in (1, 2, 4, 8)}
         found = databases.in_turns(loads | theirs)
         assert db.execute("select count(*) from rows").fetchone() == (sum(written),)
-    figures: dict[str, object] = {**medians(found), "goal of 8 / best of dqlite": 2}
+    figures: dict[str, object] = {**medians(found)}
     for load in loads:
         ratios = [ratio(found, load, other) for other in theirs]
         figures[f"{load} / best of dqlite"] = min(ratios, default="needs libdqlite0")

@@ -104,13 +104,13 @@ def links_table(results: Iterable[Mapping[str, Any]]) -> list[str]:
     if not measured:
         return []
     columns = dict.fromkeys((figures["column"] for figures in measured), "-")
-    cells: dict[tuple[str, str, str], dict[str, str]] = {}
+    cells: dict[tuple[str, str], dict[str, str]] = {}
     for figures in measured:
-        for name, goal, value in figures["rows"]:
-            cells.setdefault((figures["situation"], name, goal), dict(columns))[figures["column"]] = shown(value)
-    rows, last = [["situation", "figure", "goal", *columns]], ""
-    for (title, name, goal), values in cells.items():
-        rows.append(["" if title == last else title, name, goal, *values.values()])
+        for name, value in figures["rows"]:
+            cells.setdefault((figures["situation"], name), dict(columns))[figures["column"]] = shown(value)
+    rows, last = [["situation", "figure", *columns]], ""
+    for (title, name), values in cells.items():
+        rows.append(["" if title == last else title, name, *values.values()])
         last = title
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ["  ".join([*map(str.ljust, row[:2], widths), *map(str.rjust, row[2:], widths[2:])]) for row in rows]

@@ -38,11 +38,11 @@ SHORT_LOG = {
 
 
 class Found(NamedTuple):
-    """``seconds`` is the time by which two runs are compared. Each row has a name, a goal and a figure."""
+    """``seconds`` is the time by which two runs are compared. Each row has a name and a figure."""
 
     title: str
     seconds: float
-    rows: list[tuple[str, str, float]]
+    rows: list[tuple[str, float]]
 
 
 def median(calls: Iterable[Call]) -> float:
@@ -57,13 +57,13 @@ def distance(sites: Sites, scale: float) -> Found:
     trip = 0.1
     leader, other = sites.start(trip)
     rows = []
-    for name, goals, calls in (
-        ("a write", ("≤ 1.04", ""), {"size": 100}),
-        ("a lone read", ("", ""), {}),
-        ("a read beside others", ("≤ 1.25", "≤ 2.4"), {"callers": 60, "every": 0.42 * scale}),
+    for name, calls in (
+        ("a write", {"size": 100}),
+        ("a lone read", {}),
+        ("a read beside others", {"callers": 60, "every": 0.42 * scale}),
     ):
-        for node, place, goal in zip((leader, other), ("at the leader", "elsewhere"), goals, strict=True):
-            rows.append((f"{name} {place}", goal, median(sites.calls(node, seconds=1.5 * scale, **calls)) / trip))
+        for node, place in ((leader, "at the leader"), (other, "elsewhere")):
+            rows.append((f"{name} {place}", median(sites.calls(node, seconds=1.5 * scale, **calls)) / trip))
     write = rows[0][2] * trip
     assert write >= trip, "the proxy has not delayed the write"
     return Found("100 ms, in round trips", write, rows)
@@ -74,17 +74,17 @@ def full_link(sites: Sites, scale: float) -> Found:
     leader, other = sites.start(NEAR, rate)
     rows, failures = [], 0
     # The leader sends a value to both other nodes. From another node, it first goes to the leader.
-    for node, place, goal, links in ((leader, "at the leader", "≥ 90", 2), (other, "elsewhere", "≥ 80", 3)):
+    for node, place, links in ((leader, "at the leader", 2), (other, "elsewhere", 3)):
         before = sites.proxy.carried()
         calls = sites.calls(node, callers=32, size=size, seconds=8 * scale)
         useful, seconds = size * (len(calls) - failed(calls)), calls[-1].ended
         assert useful <= rate * seconds, "the proxy has not limited the rate"
         failures += failed(calls)
         rows += [
-            (f"callers {place}: new values, % of the rate", goal, 100 * useful / seconds / rate),
-            (f"callers {place}: bytes sent / needed", "", (sites.proxy.carried() - before) / links / useful),
+            (f"callers {place}: new values, % of the rate", 100 * useful / seconds / rate),
+            (f"callers {place}: bytes sent / needed", (sites.proxy.carried() - before) / links / useful),
         ]
-    return Found("10 Mbit/s, full", seconds / len(calls), [*rows, ("failed calls", "0", failures)])
+    return Found("10 Mbit/s, full", seconds / len(calls), [*rows, ("failed calls", failures)])
 
 
 def burst(sites: Sites, scale: float) -> Found:
@@ -97,9 +97,9 @@ def burst(sites: Sites, scale: float) -> Found:
     longest = max(call.seconds for call in reads)
     late = [call.ended - writes["seconds"] for call in reads if call.seconds > 0.5 or not call.good]
     rows = [
-        ("failed reads", "0", failed(reads)),
-        ("longest read, s", "", longest),
-        ("s after it until reads take under 0.5 s", "≤ 4", max([0, *late])),
+        ("failed reads", failed(reads)),
+        ("longest read, s", longest),
+        ("s after it until reads take under 0.5 s", max([0, *late])),
     ]
     return Found("5 Mbit/s, a burst", longest, rows)
 
@@ -111,9 +111,9 @@ def one_value(sites: Sites, scale: float) -> Found:
     (call,) = sites.calls(leader, size=size)
     time.sleep(scale)  # copies and elections may follow
     rows = [
-        ("time / time on the wire", "≤ 1.5", call.seconds * rate / size if call.good else math.inf),
-        ("bytes sent / needed", "", (sites.proxy.carried() - before) / 2 / size),
-        ("elections", "0", sites.term() - term),
+        ("time / time on the wire", call.seconds * rate / size if call.good else math.inf),
+        ("bytes sent / needed", (sites.proxy.carried() - before) / 2 / size),
+        ("elections", sites.term() - term),
     ]
     return Found("2 Mbit/s, one value of 900 KB", call.seconds, rows)
 
@@ -125,17 +125,17 @@ def large_values(sites: LibrarySites, scale: float) -> Found:
     sites.begin(leader, load(size=size, seconds=6 * scale), load(callers=4, size=100, seconds=6 * scale))
     large, small = sites.result(leader)
     rows = [
-        ("time / time on the wire", "", median(large) * rate / size),
-        ("bytes sent / needed", "", (sites.proxy.carried() - before) / 2 / size / len(large)),
-        ("p99 of small writes beside them, s", "", percentile(sorted(call.seconds for call in small), 0.99)),
-        ("elections and failed calls", "0", sites.term() - term + failed(large + small)),
+        ("time / time on the wire", median(large) * rate / size),
+        ("bytes sent / needed", (sites.proxy.carried() - before) / 2 / size / len(large)),
+        ("p99 of small writes beside them, s", percentile(sorted(call.seconds for call in small), 0.99)),
+        ("elections and failed calls", sites.term() - term + failed(large + small)),
     ]
     return Found("100 Mbit/s, 1 ms, values of 10 MB", median(large), rows)
 
 
 def _transfer(title: str, seconds: float, sent: int, size: int, rate: float) -> Found:
     assert sent >= size, "the data has not crossed the link"
-    rows = [("bytes sent / needed", "≤ 1.2", sent / size), ("time / time on the wire", "", seconds * rate / size)]
+    rows = [("bytes sent / needed", sent / size), ("time / time on the wire", seconds * rate / size)]
     return Found(title, seconds, rows)
 
 
@@ -200,7 +200,7 @@ def failover(sites: Sites, scale: float) -> Found:
     sites.leader()
     assert not failed(sites.calls(other, size=100)), "the new leader takes no write"
     seconds = time.monotonic() - began
-    return Found("600 ms, the leader dies", seconds, [("s until a new one has chosen a write", "≤ 15", seconds)])
+    return Found("600 ms, the leader dies", seconds, [("s until a new one has chosen a write", seconds)])
 
 
 def new_node(sites: LibrarySites, scale: float) -> Found:
@@ -211,7 +211,7 @@ def new_node(sites: LibrarySites, scale: float) -> Found:
     time.sleep(10 * scale)  # the sudden distance may cause an election
     sites.prepare_new(**SHORT_LOG)
     seconds = _catching_up(sites, NEW)
-    return Found("600 ms, a node joins", seconds, [("s until it has a state of 2 MB", "", seconds)])
+    return Found("600 ms, a node joins", seconds, [("s until it has a state of 2 MB", seconds)])
 
 
 def _move(sites: Sites, title: str, leader: int, caller: int, limit: float) -> Found:
@@ -219,7 +219,7 @@ def _move(sites: Sites, title: str, leader: int, caller: int, limit: float) -> F
     while (stays := sites.leader() == leader) and time.monotonic() < began + limit:
         sites.calls(caller, size=100, seconds=0.5, every=0.05)
     seconds = time.monotonic() - began
-    return Found(title, seconds, [("s until another node leads", "≤ 45", math.inf if stays else seconds)])
+    return Found(title, seconds, [("s until another node leads", math.inf if stays else seconds)])
 
 
 def far_leader(sites: LibrarySites, scale: float) -> Found:
@@ -241,7 +241,7 @@ def equal_nodes(sites: LibrarySites, scale: float) -> Found:
     for _ in range(int(100 * scale)):
         calls += sites.calls(leader, callers=8, size=10_000, seconds=6 * scale)
     moves = sites.status(leader, "leadership") - before
-    rows = [("changes of the leader", "0", moves), ("failed calls", "0", failed(calls))]
+    rows = [("changes of the leader", moves), ("failed calls", failed(calls))]
     return Found("10 Mbit/s, full for 10 minutes", median(calls), rows)
 
 
@@ -251,7 +251,7 @@ def _idle(sites: Sites, scale: float, title: str) -> Found:
     before, began = sites.proxy.carried(), time.monotonic()
     time.sleep(max(10 * scale, 1))
     rate = (sites.proxy.carried() - before) / (time.monotonic() - began)
-    return Found(title, rate / MBIT, [("GB a month, without headers of packets", "", rate * MONTH / 1e9)])
+    return Found(title, rate / MBIT, [("GB a month, without headers of packets", rate * MONTH / 1e9)])
 
 
 def idle(sites: Sites, scale: float) -> Found:

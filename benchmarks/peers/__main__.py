@@ -146,9 +146,9 @@ def main(
     long: float,
     **chosen: Any,
 ) -> None:
-    """Measure the library and other systems in turns, and compare the figures with the goals.
+    """Measure the library and other systems in turns.
 
-    The exit status is 1 if a system is missing or has failed. A missed goal does not change it.
+    The exit status is 1 if a system is missing or has failed.
     """
     try:
         if links:
@@ -167,7 +167,7 @@ def main(
         sys.exit(130)
     except asyncio.CancelledError:
         sys.exit(143)
-    parts = (tables.details, tables.conditions, tables.goals, tables.calls, tables.services, tables.long)
+    parts = (tables.details, tables.conditions, tables.calls, tables.services, tables.long)
     print(*(part(results) for part in parts), *results.problems, sep="\n\n")
     plots.draw(results, out)
     print(f"\nThe plots are in {out}.")

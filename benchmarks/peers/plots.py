@@ -10,6 +10,7 @@ from matplotlib.figure import Figure
 
 from .loads import LOADS, SETS, SMALL
 from .results import Measured, Results, median
+from .systems import PEERS
 from .tables import number
 
 
@@ -47,10 +48,10 @@ PLOTS = {
 
 
 def bars(axes: Axes, shown: Panel, systems: list[Measured]) -> None:
-    ours = {system.version for system in systems if system.column}
+    peers = {peer.title for peer in PEERS.values()}
     for place, system in enumerate(systems):
         if values := [value * shown.factor for value in system.all(shown.load, shown.figure)]:
-            axes.barh(place, median(values), height=0.7, color="#3585c5" if system.version in ours else "#b5b5b5")
+            axes.barh(place, median(values), height=0.7, color="#b5b5b5" if system.title in peers else "#3585c5")
             axes.hlines(place, min(values), max(values), color="#222222", linewidth=0.8)
             axes.annotate(number(median(values)), (max(values), place), (4, 0), textcoords="offset points", va="center")
     axes.set_title(shown.title, loc="left", fontsize=10)

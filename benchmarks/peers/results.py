@@ -14,7 +14,6 @@ class Measured(msgspec.Struct):
 
     title: str
     version: str
-    column: str = ""
     windows: dict[str, list[dict[str, float]]] = msgspec.field(default_factory=dict)
 
     def all(self, load: str, figure: str = "values_per_s") -> list[float]:

@@ -50,7 +50,7 @@ class Run:
             try:
                 with console.status(f"Preparing {name}. The first build takes some minutes."):
                     self._commands[name], version = system.program()
-                self._results.systems[name] = Measured(system.title, version, system.column)
+                self._results.systems[name] = Measured(system.title, version)
             except Missing as error:
                 self._problem(f"{name} is left out: {error}")
         if not self._commands:

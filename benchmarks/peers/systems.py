@@ -19,8 +19,6 @@ class System:
     program: Callable[[], programs.Program]
     cluster: Callable[..., Cluster]
     loads: tuple[str, ...]
-    column: str = ""
-    """The column in the table of goals. Peers have none, and neither have the systems of the harness."""
 
 
 def ours(name: str, checkout: Path, options: Mapping[str, object]) -> dict[str, System]:
@@ -37,14 +35,13 @@ def ours(name: str, checkout: Path, options: Mapping[str, object]) -> dict[str, 
     typed = (*SMALL, "read", "client", "key", *GROUPS, LONG)
     systems = {f"{prefix}execute": harness("execute(command), asyncio", typed, typed=True)}
     for loop in ("asyncio", "uvloop"):
-        column = prefix + loop
         cluster = partial(Embedded, loop=loop, more=options)
-        systems[column] = System(
-            f"{title}, propose(bytes), {loop}", partial(programs.library, checkout), cluster, CALLS, column
+        systems[prefix + loop] = System(
+            f"{title}, propose(bytes), {loop}", partial(programs.library, checkout), cluster, CALLS
         )
         if not options:
             program = partial(programs.service, checkout, loop == "uvloop")
-            systems[f"{prefix}serve-{loop}"] = System(f"{name or 'paxos'} run, {loop}", program, Service, SETS, column)
+            systems[f"{prefix}serve-{loop}"] = System(f"{name or 'paxos'} run, {loop}", program, Service, SETS)
     systems[f"{prefix}threads-execute"] = harness(
         "execute(command), threads", ("threads", "threads100"), typed=True, threads=True
     )

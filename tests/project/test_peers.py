@@ -28,27 +28,18 @@ def peers(folder: Path, *arguments: str, **environment: str) -> subprocess.Compl
     )
 
 
-def test_goals_are_judged_by_medians(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_page_gets_medians_with_two_digits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(TOP / "benchmarks")
     tables = importlib.import_module("peers.tables")
-
-    def windows(*rates: float) -> list[dict[str, float]]:
-        return [{"values_per_s": rate, "p50_ms": 0.27, "cpu_s": 0.7, "memory_mb": 50} for rate in rates]
-
-    results = tables.Results("", "", 1, write_ms=[0.15], round_trip_ms=[0.05])
-    for name, column, loads in (
-        ("uvloop", "uvloop", {load: windows(1, 150, 9000) for load in ("1", "100", "1000", "16k")}),
-        ("serve-uvloop", "uvloop", {"set50": windows(9)}),
-        ("dragonboat", "", {load: windows(100) for load in ("100", "1000", "256k")}),
-        ("redis", "", {"set50": windows(10)}),
-    ):
-        results.systems[name] = tables.Measured(name, "", column, loads)
-    page = tables.fill("before <!-- peers: goals --> old <!-- end --> after", results)
+    windows = {
+        "1": [{"p50_ms": 0.596}],
+        "100": [{"values_per_s": rate} for rate in (1, 37_649, 900_000)],
+        "1000": [{"values_per_s": 9.97}],
+    }
+    results = tables.Results("", "", 1, systems={"etcd": tables.Measured("etcd", "", windows)})
+    page = tables.fill("before <!-- peers: summary --> old <!-- end --> after", results)
     assert "old" not in page
-    assert [row.split("|")[3].strip().replace(tables.TIMES, "x") for row in page.splitlines()[4:-2]] == [
-        *("1.50 x, met", "1.50 x, MISSED", "not measured", "not measured", "0.90 x, met", "not measured"),
-        *("0.270 ms, met", "0.700 s, MISSED", "50.0 MB, met"),
-    ]
+    assert page.splitlines()[4].replace("|", "").split() == ["etcd", "0.60", "38,000", "10", "-"]
 
 
 def test_each_call_is_compared_with_its_own_yardstick(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -56,21 +47,19 @@ def test_each_call_is_compared_with_its_own_yardstick(monkeypatch: pytest.Monkey
     tables = importlib.import_module("peers.tables")
     results = tables.Results("", "", 1)
     for name, rates in {
-        "execute": {"1": 1, "1000": 100, "key": 50, "client": 45, "read": 150, "groups100": 70, "groups1000": 20},
+        "execute": {"1": 1, "1000": 100, "key": 61, "client": 4, "read": 140, "groups100": 70, "groups1000": 20},
         "asyncio": {"1": 2, "1000": 200},
         "dragonboat": {"1000": 50},
         "dragonboat-groups": {"groups100": 50, "groups1000": 5},
     }.items():
         windows = {load: [{"values_per_s": rate, "p50_ms": 1 / rate}] for load, rate in rates.items()}
-        results.systems[name] = tables.Measured(name, "", "", windows)
-    cells = [row.split("|")[5].strip().replace(tables.TIMES, "x") for row in tables.calls(results).splitlines()[2:]]
-    assert [cell for cell in cells if cell not in ("not measured", "- x")] == [
-        *("0.50 x", "2.00 x, met", "0.50 x, MISSED", "0.45 x, met", "0.75 x, met")
-    ]
+        results.systems[name] = tables.Measured(name, "", windows)
+    cells = [row.split("|")[-2].strip().replace(tables.TIMES, "x") for row in tables.calls(results).splitlines()[2:]]
+    assert [cell for cell in cells if cell != "-"] == ["0.5 x", "2.0 x", "0.6 x", "0.04 x", "0.7 x"]
     cells = [
         row.split("|")[-2].strip().replace(tables.TIMES, "x") for row in tables.services(results).splitlines()[2:6]
     ]
-    assert cells == ["1.40 x, MISSED", "4.00 x, met", "- x", "- x"]
+    assert cells == ["1.4 x", "4.0 x", "-", "-"]
 
 
 @pytest.mark.programs
@@ -109,7 +98,7 @@ def test_the_readme_has_the_rows_that_publish_writes(monkeypatch: pytest.MonkeyP
         if "1" in system.loads
     ]
     table = (TOP / "README.md").read_text().partition("<!-- peers: summary -->")[2].partition("<!-- end -->")[0]
-    assert [row.split("|")[1].strip() for row in table.strip().splitlines()[2:]] == titles
+    assert [row.split("|")[1].strip() for row in table.splitlines() if row.startswith("|")][2:] == titles
     assert titles[:3] == [
         "this library, execute(command), asyncio",
         "dragonboat",

@@ -50,8 +50,12 @@ def output(code: str, folder: Path) -> list[str]:
     return run.stdout.splitlines()
 
 
-def test_the_examples_are_short() -> None:
-    assert len(EXAMPLE.splitlines()) <= 30
+def test_the_first_screen_has_the_example_and_the_two_commands() -> None:
+    screen = "\n".join(README.splitlines()[:45])
+    assert [part for part in (EXAMPLE, "\nmake demo", "\nmake test") if part not in screen] == []
+
+
+def test_the_example_of_the_database_is_short() -> None:
     assert len(DATABASE.splitlines()) <= 5
 
 
@@ -87,6 +91,6 @@ def test_the_named_commands_and_files_exist() -> None:
 @pytest.mark.parametrize("page", ["README.md", "docs/explanation/comparison.md"])
 def test_quoted_figures_are_on_the_pages_of_the_benchmarks(page: str) -> None:
     """``make peers ARGS=--publish`` renews only the tables. This test names the figures that it has left behind."""
-    figure = r"\b\d+(?:,\d{3})+\b|\b\d+\.\d{2,3}(?= ms| \N{MULTIPLICATION SIGN})"
+    figure = r"\b\d+(?:,\d{3})+\b|\b\d+\.\d+(?= ms)|\b\d+\.\d{2,3}(?= \N{MULTIPLICATION SIGN})"
     measured = "".join((TOP / f"docs/{name}.md").read_text() for name in ("explanation/peers", "internals/benchmarks"))
     assert set(re.findall(figure, (TOP / page).read_text())) <= set(re.findall(r"\d+(?:[.,]\d+)*", measured))
