@@ -124,7 +124,7 @@ HELP: Final[dict[str, Help]] = {
         "Correct the clocks. If the agreed time is ahead, then run `paxos admin reset-time`",
     ),
     "command-failed": Help(
-        "A command or a timer has raised an exception that it does not declare. The group goes on",
+        "A command or a timer has raised an exception that it does not declare. The nodes go on",
         "Deploy a correction. Without a table, check what the call has left half done; see docs/how-to/repair.md",
     ),
     "data-damaged": Help(

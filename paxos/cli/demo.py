@@ -323,7 +323,7 @@ def _print_result(run: Demo, directory: Path, problem: str | None) -> None:
         )  # fmt: skip
         same = "equal" if len(set(report.checksums.values())) == 1 else "DIFFERENT"
         print(f"acknowledged writes: {report.acknowledged:,}: {verdict}")
-        print(f"chain checksums over {max(report.applied.values()):,} instances on three nodes: {same}", end=" ")
+        print(f"checksums of the log over {max(report.applied.values()):,} instances on three nodes: {same}", end=" ")
         print(f"({', '.join(report.checksums.values())})")
         print(f"no writes for {report.writes_resumed_s:.3f} s after the leader was killed")
         print(f"{'passed' if report.ok else 'FAILED'} in {report.seconds} s")

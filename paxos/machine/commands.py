@@ -166,7 +166,7 @@ def value_bytes(value: object) -> bytes:
 def method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) -> Method:
     """Returns the method of a command. Raises an error if the state machine does not take this command."""
     if not isinstance(call, Command):
-        raise TypeError(f"{call!r} is a query: give it to read(), not to execute() or propose()")
+        raise TypeError(f"{call!r} is a query: give it to read(), not to execute()")
     method = call.method
     if machine is None or machine.commands_of is method.owner:
         return method  # without a state machine, the group refuses the call

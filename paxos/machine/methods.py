@@ -228,7 +228,7 @@ class Method:
         return f"{error}, or give the `.value` of the member" if isinstance(error.value, Enum) else str(error)
 
     def _invalid(self, why: str) -> InvalidValue:
-        return InvalidValue(f"{self.what}: {why}. Nothing was proposed")
+        return InvalidValue(f"{self.what}: {why}. Nothing was written")
 
     def _outcome(self, data: object) -> Any:
         if type(data) is not bytes:

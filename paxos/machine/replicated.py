@@ -219,7 +219,7 @@ class Replicated(StateMachine):
         if isinstance(error, Unknown):
             raise VersionRefused(
                 f"the call of {name_in(value)} does not fit the code of {name} on this node: {error}. The caller may run "
-                "the code of another version. Nothing was proposed"
+                "the code of another version. Nothing was written"
             )
         raise _no_command(name, value, error)
 

@@ -71,4 +71,4 @@ def _invalid(machine: StateMachine, did: str, index: int, count: int, value: byt
     which = f"value {index} of {count}" if count > 1 else "the value"
     shown = f"{value[:40]!r}" + (f"... ({len(value)} bytes)" if len(value) > 40 else "")
     name = type(unwrapped(machine)).__name__
-    return InvalidValue(f"{name}.validate has {did} {which}, {shown}: {why}. Nothing was proposed")
+    return InvalidValue(f"{name}.validate has {did} {which}, {shown}: {why}. Nothing was written")

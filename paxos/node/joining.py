@@ -287,4 +287,4 @@ def _set_aside(top: Path) -> None:
     number = 1 + max((int(name) for name in os.listdir(moving.parent) if name.isdecimal()), default=0)
     place = moving.rename(moving.with_name(f"{number:03d}"))
     sync_directory(moving.parent)
-    logger.warning("this node joins again as a new incarnation. Its old data is in %s; nothing was deleted", place)
+    logger.warning("this node joins again with an empty log. Its old data is in %s; nothing was deleted", place)

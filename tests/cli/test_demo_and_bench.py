@@ -180,7 +180,7 @@ STORY = """class Shop*# node.toml*  0.0 s  starting three nodes: *
   ?.? s  node 2 has caught up with 1,0?? instances after 0.2?? s
   2.[3-9] s  reading {all} acknowledged writes back at node 2
 *acknowledged writes: {all}: all were applied exactly once
-chain checksums over 1,0{all} instances on three nodes: equal (9, 9, 9)
+checksums of the log over 1,0{all} instances on three nodes: equal (9, 9, 9)
 no writes for 0.400 s after the leader was killed
 passed in 2.? s"""
 

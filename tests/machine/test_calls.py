@@ -148,7 +148,7 @@ def cycle() -> list[Any]:
     ],
 )
 def test_an_argument_that_does_not_fit_its_annotation_is_invalid(arguments: dict[str, Any], words: str) -> None:
-    with pytest.raises(paxos.InvalidValue, match=rf"Box\.typed: the argument {words}.*Nothing was proposed"):
+    with pytest.raises(paxos.InvalidValue, match=rf"Box\.typed: the argument {words}.*Nothing was written"):
         Box.typed(**arguments)
 
 

@@ -288,7 +288,7 @@ class LargeValues:
             self._failed(large, index, failure.with_traceback(None))  # the frames would keep the value in memory
             return
         if isinstance(answer, Answer) and answer.verdict is Verdict.LOST:
-            error = NotAvailable("parts of the value were lost, so it was not executed: propose it again")
+            error = NotAvailable("parts of the value were lost, so it was not executed: try again")
             self._propose_next(self._end(large, error))
         elif index is None:
             if isinstance(large.entry, Part):

@@ -36,12 +36,12 @@ from paxos.native.engine.engine_events import UNKNOWN
 SKIPPED: Final = -1
 #: The errors of proposals that have ended without results, by the code in their event.
 SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
-    1: (NotAvailable, "no leader was reached in time, or the leader was too busy; the proposal was not executed"),
-    2: (Overloaded, "the leader's queue is full; the proposal was not executed"),
-    4: (DiskFull, "the disks of too many nodes are full; the proposal was not executed"),
+    1: (NotAvailable, "no leader was reached in time, or the leader was too busy; the value was not executed"),
+    2: (Overloaded, "the leader's queue is full; the value was not executed"),
+    4: (DiskFull, "the disks of too many nodes are full; the value was not executed"),
     UNKNOWN: (
         OutcomeUnknown,
-        "the time limit passed or the leader changed while the proposal was under way; it may have been chosen",
+        "the time limit passed or the leader changed during the call; it may have been applied, or may be applied later",
     ),
     SKIPPED: (
         OutcomeUnknown,
@@ -315,7 +315,7 @@ class Proposals(Callers):
             len(held.proposals) >= self._options.tuning.max_pending
             or held.size + size > self._options.tuning.max_pending_bytes
         ):
-            raise Overloaded("too many proposals wait for the start of the cluster; the proposal was not executed")
+            raise Overloaded("too many calls wait for the start of the cluster; the value was not executed")
         name = self.unique()
         held.proposals[name] = proposal
         held.size += size
@@ -372,7 +372,7 @@ class Proposals(Callers):
             less = f", less {head} bytes for the record of execute()" if head else ""
             raise ValueTooLarge(
                 f"validate() has returned a value of {size} bytes, which is above the limit of {self.max_value - head} "
-                f"(option max_value{less}). Nothing was proposed"
+                f"(option max_value{less}). Nothing was written"
             )
         return values
 
@@ -419,7 +419,7 @@ class Proposals(Callers):
             await answer.wait()
         except PaxosError as closing:
             if not answer.done():
-                raise OutcomeUnknown(f"{closing}, while a proposal was under way") from closing
+                raise OutcomeUnknown(f"{closing}, while a call was under way") from closing
         return answer.result()
 
     def _too_large(self, value: bytes) -> ValueTooLarge:
@@ -469,7 +469,7 @@ class Proposals(Callers):
 
     def close(self) -> None:
         """Ends all waiting proposals, because the group was closed."""
-        self.end_all(lambda: OutcomeUnknown(f"{self._state.gone()} while the proposal was under way"))
+        self.end_all(lambda: OutcomeUnknown(f"{self._state.gone()} while the call was under way"))
         self.large.close(self._state.gone)
         self.collector.close()
         self.keyed.close()

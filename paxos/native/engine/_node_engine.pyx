@@ -587,8 +587,8 @@ cdef class GroupEngine:
         cdef bint others = False
         self.ensure_open()
         if queues_disk_full(&self.host.queues, self.id, &others):
-            raise DiskFull(f"the disk of {self.node.directory} is full: this node takes no proposals until there is "
-                           "room. Make room outside this directory, or propose at another node")
+            raise DiskFull(f"the disk of {self.node.directory} is full: this node takes no writes until there is "
+                           "room. Make room outside this directory, or write at another node")
         if others:
             raise DiskFull("the disks of too many nodes are full, so a new value would find no majority: make room on "
                            "the nodes whose status says disk_full")

@@ -104,17 +104,17 @@ cdef int proposals_admit(Queues *d, uint32_t group, int64_t now) except -1:
     cdef const GroupQueue *q = proposals_queue(d, group)
     cdef int64_t wait
     if q.pending_chunks >= d.max_pending or q.next_seq - q.oldest >= CHUNK_WINDOW - 1:
-        raise Overloaded(f"{q.pending_chunks} proposals are waiting already: try again later, or propose less at once")
+        raise Overloaded(f"{q.pending_chunks} writes are waiting already: try again later, or write less at once")
     # After the pending bytes reached their limit, later proposals are refused here, before their values are copied.
     if d.crowded:
         d.crowded = d.pending_bytes + d.max_pending_bytes // 8 > d.max_pending_bytes
         if d.crowded and q.pending_bytes > d.max_pending_bytes // RESERVE:
-            raise Overloaded(f"proposals of {d.pending_bytes} bytes are waiting already: try again later")
+            raise Overloaded(f"writes of {d.pending_bytes} bytes are waiting already: try again later")
     if q.pending_chunks:
         wait = admission_refuses(&q.admission, now, now - proposal(q, q.oldest).at)
         if wait:
-            raise Overloaded(f"a proposal made now would wait for about {wait / 1e9:.1f} s, which is longer than "
-                             f"max_wait={q.admission.max_wait / 1e9:g} s: try again later, or propose less", wait / 1e9)
+            raise Overloaded(f"a write made now would wait for about {wait / 1e9:.1f} s, which is longer than "
+                             f"max_wait={q.admission.max_wait / 1e9:g} s: try again later, or write less", wait / 1e9)
     return 0
 
 
@@ -123,7 +123,7 @@ cdef Value *_new_chunk(Queues *d, uint32_t group, uint32_t machine, int64_t now,
     cdef GroupQueue *q = proposals_queue(d, group)
     if not _room(d, q, size):
         d.crowded = True
-        raise Overloaded(f"proposals of {d.pending_bytes} bytes are waiting already: try again later")
+        raise Overloaded(f"writes of {d.pending_bytes} bytes are waiting already: try again later")
     cdef Value *chunk = value_new(VALUE_BATCH, count, <uint32_t>(sizeof(ChunkHead) + size))
     cdef ChunkHead *head = <ChunkHead *>chunk.data
     head.size = <uint32_t>size

@@ -130,7 +130,7 @@ cdef void _alarm_log_lost(Host *h) noexcept nogil:
     cdef char text[256]
     snprintf(text, sizeof(text),
              "this node has started without a log, but it had one in this cluster before. "
-             "It asks to join as a new incarnation of node %u, and does not vote until it has learned everything",
+             "It asks to join again as node %u, and does not vote until it has caught up",
              h.options.node)
     queues_alarm(&h.queues, ALARM_LOG_LOST, 50, text)
 
@@ -294,7 +294,7 @@ cdef void watch_disk(Host *h) noexcept nogil:
         h.disk_full = True
         h.pruning = h.pruning or h.group_count > 1
         snprintf(text, sizeof(text), "the log in %.400s has no room for another segment of %llu bytes (%s): this node "
-                 "gives up the leadership and takes no proposals. It continues by itself when there is room. Until "
+                 "gives up the leadership and takes no writes. It continues by itself when there is room. Until "
                  "then it votes as long as its spare segments last",
                  h.store.where, <unsigned long long>h.store.spares.least, strerror(error))
         queues_alarm(&h.queues, ALARM_DISK_FULL, 40, text)

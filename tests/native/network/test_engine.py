@@ -205,7 +205,7 @@ def test_proposals_above_a_limit_are_refused_at_once(make_engines: MakeEngines) 
     for _ in range(4):
         engine.group(0).submit(0, [b"x" * 6], late)
     for refused in (lambda: engine.group(0).submit(0, [b""], late), engine.group(0).admit):
-        with pytest.raises(Overloaded, match="4 proposals"):
+        with pytest.raises(Overloaded, match="4 writes"):
             refused()
     assert engine.group(0).status().pending_chunks == 4
     assert engine.group(0).status().pending_bytes == 40

@@ -455,12 +455,12 @@ def test_a_client_divides_a_batch_that_is_too_large_for_its_node(tmp_path: Path)
 def test_a_node_with_other_code_does_not_settle_a_call_in_doubt(
     tmp_path: Path, refusal: type[Exception], key: str | None
 ) -> None:
-    replies = [b"", encode(refusal("Nothing was proposed"))]  # the first attempt loses its connection
+    replies = [b"", encode(refusal("Nothing was written"))]  # the first attempt loses its connection
 
     async def story() -> None:
         fake = Fake(tmp_path / "node", lambda words: told() if words[3] == b"LIMITS" else replies.pop(0))
         async with fake, paxos.connect(fake.address) as client:
-            with pytest.raises(paxos.OutcomeUnknown, match="Nothing was proposed"):
+            with pytest.raises(paxos.OutcomeUnknown, match="Nothing was written"):
                 await client.execute(b"x", key=key)
 
     asyncio.run(story())

@@ -445,10 +445,10 @@ def test_a_group_whose_values_fill_the_queue_leaves_room_for_others(tmp_path: Pa
         full, other = [await c.nodes[1].create_group(name, kind="journal", timeout=DEADLINE) for name in "ab"]
         await c.stop(2, 3)  # so all proposals wait
         calls = [full.propose(b"0" * 60000, timeout=DEADLINE) for _ in range((1 << 20) // 60004)]
-        with pytest.raises(paxos.Overloaded, match=r"proposals of \d+ bytes"):
+        with pytest.raises(paxos.Overloaded, match=r"writes of \d+ bytes"):
             full.propose(b"0" * 60000, timeout=DEADLINE)
         small = other.propose(b"1", timeout=DEADLINE)
-        with pytest.raises(paxos.Overloaded, match=r"proposals of \d+ bytes"):
+        with pytest.raises(paxos.Overloaded, match=r"writes of \d+ bytes"):
             other.propose(b"0" * 60000, timeout=DEADLINE)
         await c.start(2, 3)
         assert await small == b"1"
