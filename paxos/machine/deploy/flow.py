@@ -13,7 +13,8 @@ from paxos.machine.deploy.syntax import FUNCTIONS, bindings, has_allow, path_of
 
 ALLOW: Final = "# paxos: allow"
 #: To what a value belongs. A "shared" one is in a module or in a class. "": to the running call, or it is not known.
-Storage = Literal["state", "transient", "shared", ""]
+#: A "table" differs from other state: it sorts its keys, and a query gets copies of its rows.
+Storage = Literal["state", "table", "transient", "shared", ""]
 
 _LOGS: Final = {"print", "debug", "info", "warning", "error", "exception", "critical", "observe", "set_attribute"}
 _METRICS: Final = {"log", "inc", "incr", "dec", "set", "add", "record", "timing", "gauge", "histogram", "write"}
@@ -149,6 +150,8 @@ class Flow:
                         each or "" for each in self._answers(self.storage, self._values(node.id, items=True))
                     }
                     storage = storages.pop() if len(storages) == 1 else ""
+                    if storage == "table" and self._storage_of(self, ["", *path]) == "transient":
+                        return "transient"
                     return self._storage_of(self, ["", *path]) if storage == "state" else storage
                 case ast.Attribute(value=node, attr=name):
                     path = [name, *path]
@@ -237,7 +240,7 @@ class Flow:
                 storage, name = self.storage(function), called(call)
                 return (
                     storage == "transient"
-                    or (name in _LOGS and storage != "state")
+                    or (name in _LOGS and storage not in ("state", "table"))
                     or (name in _METRICS and storage == "shared")
                 )
             case ast.If():

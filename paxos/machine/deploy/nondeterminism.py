@@ -212,8 +212,8 @@ class _Scan:
                 )
 
     def _storage(self, flow: Flow, path: list[str]) -> Storage:
-        if self._transient.intersection(path):
-            return "transient"
+        if skipped := self._transient.intersection(path):  # the codec skips tables, too
+            return "table" if skipped <= describe(self._owner).tables else "transient"
         if flow.holder not in self._stored or path[:1] == ["paxos"]:
             return ""
         if path and path[0] in class_constants(self._stored[flow.holder]):

@@ -39,8 +39,9 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
         sys.modules.pop(name, None)
 
 
-def test_exactly_the_marked_lines_are_refused(load: Load) -> None:
-    module, wrong = load(text := Path(__file__).with_name("mistakes.txt").read_text()), []
+@pytest.mark.parametrize("file", ["mistakes.txt", "mistakes_with_tables.txt"])
+def test_exactly_the_marked_lines_are_refused(load: Load, file: str) -> None:
+    module, wrong = load(text := Path(__file__).with_name(file).read_text()), []
     for number, line in enumerate(text.splitlines(), 1):
         said = " ".join(each for each in mistakes_in(module.App) if each.startswith(f"{module.__file__}:{number}: "))
         advice = line.partition("#! ")[2]
