@@ -64,7 +64,7 @@ def distance(sites: Sites, scale: float) -> Found:
     ):
         for node, place in ((leader, "at the leader"), (other, "elsewhere")):
             rows.append((f"{name} {place}", median(sites.calls(node, seconds=1.5 * scale, **calls)) / trip))
-    write = rows[0][2] * trip
+    write = rows[0][1] * trip
     assert write >= trip, "the proxy has not delayed the write"
     return Found("100 ms, in round trips", write, rows)
 
