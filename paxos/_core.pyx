@@ -105,7 +105,7 @@ from paxos.native.protocol._types cimport (
     FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_PREPARE,
     FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY,
     FRAME_REJECT, FRAME_RELIEVE, FRAME_SLEEP, FRAME_TRANSFER, Frame, HEARTBEAT_MAX, Heartbeat, HeartbeatReply,
-    LEASE_MAX, Learn, LogTruncated, Membership, NOWHERE, PLACES, Prepare, Prevote, PrevoteReply, Promise, PromiseValue,
+    LEASE_MAX, Learn, LogTruncated, Membership, NOWHERE, MEMBER_ROWS, Prepare, Prevote, PrevoteReply, Promise, PromiseValue,
     RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, RECORD_PROMISE, RECORD_WATERMARK, ReadIndex, ReadIndexReply, RecordAccept,
     RecordLearn, RecordPromise, RecordWatermark, Reject, Relieve, Sleep, Transfer, Value, ballot_compare, bit,
     value_unref, xzalloc,
@@ -155,7 +155,7 @@ cdef void replica_free(Replica *r) noexcept nogil:
         r.queue_head = c.next
         value_unref(c.bytes)
         free(c)
-    for i in range(PLACES):
+    for i in range(MEMBER_ROWS):
         free(r.origins[i].bits)
     free(r.wanted)
     free(r.earlier_reads)

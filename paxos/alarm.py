@@ -15,7 +15,7 @@ from msgspec import Meta, Struct
 from paxos.errors import WHY_LITTLE_ROOM, error_repr
 from paxos.logger import logger
 
-__all__ = ["HELP", "Alarm", "Alarms", "Help", "Kind", "Raised", "ends_process", "kind_of", "text_of_peer"]
+__all__ = ["HELP", "Alarm", "Alarms", "Help", "Kind", "LastAlarm", "ends_process", "kind_of", "text_of_peer"]
 
 #: The kinds of alarms. ``HELP`` explains each.
 Kind = Literal[
@@ -46,7 +46,7 @@ Kind = Literal[
     "wrong-code",
 ]
 
-_FEWER_CLIENTS: Final = "Use fewer clients and shorter timeouts. Later calls free the places whose time is over"
+_FEWER_CLIENTS: Final = "Use fewer clients and shorter timeouts. Later calls free the slots whose time is over"
 #: The effect of each limit, and the way out; see :mod:`paxos.node.status.limits`. The name of a limit is also the cause of its
 #: alarm.
 LIMITS: Final = {
@@ -228,7 +228,7 @@ class Alarm:
     """The kind of problem, such as ``disk-full``. Programs can rely on these names. docs/how-to/monitor.md explains
     them."""
     text: str
-    """The message that was logged, without the node. It describes the problem, names the place, and says what to do."""
+    """The message that was logged, without the node. It describes the problem, names the location, and says what to do."""
     node_id: int
     """Id of the node that raised the alarm."""
     instance: int | None = None
@@ -248,7 +248,7 @@ class Alarm:
 
 
 @dataclass(slots=True)
-class Raised:
+class LastAlarm:
     """The newest alarm of one cause in one group. It has no exception, because that would keep the group alive."""
 
     cause: str
@@ -291,11 +291,11 @@ class Alarms:
         now: Callable[[], int] = time.monotonic_ns,
     ) -> None:
         self._now = now
-        self._raised: dict[tuple[str, str | None], Raised] = {}  # the oldest comes first
+        self._raised: dict[tuple[str, str | None], LastAlarm] = {}  # the oldest comes first
         self._node_id = node_id
         self._callback = callback
         self._call = call or (lambda function, alarm: function(alarm))
-        self.by_cause: dict[str, int] = {}  # the number of alarms since the start
+        self.by_cause: dict[str, int] = {}  # the number of alarms since startup
         self._group: str | None = None
         self._group_id = 0
         self.limits: list[Limit] = []  # of this group; any thread may read them
@@ -310,14 +310,14 @@ class Alarms:
 
     @property
     def counts(self) -> dict[str, int]:
-        """Number of alarms since the start, by kind. Kinds without alarms are left out. Any thread may read this."""
+        """Number of alarms since startup, by kind. Kinds without alarms are left out. Any thread may read this."""
         counts: Counter[str] = Counter()
         for cause, count in self.by_cause.copy().items():
             counts[kind_of(cause)] += count
         return dict(counts)
 
     @property
-    def raised(self) -> list[Raised]:
+    def raised(self) -> list[LastAlarm]:
         """The newest alarm of each cause and group of the node. Any thread may read this."""
         return list(self._raised.copy().values())
 
@@ -373,7 +373,7 @@ class Alarms:
                 f"{shortened[: _LONGEST_TEXT - _LONGEST_ERROR]}. The exception: {shown}"  # the status has no traceback
             )
         self._raised.pop((cause, self._group), None)
-        self._raised[cause, self._group] = Raised(cause, self._group, self._group_id, shortened, self._now())
+        self._raised[cause, self._group] = LastAlarm(cause, self._group, self._group_id, shortened, self._now())
         if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node
             self._raised.pop(next(key for key in self._raised.copy() if key[1] is not None), None)
         if self._callback is not None:

@@ -215,7 +215,7 @@ class Access:
 class ArchiveUrl:
     """The parts of the option ``archive``."""
 
-    place: str
+    location: str
     days: float = 7.0
     key: str | None = None
 
@@ -224,13 +224,13 @@ class ArchiveUrl:
         """Raises ConfigError. No message shows the URL, because somebody may have put credentials into it."""
         if not (isinstance(url, str | os.PathLike) and _is_path(url)):
             raise ConfigError("option archive= must be a folder, or a URL such as s3://bucket/path")
-        place, _, query = str(os.fspath(url)).partition("?")
-        place = re.sub("^file://(?=/)", "", place)
+        location, _, query = str(os.fspath(url)).partition("?")
+        location = re.sub("^file://(?=/)", "", location)
         given = {name: value for name, _, value in [each.partition("=") for each in query.split("&") if each]}
-        is_url = re.search(r"^\w+:/|://", place)
+        is_url = re.search(r"^\w+:/|://", location)
         if (
-            not place
-            or (is_url and not re.fullmatch(r"(s3|gs|az)://[\w.-]+(/.*)?", place))
+            not location
+            or (is_url and not re.fullmatch(r"(s3|gs|az)://[\w.-]+(/.*)?", location))
             or given.keys() - {"days", "key"}
         ):
             raise ConfigError(
@@ -243,16 +243,16 @@ class ArchiveUrl:
             )
         days = given.get("days", "7")
         Bounds(0.0001, 36500, "days").check("archive: days", float(days) if re.fullmatch(r"\d*\.?\d+", days) else days)
-        return cls(place, float(days), given.get("key"))
+        return cls(location, float(days), given.get("key"))
 
     @property
     def is_folder(self) -> bool:
-        return "://" not in self.place
+        return "://" not in self.location
 
     def with_paths(self, absolute: Callable[[str], str]) -> str:
         """Returns the URL after ``absolute`` has changed its paths."""
-        place = absolute(self.place) if self.is_folder else self.place
-        return f"{place}?days={self.days}" + (f"&key={absolute(self.key)}" if self.key else "")
+        location = absolute(self.location) if self.is_folder else self.location
+        return f"{location}?days={self.days}" + (f"&key={absolute(self.key)}" if self.key else "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,7 +280,7 @@ class Options:
     waits up to 2 s for the calls under way, and hands over. 0: the node stops at once. See docs/how-to/deploy.md."""
     slow_call: float = _number(0.2, Bounds(0.001, 3600, "seconds", or_zero=True))
     """A write or a read that takes longer at this node logs a warning that says where its time went. For 5 s after such a
-    line, only a call that is twice as slow gets one. The limit is at least three round trips to the farthest node.
+    warning, only a call that is twice as slow gets one. The limit is at least three round trips to the farthest node.
     0: no call counts as slow."""
     max_value: int = _number(10 << 20, Bounds(1, 64 << 20, "bytes"))
     """Largest size of a value that is proposed at this node. Larger values are refused with ``InvalidValue``.
@@ -322,7 +322,7 @@ class Options:
     format. Then you cannot go back to the old code after the last node has got the new one."""
     require_mount: str | None = None
     """Mount point of the volume that holds the data directory. If nothing is mounted there, the node refuses to start.
-    Without this option, it would start with an empty directory, and the other nodes would give its place to this new
+    Without this option, it would start with an empty directory, and the other nodes would replace it with this new
     incarnation."""
     metrics: str | None = None
     """``HOST:PORT`` at which the node answers HTTP requests for the status page ``/``, ``/metrics``, ``/healthz`` and
@@ -333,7 +333,7 @@ class Options:
     values from one of them: the first in the list that answers. If none answers or the list is empty, the node chooses
     a source itself."""
     join: str | None = None
-    """``HOST:PORT`` of any member. A node without a place asks there, and the cluster adds it. ``cluster`` then needs only the
+    """``HOST:PORT`` of any member. A non-member asks there, and the cluster adds it. ``cluster`` then needs only the
     node itself. The node needs the ``tls`` or ``secret`` of the cluster; without TLS, the members need ``insecure``. A node with
     this option never forms a cluster, and a member starts without asking. See docs/how-to/members.md."""
     auto_init: bool | None = None

@@ -129,7 +129,7 @@ def no_cluster_advice(knows_cluster: bool) -> str:
     )
 
 
-#: These words are in the refusal for a removed id that asks to join.
+#: This phrase is in the refusal for a removed id that asks to join.
 WAS_REMOVED = "was removed from the cluster"
 
 
@@ -332,17 +332,17 @@ def error_text(error: BaseException) -> str:
 
 
 def group_title(name: str) -> str:
-    """Returns the words for a group in a message. Most users have only the first group, and know nothing of groups."""
+    """Returns the phrase for a group in a message. Most users have only the first group, and know nothing of groups."""
     return f"group {name!r}" if name else "the main state machine"
 
 
 def how_to_name(group: str) -> tuple[str, str]:
-    """Returns the words for a group in an advice: the option for the command line, and the object for a call in Python."""
+    """Returns the phrase for a group in an advice: the option for the command line, and the object for a call in Python."""
     return (f" --group {shlex.quote(group)}", f"node.group({group!r})") if group else ("", "node")
 
 
 def kind_title(kind: str) -> str:
-    """Returns the words for a kind of groups in a message. The kind of the first group is empty."""
+    """Returns the phrase for a kind of groups in a message. The kind of the first group is empty."""
     return f"kind {kind!r}" if kind else group_title("")
 
 

@@ -123,7 +123,7 @@ def large_states(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def all_nodes_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     """A failed node soon stands for election. It would wait 4.5 s for a working node, and the test has none."""
-    monkeypatch.setattr("paxos.group.life_cycle.last_resort.PATIENCE", 0.3)
+    monkeypatch.setattr("paxos.group.life_cycle.last_resort.ELECTION_TIMEOUTS", 0.3)
 
 
 @pytest.fixture

@@ -12,13 +12,13 @@ from typing import Any
 import paxos
 from paxos.native.log._log_tail import values_of_run
 from paxos.node.archive.archive_format import PACKS, Archive, ClusterArchive, Date, Index, Run, Volume
-from paxos.node.archive.stores import Folder
+from paxos.node.archive.stores import FolderStore
 from paxos.offline.backups.archive_catalog import Catalog
 from paxos.offline.stopped_node import silent
 
 from . import groups
 
-_REQUESTS = {name: getattr(Folder, name) for name in ("put", "get", "names", "delete")}
+_REQUESTS = {name: getattr(FolderStore, name) for name in ("put", "get", "names", "delete")}
 _requested: list[str] = []
 _answered: dict[str, list[float]] = {}
 _writers: list[asyncio.Task[None]] = []
@@ -45,7 +45,7 @@ def disturb(node: paxos.Node, delay: float = 0.0, away: bool = False) -> None:
     """From now on, each request to the folder is counted, and begins only after ``delay`` seconds."""
 
     def disturbed(request: Callable[..., object]) -> Callable[..., object]:
-        def call(store: Folder, name: object, *more: object) -> object:
+        def call(store: FolderStore, name: object, *more: object) -> object:
             _requested.append(str(name))
             time.sleep(delay)
             if away:
@@ -55,7 +55,7 @@ def disturb(node: paxos.Node, delay: float = 0.0, away: bool = False) -> None:
         return call
 
     for name, request in _REQUESTS.items():
-        setattr(Folder, name, disturbed(request))
+        setattr(FolderStore, name, disturbed(request))
 
 
 def requests(node: paxos.Node) -> int:
@@ -107,9 +107,9 @@ async def upload_checkpoint(node: paxos.Node, id_: int) -> tuple[int, int]:
     return has.checkpoint, has.size
 
 
-class _Unsynced(Folder):
+class _Unsynced(FolderStore):
     def put(self, name: str, data: bytes) -> None:
-        path = Path(self.place, name)
+        path = Path(self.location, name)
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(data)
 

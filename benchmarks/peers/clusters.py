@@ -21,7 +21,7 @@ from harness.machines import Length
 from harness.redis_client import RespClient
 from harness.store import Store
 from harness.worker import client_settings, request, settings
-from paxos.cli.bench import STEP, BenchFailed, Worker, find_leader
+from paxos.cli.bench import STEP, BenchFailed, BenchWorker, find_leader
 from paxos.cli.bench_load import LoadOptions
 from paxos.cli.demo_processes import free_ports
 
@@ -102,7 +102,7 @@ class Embedded(Cluster):
         self._workers = {}
         for number in cluster:
             told = {"node_id": number, "cluster": cluster, "data": str(self.directory / str(number)), **self.options}
-            self._workers[number] = Worker(number, await self.spawn(json.dumps(told)))
+            self._workers[number] = BenchWorker(number, await self.spawn(json.dumps(told)))
         for worker in self._workers.values():
             await worker.hear("open")
 

@@ -65,8 +65,8 @@ class _Admin:
 class Admin(_Admin):
     """The calls of an operator, for asyncio. They are in ``node.admin``, ``client.admin`` and ``group.admin``.
 
-    The methods from :meth:`checkpoint` to :meth:`reset_time` concern one group: the first one, or the one whose ``admin`` this
-    is. The others concern all groups, and raise ConfigError in the ``admin`` of a named group. At a client, "this node" is
+    The methods from :meth:`checkpoint` to :meth:`reset_time` concern one group: the first one, or the owner of this
+    ``admin``. The others concern all groups, and raise ConfigError in a named group's ``admin``. At a client, "this node" is
     the node that the client uses. So a client with several addresses raises ConfigError for the calls that concern one node:
     :meth:`checkpoint`, :meth:`skip`, :meth:`transfer`, :meth:`resign`, :meth:`transfer_all` and :meth:`set_lease`. If the
     connection of a client breaks, a call that changes something raises OutcomeUnknown. All timeouts are in seconds.
@@ -231,7 +231,7 @@ class Admin(_Admin):
         the leader, it first hands the leadership over to another node. The removed node raises the alarm ``removed``,
         and then stays open, but refuses all work. For other errors, see :meth:`add`.
 
-        The removal waits until each named group does without the node, also with ``force``. If a group cannot, the error at
+        The removal waits until no named group needs the node, even with ``force``. If a group still does, the error at
         the time limit names it. The node then stays a member with the role ``leaving``, and still votes in that group.
 
         :param give_up: the names of groups for which the removal does not wait. They may lose their majority, or all
@@ -259,7 +259,7 @@ class Admin(_Admin):
         return await self._change(MembershipChange.checked(ChangeKind.REPLACE, new, old, address), timeout)
 
     async def promote(self, node_id: int, *, timeout: float = 10.0) -> Members:
-        """Makes an observer a voter, or keeps a member that groups have kept from leaving. Call it at any node.
+        """Makes an observer a voter, or cancels a removal that still waits for groups. Call it at any node.
 
         The observer first becomes a learner, and then a voter after it has caught up. This method returns the members
         as soon as the node is a learner. For other errors, see :meth:`add`.
@@ -284,7 +284,7 @@ class Admin(_Admin):
     def group_changes(self) -> AsyncIterator[int]:
         """Yields at once, and then whenever :meth:`Node.groups` may have other groups, or groups on other nodes.
 
-        Each number only differs from the one before. The iteration ends when the node or the client is closed.
+        The numbers are opaque, but each differs from the last. The iteration ends when the node or the client is closed.
         """
         return changes(self._waiter, self._node.group_changes())
 
@@ -345,7 +345,7 @@ class Admin(_Admin):
         """Puts the typed code from before the last upgrade in force, from its frozen copies. Acknowledged writes stay.
 
         Call it while the nodes have the newer build. It returns when each group has a new checkpoint on each member. Then start
-        the previous build, node by node. A repeated call only waits for the checkpoints, and takes no second release back.
+        the previous build, node by node. A repeated call only waits for the checkpoints, and does not go back further.
         Backups and moments from between the upgrade and the rollback need the newer build.
 
         :param drop: the attributes and fields that the previous code lacks, such as ``["limit", "Order.note"]``. Their values

@@ -1,7 +1,7 @@
 """The protocols of the backends. The public classes use them for a node in this process, and for one in another process.
 
 :mod:`paxos.node.calls.local` and :mod:`paxos.remote.client.remote` implement these protocols. Each method begins a call, and
-never waits, unless ``done`` is that of a thread which would wait next. ``done`` later gets the result or the error. A method
+never waits, unless the calling thread would wait for ``done`` anyway. ``done`` later gets the result or the error. A method
 may also raise an error that is certain at once. The meaning of a method is that of the public method with its name. Timeouts
 are in seconds.
 """
@@ -33,7 +33,7 @@ class GroupCalls(Protocol):
         """The methods of the node that :mod:`paxos.remote.rpc.verbs` lists. A client has only these, and sends their calls."""
 
     def refuse_own_thread(self) -> None:
-        """Raises RuntimeError on a thread that must not wait, because it ends the calls."""
+        """Raises RuntimeError on the thread that completes the calls, because that thread must not wait for them."""
 
     def execute(
         self,

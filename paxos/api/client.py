@@ -18,7 +18,7 @@ from paxos.api.waiting import LoopWaiter, ThreadAnswer
 from paxos.errors import NodeClosed
 from paxos.group.tasks.completion import Completion, complete_with
 from paxos.remote.client import writes
-from paxos.remote.client.link import Call, Link
+from paxos.remote.client.link import Call, ClientLink
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.remote import RemoteNode
 from paxos.remote.rpc.addresses import give_up
@@ -29,7 +29,7 @@ from paxos.remote.rpc.login import File, Login
 class _InLoop:
     """The connection of a :class:`Client`. Only the client and its groups refer to this object."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: ClientLink) -> None:
         self._link = link
         self.begin: Callable[..., None] = link.begin
         self.post: Callable[..., None] = link.post
@@ -67,7 +67,7 @@ class Client(FirstGroup):
     ends after the last call.
     """
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: ClientLink) -> None:
         super().__init__(RemoteNode(_InLoop(link)), LoopWaiter(link.loop))
         self._link = link
 
@@ -86,9 +86,9 @@ class Client(FirstGroup):
 
 async def _linked(
     addresses: str | Sequence[str], timeout: float, cluster_identity: ClusterIdentity, login: Login
-) -> Link:
+) -> ClientLink:
     """Returns a link that has reached a node."""
-    return await Link(addresses, cluster_identity, login).reached(timeout)
+    return await ClientLink(addresses, cluster_identity, login).reached(timeout)
 
 
 def connect(

@@ -53,7 +53,7 @@ class Endpoints:
             self.danger = gate.danger
 
     def add_shared(self) -> None:
-        """Call this when the node is open, because it makes their folders."""
+        """Call this only when the node is open, because the node makes the folders of the shared sockets."""
         for name, folder in self._shared.items():
             from paxos.remote.server.endpoint import Endpoint, ShareGate
 

@@ -22,8 +22,8 @@ from paxos.machine.events import LONGEST_TOPIC, event_value, topic_bytes, topic_
 from paxos.machine.replicated import Replicated
 
 _UNREAD: Final = object()
-#: Seconds for which a subscriber bears a blocked node, at least. A node that works shows this once in a second.
-_LEAST_PATIENCE: Final = 2.0
+#: A subscriber waits at least this many seconds for a blocked node. A working node gives a sign of life each second.
+_MIN_TIMEOUT: Final = 2.0
 
 
 class Event:
@@ -53,7 +53,7 @@ class Event:
 
     @property
     def cursor(self) -> str:
-        """The place after this event, for ``after`` of :meth:`Group.events`. It is ASCII text of at most 45 characters."""
+        """The position after this event, for ``after`` of :meth:`Group.events`. It is ASCII text of at most 45 characters."""
         return cursor_text(self._origin, self._entry[0])
 
     def __repr__(self) -> str:
@@ -106,7 +106,7 @@ class _AnySubscription:
             self._feed.close()
 
     async def _change(self, seconds: float, *, for_start: bool = False) -> None:
-        """Waits at most ``seconds`` for an event, or for the start. May return earlier. Raises the error of the source."""
+        """Waits at most ``seconds`` for an event or for the feed to start. May return early. Raises the error of the source."""
         feed = self._feed
         if self._process != os.getpid():
             raise NodeClosed("this subscription belongs to the parent process. Subscribe again, after its cursor")
@@ -128,7 +128,7 @@ class _AnySubscription:
                     feed.waiters.remove(done)
 
     async def _started(self) -> Self:
-        # The source ends a start in time, unless it runs on an applying thread that is blocked.
+        # The source starts the feed or fails it in time, unless it runs on an applying thread that is blocked.
         until = self._waiter.now() + (self._feed.timeout + GRACE if self._calls.in_process else math.inf)
         while not (self._feed.started or self._feed.closed):
             if (left := until - self._waiter.now()) <= 0 and self._feed.attached:
@@ -153,7 +153,7 @@ class _AnySubscription:
 
     @property
     def cursor(self) -> str | None:
-        """The place before the next event, for ``after`` of :meth:`Group.events`.
+        """The position before the next event, for ``after`` of :meth:`Group.events`.
 
         It also advances while only other topics get events. At a client it may then be a few seconds old. It is None only
         until a subscription without ``after`` has begun.
@@ -187,7 +187,7 @@ class Subscription(_AnySubscription):
 
     ``async with`` waits until the subscription has begun, and closes it at the end. Use it in the event loop of its group.
 
-    A cancelled wait loses no event, so ``asyncio.timeout`` is safe. Neither does an error: the next wait tries again.
+    A cancelled wait loses no event, so ``asyncio.timeout`` is safe. An error loses none either: the next wait tries again.
     """
 
     async def get(self, timeout: float | None = None) -> Event | None:
@@ -232,7 +232,7 @@ class Subscription(_AnySubscription):
         self.close()
 
     async def aclose(self) -> None:
-        """Is :meth:`close`, for ``contextlib.aclosing``."""
+        """The same as :meth:`close`, for ``contextlib.aclosing``."""
         self.close()
 
 
@@ -248,17 +248,17 @@ class SyncSubscription(_AnySubscription):
     get = blocking(Subscription.get)
 
     def _watch_node(self) -> float:
-        # An applying thread that is blocked cannot tell its subscribers so.
+        # An applying thread that is blocked cannot report that to its subscribers.
         if not self._calls.in_process:
             return math.inf
         feed, now = self._feed, self._waiter.now()
-        patience = max(feed.timeout, _LEAST_PATIENCE)
+        max_wait = max(feed.timeout, _MIN_TIMEOUT)
         if (checks := feed.checks()) != self._checked[0] or not feed.attached:
             self._checked = checks, now
-        elif now - self._checked[1] > patience + GRACE:
+        elif now - self._checked[1] > max_wait + GRACE:
             self._checked = checks, now
             raise NotAvailable(STUCK)
-        return patience / 4
+        return max_wait / 4
 
     def __iter__(self) -> Self:
         return self

@@ -85,7 +85,7 @@ class Group:
         :param timeout: the time after which the call ends with ``NotAvailable`` or ``OutcomeUnknown``.
         :param machine: the id of the state machine. You need it only if the group has several: for bytes, and for a command
             that more than one of them takes.
-        :raises CommandFailed: the command has raised an exception that it does not declare. Only a table undoes it.
+        :raises CommandFailed: the command has raised an exception that it does not declare. Only a class with a table rolls back.
         :raises OutcomeUnknown: the time is over, or this node has stopped. Call again with the same key, at any node.
         :raises NotAvailable, Overloaded, DiskFull: this call has executed nothing within ``timeout``.
         :raises KeyReused: the key was used for another value.
@@ -121,7 +121,7 @@ class Group:
         Many values travel in several batches, and other calls may come between them. So the call is no transaction.
 
         :raises PartialOutcome: some values have no result, or commands have raised exceptions. ``outcomes`` has the result or
-            the error of each value. Each other error is the outcome of all values.
+            the error of each value. Any other exception applies to all values.
         """
         done = self._expect(timeout)
         self._calls.execute_many(done, values, timeout, machine)
@@ -455,7 +455,7 @@ class FirstGroup(Group):
         After this call, the group answers only stale reads, also at nodes that are cut off. For this, the drop needs a
         majority of the nodes of the group. After a drop has begun, the cluster finishes it by itself, even if this call fails.
 
-        :param force: do without the nodes of the group, because they are gone for good. If they are only cut off, they may
+        :param force: don't wait for the group's nodes, because they are gone for good. If they are only cut off, they may
             still answer reads, and acknowledge writes that are lost, while a new group has the name.
         :raises UnknownGroup: there is no group with this name.
         :raises OutcomeUnknown, NotAvailable: the group may still exist. Call this method again.
@@ -626,7 +626,7 @@ class SyncGroup:
 
 
 class SyncFirstGroup(SyncGroup):
-    """Is :class:`FirstGroup` for programs with threads."""
+    """Like :class:`FirstGroup`, for programs with threads."""
 
     _calls: NodeCalls
 

@@ -51,7 +51,7 @@ async def _may_open(
 
 
 def _discard(engine: Engine, runtime: NodeRuntime) -> None:
-    """Ends a node that no caller has got."""
+    """Ends a node that was never returned to a caller."""
     runtime.refuse_calls()
     runtime.stop()
     engine.stop()
@@ -123,7 +123,7 @@ class Node(FirstGroup, AnyNode):
         method returns as soon as the node runs, even if no other node can be reached. Use :meth:`wait_ready` to
         wait for a leader. If the name of this machine does not resolve yet, the method waits for it, and logs this.
         A new cluster needs :func:`paxos.init` once, unless all its addresses are loopback.
-        With the option ``join``, a node without a place waits in the same way until a member answers.
+        With the option ``join``, a node that is not yet a member waits in the same way until a member answers.
         If all groups in the node's checkpoint were dropped, as after ``paxos recover``, it first applies the node's log.
         If the code has changed and has no frozen copy, it first asks the other members, for about a second.
 

@@ -33,7 +33,7 @@ _open: Final[set[SyncNode]] = set()
 
 
 def close_at_exit() -> None:
-    """Without the checkpoint of a close, the next start would need the present code."""
+    """Closing makes a checkpoint. Without that checkpoint, the node could restart only with the present code."""
     for node in [*_open]:
         if not node._forked:
             node._close(_AT_EXIT)

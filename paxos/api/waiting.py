@@ -103,7 +103,7 @@ class ThreadAnswer:
         self._done = False
         self._result: object = None
         self._outcomes: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()  # the first counts
-        #: The check of the thread, if it is needed only when the thread really has to wait.
+        #: Checks that this thread may wait. It is set if the check can be put off until the thread really has to wait.
         self.unchecked: Callable[[], None] | None = None
 
     def done(self) -> bool:
@@ -228,7 +228,7 @@ def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Co
 
 
 def blocking_iterator(method: Callable[[Any], AsyncIterator[T]]) -> Callable[[Any], Iterator[T]]:
-    """Is :func:`blocking` for a method that returns :func:`changes`."""
+    """Like :func:`blocking`, for a method that returns :func:`changes`."""
 
     def each(changes: AsyncIterator[T]) -> Iterator[T]:
         while (value := _finish(anext(changes, ENDED))) is not ENDED:
@@ -244,7 +244,7 @@ def blocking_iterator(method: Callable[[Any], AsyncIterator[T]]) -> Callable[[An
 def then_blocking(
     method: Callable[Concatenate[Any, P], T], begun: Callable[[T], Awaitable[T]]
 ) -> Callable[Concatenate[Any, P], T]:
-    """Is :func:`blocking` for a method that only begins something. Threads also wait for ``begun`` of its result."""
+    """Like :func:`blocking`, for a method that only begins something. Threads also wait for ``begun`` of its result."""
 
     def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return _finish(begun(method(self, *args, **kwargs)))
@@ -254,7 +254,7 @@ def then_blocking(
 
 
 def unchanged(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
-    """Is :func:`blocking` for a method that does not wait."""
+    """Like :func:`blocking`, for a method that does not wait."""
     return method
 
 

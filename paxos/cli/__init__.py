@@ -10,6 +10,11 @@ Exit status:
 - 143: terminated
 """
 
+# app                                 finds the subcommand, runs it, and reports its errors
+# run, status, backup, ...            one module for each subcommand; run_*, backup_* and so on are its parts
+# config_option, app_option, target   the shared options -c, --app and --at
+# params, output, files               parsers for values, tables, and progress bars
+
 from __future__ import annotations
 
 import gc
@@ -25,7 +30,7 @@ __all__ = ["main"]
 def _import_command() -> None:
     """Imports the command of this process, and hides its modules from the garbage collector.
 
-    They live until the end. The passes over them, during the imports and at the exit, would take a third of a short command.
+    The modules are never freed. Scanning them during the imports and at the exit would take a third of a short command's time.
     """
     gc.disable()
     try:
@@ -52,7 +57,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print("paxos: interrupted", file=sys.stderr)
         return 130
     except ModuleNotFoundError as error:
-        if error.name == "psutil":  # it is in no extra, and kernel.py has named the way out
+        if error.name == "psutil":  # no extra installs it, and the error from kernel.py says what to do
             print(f"paxos: {error}", file=sys.stderr)
             return 1
         if (error.name or "").partition(".")[0] not in ("click", "cryptography", "prometheus_client", "rich"):

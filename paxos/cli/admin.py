@@ -34,7 +34,7 @@ from paxos.errors import group_title, kind_title, listed
 TIMEOUT: Final = 30.0
 #: Number of groups that are asked at the same time. One slow group then delays no other group.
 AT_ONCE: Final = 4
-#: Seconds between two checks whether the state machine of such a group hangs.
+#: Seconds between two checks whether the state machine of a group hangs during its checkpoint.
 HANG_CHECK: Final = 0.25
 #: Without ``--json``, the command names at most this number of groups.
 SHOWN: Final = 20
@@ -336,7 +336,7 @@ async def _failed_group(client: Operator) -> str:
     """
     if (await client.status()).state_machine_error is not None:
         return ""
-    # A group that does not run here has failed at no value.
+    # A group that does not run here cannot have failed here.
     failed = [info.name for info in await client.groups() if info.failed and info.instance is not None]
     if len(failed) > 1:
         raise ConfigError(

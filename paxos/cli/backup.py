@@ -84,7 +84,7 @@ def create(file: str, at: Target, partial: bool, rate: float | None, timeout: fl
     if file == "-" and sys.stdout.isatty():
         raise click.UsageError("stdout is a terminal: name a file, or use a pipe")
     to = sys.stdout.buffer if file == "-" else file
-    words = ["BEGIN", "PARTIAL"] if partial else ["BEGIN"]
+    args = ["BEGIN", "PARTIAL"] if partial else ["BEGIN"]
 
     def checkpoint(done: int, of: int) -> None:
         progress("the node makes a checkpoint", done, of)
@@ -99,7 +99,7 @@ def create(file: str, at: Target, partial: bool, rate: float | None, timeout: fl
     with (
         exit_on_sigterm(),
         showing_progress() as progress,
-        at.fetch(*words, stall=timeout, progress=checkpoint) as stream,
+        at.fetch(*args, stall=timeout, progress=checkpoint) as stream,
     ):
         checkpoint(0, 1)
         try:

@@ -19,14 +19,14 @@ from paxos import ConfigError, PaxosError, UnknownGroup
 from paxos.cli.config_option import app_of, config_options, revision_of, setting, settings
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import json_option
-from paxos.cli.target import PATIENCE, NotRunning, Operator, RequestFailed, Target, own_node
+from paxos.cli.target import STEP_TIMEOUT, NotRunning, Operator, RequestFailed, Target, own_node
 from paxos.errors import group_title, listed
 from paxos.offline import ArchiveInfo, StoppedNode, StoredGroup, id_of, list_archive, restore
 from paxos.offline.backups.archive_catalog import choose_cluster, has_cluster
 from paxos.offline.moments import time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
 
-#: Seconds in which a chosen value must reach the archive, and in which it shows in the archive lag of its nodes.
+#: Seconds within which a chosen value must reach the archive, and within which its nodes count it in their archive lag.
 ARRIVES_WITHIN, NOTICED_WITHIN = 10.0, 2.0
 
 
@@ -63,7 +63,7 @@ def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: b
     """Raises PaxosError if an object is damaged, or a newest state cannot be restored."""
     with refusing(), showing_progress() as progress:
         running, doubt = _compare_with_node(archive, cluster_id)
-        if trial:  # it needs one cluster, so ask for that before hours of reading
+        if trial:  # a trial needs a single cluster, so check that before hours of reading
             cluster_id = choose_cluster(archive, cluster_id or running)
         found = list_archive(archive, cluster_id=cluster_id, verify=True, progress=progress)
     print_archive(found, as_json)
@@ -73,13 +73,13 @@ def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: b
         raise PaxosError("the archive cannot restore the newest state of each group. `paxos status` says why")
     click.echo("all objects verify", err=True)
     for each in found:
-        verdict = (
+        conclusion = (
             "the archive has all that the node knew as chosen"
             if each.cluster_id == running and not doubt
             else _age(each)
         )
-        click.echo(f"cluster {each.cluster_id}: {verdict}", err=True)
-    if trial:  # also beside a cluster that is down, because its operator may soon need the restore
+        click.echo(f"cluster {each.cluster_id}: {conclusion}", err=True)
+    if trial:  # even if the cluster is down, because its operator may soon need the restore
         try_restore(archive, cluster_id)
     if doubt:
         raise PaxosError(doubt)
@@ -143,13 +143,13 @@ async def _chosen(client: Operator) -> dict[int, int]:
         chosen[each.id], group = 1, client.group(each.name)
         if each.instance is not None:
             with suppress(UnknownGroup):  # it has just been dropped
-                await group.wait_ready(PATIENCE)  # it may lack a majority, although the first group has one
+                await group.wait_ready(STEP_TIMEOUT)  # it may lack a majority, although the first group has one
                 chosen[each.id] = (await group.status()).chosen
     return chosen
 
 
 async def _unconfirmed(begun: float, client: Operator) -> set[int]:
-    """Returns the groups of other nodes for which no voter says that it has seen its writes from before ``begun`` archived."""
+    """Returns the groups of other nodes, except those whose writes before ``begun`` a voter reports as archived."""
     if not (elsewhere := [each for each in await client.groups() if each.instance is None]):
         return set()
     waited = time.monotonic() - begun - NOTICED_WITHIN
@@ -160,7 +160,7 @@ async def _unconfirmed(begun: float, client: Operator) -> set[int]:
     return {each.id for each in elsewhere if current.isdisjoint(each.voters)}
 
 
-def try_restore(place: str, cluster_id: str | None) -> None:
+def try_restore(location: str, cluster_id: str | None) -> None:
     """Restores the newest state to a temporary folder, and builds each group with the code in the settings. No node starts."""
     with (
         exit_on_sigterm(),
@@ -170,7 +170,7 @@ def try_restore(place: str, cluster_id: str | None) -> None:
     ):
         code = partial(app_of, required=False)
         made = restore(
-            place, to=Path(folder, "new"), nodes=[1], copy=True, cluster_id=cluster_id, code=code, progress=progress
+            location, to=Path(folder, "new"), nodes=[1], copy=True, cluster_id=cluster_id, code=code, progress=progress
         )
         with StoppedNode(made.directories[1]) as node:
             first = StoredGroup(node, "", progress)

@@ -51,15 +51,15 @@ def bring_back(
     if len(files) > 1 or "-" in files:
         raise click.UsageError("one group comes from one archive, file or directory")
     group, revision = group or "", revision_of(results_revision)
-    places: dict[str, Any] = {"at": None if files else at, "path": None, "backup": None, "cluster_id": cluster_id}
+    locations: dict[str, Any] = {"at": None if files else at, "path": None, "backup": None, "cluster_id": cluster_id}
     for file in files:
-        places |= {"path": Path(file)} if Path(file).is_dir() and not is_archive(file) else {"backup": file}
+        locations |= {"path": Path(file)} if Path(file).is_dir() and not is_archive(file) else {"backup": file}
     at.run(lambda client: client.members())  # its errors have the advice for the command line
     try:
         with (
             redirect_stdout(sys.stderr),  # the user's code may print
             showing_progress() as progress,
-            group_before(places, group, before, progress) as source,
+            group_before(locations, group, before, progress) as source,
             advising_on_code(group),
         ):
             made = restore_group(

@@ -49,7 +49,7 @@ class BenchFailed(paxos.PaxosError):
     """The cluster did not start, or the load ended too early."""
 
 
-class Worker:
+class BenchWorker:
     """The process of one node."""
 
     def __init__(self, node_id: int, process: asyncio.subprocess.Process) -> None:
@@ -59,7 +59,7 @@ class Worker:
     @classmethod
     async def start(
         cls, node_id: int, cluster: dict[int, str], directory: Path, loop: str = "asyncio", **options: object
-    ) -> Worker:
+    ) -> BenchWorker:
         """Starts a node with a data directory in ``directory``. ``options`` are further options of the node."""
         told = {"node_id": node_id, "cluster": cluster, "data": str(directory / str(node_id)), "loop": loop}
         process = await asyncio.create_subprocess_exec(
@@ -131,10 +131,10 @@ async def bench(options: BenchOptions) -> None:
 
 async def _measure(options: BenchOptions, directory: Path) -> dict[str, Any]:
     cluster = {number: f"127.0.0.1:{port}" for number, port in enumerate(free_ports(options.nodes), 1)}
-    workers: dict[int, Worker] = {}
+    workers: dict[int, BenchWorker] = {}
     try:
         for number in cluster:
-            workers[number] = await Worker.start(
+            workers[number] = await BenchWorker.start(
                 number, cluster, directory, options.loop, tuning={"window": options.window}
             )
         for worker in workers.values():
@@ -150,13 +150,13 @@ async def _measure(options: BenchOptions, directory: Path) -> dict[str, Any]:
         await asyncio.gather(*(worker.stop() for worker in workers.values()))
 
 
-async def make_groups(workers: Mapping[int, Worker], at: int, count: int) -> None:
+async def make_groups(workers: Mapping[int, BenchWorker], at: int, count: int) -> None:
     """Makes ``count`` groups at the node ``at``. Their leaders are spread over all nodes."""
     workers[at].tell(do="groups", count=count)
     await workers[at].hear("groups", STEP + count)
 
 
-async def find_leader(workers: Mapping[int, Worker]) -> int:
+async def find_leader(workers: Mapping[int, BenchWorker]) -> int:
     """Waits until all nodes report the same leader, and returns its id."""
     end = asyncio.get_running_loop().time() + STEP
     while True:
@@ -170,7 +170,7 @@ async def find_leader(workers: Mapping[int, Worker]) -> int:
 
 
 async def run_window(
-    workers: Mapping[int, Worker], at: int, load: LoadOptions
+    workers: Mapping[int, BenchWorker], at: int, load: LoadOptions
 ) -> tuple[dict[str, Any], dict[int, dict[str, Any]], dict[int, dict[str, Any]]]:
     """Runs a load at the node ``at``. Returns the results, and the statuses of all nodes at the beginning and at the end
     of the measurement.

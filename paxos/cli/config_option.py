@@ -45,7 +45,7 @@ def given_again() -> list[str]:
     return [word for flag, value in pairs if value for word in (flag, str(value))]
 
 
-def settings(*only: str) -> run_settings.Settings:
+def settings(*only: str) -> run_settings.RunSettings:
     """Returns the settings from the file, the environment and the flags. Raises UsageError.
 
     With ``only``, all other keys keep their defaults. So a ``{node_id}`` in their values needs no id.

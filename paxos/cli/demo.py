@@ -54,7 +54,7 @@ class DemoFailed(paxos.PaxosError):
 
 
 @dataclass
-class Report:
+class DemoReport:
     """The results. The names of the fields are the keys in the output of ``--json``."""
 
     ok: bool = False
@@ -96,11 +96,11 @@ class Load:
             if isinstance(result, Exception):
                 raise result
 
-    def first_after(self, mark: float) -> float | None:
-        """Returns the time when the first write that was sent after ``mark`` was acknowledged, or None if there is none
+    def first_after(self, since: float) -> float | None:
+        """Returns the time when the first write that was sent after ``since`` was acknowledged, or None if there is none
         yet. All times are from ``time.monotonic()``."""
-        later = itertools.takewhile(lambda times: times[1] >= mark, reversed(self._times))
-        return min((acknowledged for sent, acknowledged in later if sent >= mark), default=None)
+        later = itertools.takewhile(lambda times: times[1] >= since, reversed(self._times))
+        return min((acknowledged for sent, acknowledged in later if sent >= since), default=None)
 
     async def _write(self, writer: int) -> None:
         first = writer % len(self._addresses)
@@ -137,7 +137,7 @@ class Demo:
 
     def __init__(self, options: DemoOptions, directory: Path) -> None:
         self.options = options
-        self.report = Report()
+        self.report = DemoReport()
         self.file = write_settings(directory, NODES, f'state_machine = "{APP}"\n')
         self.nodes = {number: NodeProcess(self.file, number) for number in range(1, NODES + 1)}
         self.load = Load([node.address for node in self.nodes.values()], options.writers)
@@ -318,11 +318,11 @@ def _print_result(run: Demo, directory: Path, problem: str | None) -> None:
             result["directory"] = str(directory)
         print(json.dumps(result))
     elif report.applied:
-        verdict = "all were applied exactly once" if not report.missing and not report.repeated else (
+        conclusion = "all were applied exactly once" if not report.missing and not report.repeated else (
             f"{report.missing:,} MISSING, {report.repeated:,} REPEATED"
         )  # fmt: skip
         same = "equal" if len(set(report.checksums.values())) == 1 else "DIFFERENT"
-        print(f"acknowledged writes: {report.acknowledged:,}: {verdict}")
+        print(f"acknowledged writes: {report.acknowledged:,}: {conclusion}")
         print(f"checksums of the log over {max(report.applied.values()):,} instances on three nodes: {same}", end=" ")
         print(f"({', '.join(report.checksums.values())})")
         print(f"no writes for {report.writes_resumed_s:.3f} s after the leader was killed")

@@ -16,14 +16,14 @@ from paxos.cli.demo_processes import free_ports
 from paxos.cli.files import exit_on_sigterm, showing_progress
 from paxos.cli.params import json_option
 from paxos.cli.run_redis_port import FEW_CLIENTS, client_limit
-from paxos.cli.run_settings import Settings, settings_options
+from paxos.cli.run_settings import RunSettings, settings_options
 from paxos.config import parse_address, reachable_from
-from paxos.offline.doctor import Doctor, Finding, passed_on
+from paxos.offline.doctor import Doctor, DoctorFinding, passed_on
 
 _COLOURS: Final = {"ok": "green", "warning": "yellow", "problem": "red"}
 
 
-def _descriptors(nodes: int) -> Iterator[Finding]:
+def _descriptors(nodes: int) -> Iterator[DoctorFinding]:
     soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     try:
         clients = client_limit(nodes)
@@ -33,9 +33,11 @@ def _descriptors(nodes: int) -> Iterator[Finding]:
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     text = f"`paxos run` may open {most} files, enough for {clients} clients"
     if clients < FEW_CLIENTS:
-        yield Finding("descriptors", "warning", f"{text}: raise the limit with LimitNOFILE= of systemd, or ulimit -n")
+        yield DoctorFinding(
+            "descriptors", "warning", f"{text}: raise the limit with LimitNOFILE= of systemd, or ulimit -n"
+        )
     else:
-        yield Finding("descriptors", "ok", text + f"; your own program gets {soft}" * (soft < most))
+        yield DoctorFinding("descriptors", "ok", text + f"; your own program gets {soft}" * (soft < most))
 
 
 @click.command(
@@ -50,7 +52,7 @@ Examples:
 @click.option("-c", "--config", "file", type=click.Path(dir_okay=False, path_type=Path), help="File of settings.")
 @settings_options("path")
 @json_option
-def command(settings: Settings, as_json: bool) -> int:
+def command(settings: RunSettings, as_json: bool) -> int:
     """Check this machine before it gets a node, and predict the time of a write.
 
     Run it as the user of the node, with the settings that `paxos run` will get. Without a cluster, it assumes three nodes on
@@ -75,7 +77,7 @@ def command(settings: Settings, as_json: bool) -> int:
         doctor.certificates(own or 1, clients),
         doctor.addresses(own, cluster, bind) if own and cluster else iter(()), doctor.latency(trial, apart),
     ]  # fmt: skip
-    findings: list[Finding] = []
+    findings: list[DoctorFinding] = []
     logger = logging.getLogger("paxos")
     level = logger.level
     logger.setLevel(logging.ERROR)  # the warnings of the trial nodes would repeat the findings

@@ -13,7 +13,7 @@ from paxos.cli.app_option import load_app
 from paxos.cli.config_option import settings
 from paxos.cli.target import Operator, RequestFailed, Target, at_option
 from paxos.offline.deploy.checkout import earlier_files
-from paxos.offline.deploy.freezing import Series, code_to_keep, typed_machines
+from paxos.offline.deploy.freezing import CopySeries, code_to_keep, typed_machines
 
 EXAMPLES = """\b
 Examples:
@@ -25,7 +25,7 @@ Examples:
 
 
 def _machines(names: tuple[str, ...]) -> list[tuple[str, int, StateMachine]]:
-    """Returns an object of each class, after the name that has led to it, and its id."""
+    """Returns a tuple for each class: the name by which it was found, the id of its state machine, and an object."""
     given = settings("state_machine", "kinds")
     if given.folder is not None:  # as for `paxos run`
         sys.path[:0] = [str(given.folder), os.getcwd()]
@@ -102,7 +102,7 @@ def command(
     machines, missing = _machines(names), []
     needed, backups = _needed(at, keep_for) if at else (set(), {})
     for name, id_, machine in machines:
-        series = Series(machine)
+        series = CopySeries(machine)
         click.echo(f"{type(machine).__name__}:")
         if checkout is not None:
             if (earlier := earlier_files(name, checkout).get(id_)) is None:

@@ -33,8 +33,8 @@ from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
 from paxos.offline import (
     DEEPEST,
-    Entry,
     Finding,
+    HistoryEntry,
     Report,
     history,
     is_archive,
@@ -63,7 +63,7 @@ _group_option = click.option(
 
 
 def _json_text(data: object, indent: int | None = None) -> str:
-    """Returns JSON without any character that a terminal would obey."""
+    """Returns JSON without control characters, which a terminal would interpret."""
     text = json.dumps(data, indent=indent, ensure_ascii=False)
     return re.sub(r"[^\n -~]", lambda found: found[0] if found[0].isprintable() else json.dumps(found[0])[1:-1], text)
 
@@ -100,7 +100,7 @@ def state(
     rows: int | None,
     results_revision: int | None,
     group: str,
-    **places: Any,
+    **locations: Any,
 ) -> None:
     """Print the state of a group as JSON, or a PART of it: attributes, keys and indexes, one after the other.
 
@@ -110,7 +110,7 @@ def state(
     report, results_revision = Rehearsal(group), revision_of(results_revision)
     try:
         with redirect_stdout(sys.stderr):  # the user's code may print
-            shown, position = _read(app, results_revision, report, places, before, part, depth, rows)
+            shown, position = _read(app, results_revision, report, locations, before, part, depth, rows)
     except OtherResults as error:
         raise ConfigError(
             f"with this code, {error.what} differ from those at the nodes. Use the code that the nodes run. If they "
@@ -138,7 +138,7 @@ def _read(
     app: Any,
     revision: int,
     report: Rehearsal,
-    places: dict[str, Any],
+    locations: dict[str, Any],
     before: Moment | None,
     part: tuple[str, ...],
     depth: int,
@@ -151,7 +151,7 @@ def _read(
     with (
         showing_progress() as progress,
         advising_on_code(group),
-        group_before(places, group, before, progress) as source,
+        group_before(locations, group, before, progress) as source,
     ):
         if app is None:
             _refuse_files(app := app_of(source.kind))
@@ -176,17 +176,17 @@ def _describe(machine: StateMachine, value: bytes) -> tuple[str, dict[str, objec
         return None
 
 
-def _call(entry: Entry) -> str:
+def _call(entry: HistoryEntry) -> str:
     if entry.arguments is None:
         return _json_text(to_json(entry.value))
     arguments = ", ".join(f"{name}={_json_text(to_json(value))}" for name, value in entry.arguments.items())
     return f"{entry.command}({arguments})"
 
 
-def _line(entry: Entry, call: str, as_json: bool) -> str:
+def _line(entry: HistoryEntry, call: str, as_json: bool) -> str:
     time = None if entry.time is None else datetime.fromtimestamp(entry.time, UTC).isoformat(timespec="milliseconds")
     if as_json:
-        fields = {name: to_json(getattr(entry, name)) for name in Entry.__slots__ if name != "value"}
+        fields = {name: to_json(getattr(entry, name)) for name in HistoryEntry.__slots__ if name != "value"}
         return _json_text(fields | {"time": time, "hex": entry.value.hex() if entry.arguments is None else None})
     machine = f"machine {entry.machine}: " if entry.machine else ""
     shown = call if len(call) <= SHOWN else f"{call[:SHOWN]}… ({len(entry.value):,} bytes)"
@@ -206,7 +206,7 @@ def _after(first: Moment, last: Moment | None) -> Moment | None:
     return last + 1 if isinstance(last, int) else last and last + timedelta(milliseconds=1)
 
 
-def _without_pages(entry: Entry) -> Entry:
+def _without_pages(entry: HistoryEntry) -> HistoryEntry:
     """Replaces the bytes in a write of a database with its summary, and numbers that tell a large change from a small one."""
     match entry.command, entry.arguments:
         case "write", {"onto": bytes(), "packed": bytes(packed), "size": size, "owner": owner}:
@@ -243,26 +243,28 @@ Examples:
 @node_options
 def history_(
     app: Any, names: tuple[str, ...], text: str, first: Moment | None, last: Moment | None, limit: int | None,
-    as_json: bool, group: str, **places: Any,
+    as_json: bool, group: str, **locations: Any,
 ) -> None:  # fmt: skip
     """Print the commands that the log of a group still has, oldest first.
 
-    Each line has the instance and the place in it, the time, and the command. Without --app, only arguments of built-in types
+    Each line has the instance and the position in it, the time, and the command. Without --app, only arguments of built-in types
     are decoded. A command may have raised an exception, or may have been refused: the log does not say so. This command changes
     nothing. At a running node, the user needs the right +backup. See docs/how-to/inspect.md.
     """
     first, count, unknown = first or 0, 0, 0
     end = _after(first, last)
-    wanted = {name.rpartition(".")[2].lower() for name in names}  # the line of a slow call and the metrics say Shop.pay
+    wanted = {
+        name.rpartition(".")[2].lower() for name in names
+    }  # the warning about a slow call and the metrics say Shop.pay
     seen: set[str | None] = set()
-    # A bar would be torn by lines on the same terminal.
+    # Output on the same terminal would garble a progress bar.
     bar = nullcontext(lambda what, done, of: None) if sys.stdout.isatty() else showing_progress()
     out, undecoded = sys.stdout, False  # the user's code may print, and the bar replaces sys.stdout
     with (
         redirect_stdout(sys.stderr),
         bar as progress,
         advising_on_code(group),
-        group_before(places, group, end, progress, since=first) as source,
+        group_before(locations, group, end, progress, since=first) as source,
     ):
         app = app or app_of(source.kind, required=False)
         for entry in map(_without_pages, history(source, first, end or NO_END, app, _describe, _gap)):
@@ -328,16 +330,16 @@ Examples:
   paxos inspect verify --trial -c node.toml
 """,
 )
-@click.argument("place", metavar="[DIR|FILE|ARCHIVE]", required=False)
+@click.argument("location", metavar="[DIR|FILE|ARCHIVE]", required=False)
 @click.option("--trial", is_flag=True, help="Also restore the backup or the archive in $TMPDIR, and build each state.")
 @cluster_id_option
 @config_options
 @json_option
-def verify_(place: str | None, trial: bool, cluster_id: str | None, as_json: bool) -> None:
+def verify_(location: str | None, trial: bool, cluster_id: str | None, as_json: bool) -> None:
     """Check every byte of a stopped node's data directory, a backup or an archive.
 
     The default is the data directory in the settings, or with --trial their archive. The command changes nothing.
-    For each problem the command prints the place, the effect at the next start, and what to do.
+    For each problem the command prints the location, the effect at the next start, and what to do.
 
     \b
     Exit status:
@@ -345,18 +347,18 @@ def verify_(place: str | None, trial: bool, cluster_id: str | None, as_json: boo
       1  something is damaged, or after 10 s an archive still lacks writes of the node in the settings
       2  DIR cannot be checked, for example because a node runs on it
     """
-    place = place or (setting("archive", "ARCHIVE or FILE") if trial or cluster_id else str(data_directory(None)))
-    if is_archive(place):
-        verify_archive(place, cluster_id, trial, as_json)
+    location = location or (setting("archive", "ARCHIVE or FILE") if trial or cluster_id else str(data_directory(None)))
+    if is_archive(location):
+        verify_archive(location, cluster_id, trial, as_json)
         return
-    if not (path := Path(place)).exists():
-        raise click.UsageError(f"{place} does not exist")
+    if not (path := Path(location)).exists():
+        raise click.UsageError(f"{location} does not exist")
     if trial or not path.is_dir():
         with refusing(), showing_progress() as progress:
             info = verify_backup(path, progress)
-        print_backup(place, info, as_json)
+        print_backup(location, info, as_json)
         if trial:
-            try_restore(place, None)
+            try_restore(location, None)
         return
     with refusing(), showing_progress() as progress:
         report = verify(path, progress)

@@ -183,7 +183,7 @@ def _damage(node: StoppedNode, options: LogOptions, system: System) -> bool:
     found = node.read()
     where, why = found.where, found.why
     if where is None and (record := system.contradiction) is not None:
-        where = node.place(record.position)
+        where = node.locate(record.position)
         why = f"this record ({record.type}, instance {record.instance}) contradicts the records before it"
     if where is None:
         return True
@@ -213,7 +213,7 @@ def _records(node: StoppedNode, options: LogOptions) -> None:
         _writes(node, options)
         return
     for record in islice((record for record in node.records() if _wanted(options, record)), options.limit):
-        segment, offset = node.place(record.position)
+        segment, offset = node.locate(record.position)
         told = record.fields()
         fields: dict[str, Any] = {"kind": "record", "segment": segment, "offset": offset, "type": record.type,
                                   "group": record.group}  # fmt: skip
@@ -249,9 +249,9 @@ def _word(what: object) -> str:
 
 def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
     system = node.system(group=options.group or 0)
-    places = node.values(instance, options.group or 0)
+    hits = node.values(instance, options.group or 0)
     state = "chosen" if instance < system.chosen else "accepted, not known to be chosen"
-    if not places:
+    if not hits:
         why = "it is not in the log"
         if instance < system.first_instance:
             why = f"the log begins at instance {system.first_instance}; `paxos inspect history` shows older ones if it has a copy"
@@ -260,13 +260,13 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
         told = {"kind": "instance", "instance": instance, "state": None, "why": why}
         _out(options, told, f"instance {instance}: {why}")
         return False
-    for count, place in enumerate(places):
-        told = place.record.fields()
-        value = place.record.value
+    for count, hit in enumerate(hits):
+        told = hit.record.fields()
+        value = hit.record.value
         this = state if count == 0 else "an older value"
         values = [] if value is None else list(value.values())
-        fields = {"kind": "instance", "instance": instance, "state": this, "type": place.record.type,
-                  "segment": place.segment, "offset": place.offset, "body": told,
+        fields = {"kind": "instance", "instance": instance, "state": this, "type": hit.record.type,
+                  "segment": hit.segment, "offset": hit.offset, "body": told,
                   "value": [{"node": node_, "machine": id_, "checksum": value_checksum(data), "hex": data.hex()}
                             for node_, id_, data in values]}  # fmt: skip
         change = _change(value) if value is not None and value.kind == "change" else None
@@ -277,8 +277,8 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
         if options.as_json:
             click.echo(json.dumps(fields))
             continue
-        where = f"log/{node.name_of(place.segment)}, offset {place.offset}"
-        click.echo(f"instance {instance}: {this}; {place.record.type} at {where}")
+        where = f"log/{node.name_of(hit.segment)}, offset {hit.offset}"
+        click.echo(f"instance {instance}: {this}; {hit.record.type} at {where}")
         click.echo("  " + " ".join(f"{name}={_word(what)}" for name, what in told.items()))
         if change is not None and "members" in change:
             click.echo(f"  changes version {change['version']} of the membership into")
@@ -292,7 +292,7 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
             whose = f"value of node {origin}" if origin else "added by the leader"
             shown = f": {data.hex()}" if options.as_hex else ""
             click.echo(
-                f"  place {at}, checksum {value_checksum(data)}: {whose}, state machine {machine}, {len(data)} bytes{shown}"
+                f"  index {at}, checksum {value_checksum(data)}: {whose}, state machine {machine}, {len(data)} bytes{shown}"
             )
     if not options.as_json:
         click.echo(

@@ -31,21 +31,21 @@ _STATUS: Final = {"passed": 0, "failed": 1, "not compared": 3}
 
 
 def _named_groups(
-    first: GroupSource, places: dict[str, Any], names: list[str], progress: Progress
+    first: GroupSource, locations: dict[str, Any], names: list[str], progress: Progress
 ) -> Generator[GroupSource]:
-    """Yields these groups, from the place of the first one."""
-    if places["backup"] is not None:
-        yield from groups_in_backup(places["backup"], set(names), progress)
+    """Yields these groups, from the location of the first one."""
+    if locations["backup"] is not None:
+        yield from groups_in_backup(locations["backup"], set(names), progress)
     elif isinstance(first, StoredGroup):
         yield from (StoredGroup(first.node, name, progress, first) for name in names)
     else:
         for name in names:
-            with group_at(places, ["ALL", name], progress) as source:
+            with group_at(locations, ["ALL", name], progress) as source:
                 yield source
 
 
 def _rehearse(
-    first: GroupSource, places: dict[str, Any], app: Any, revision: int, kind: str, names: tuple[str, ...]
+    first: GroupSource, locations: dict[str, Any], app: Any, revision: int, kind: str, names: tuple[str, ...]
 ) -> list[Rehearsal]:
     if not (kind or names):
         return [rehearse(first, app or app_of("", here_first=True), revision)]
@@ -54,7 +54,7 @@ def _rehearse(
     reports: list[Rehearsal] = []
     # One bar for all groups, because there may be thousands.
     with closing(
-        _named_groups(first, places, wanted, lambda _, at, of: first.progress("this group", at, of))
+        _named_groups(first, locations, wanted, lambda _, at, of: first.progress("this group", at, of))
     ) as sources:
         for source in sources:
             first.progress("groups", len(reports), len(wanted))
@@ -109,10 +109,10 @@ def _findings(reports: list[Rehearsal]) -> Iterator[str]:
         else:
             yield "A sample of the state has differed. The cause may lie in earlier instances, or in the restore."
         given = click.get_current_context().params | {"group": group}
-        words = given_again() + [
-            word for key in ("at", "path", "group") if given[key] for word in (f"--{key}", str(given[key]))
+        args = given_again() + [
+            arg for key in ("at", "path", "group") if given[key] for arg in (f"--{key}", str(given[key]))
         ]
-        yield f"`paxos inspect history {shlex.join(words)} --from {found.first} --to {found.last}` shows the commands."
+        yield f"`paxos inspect history {shlex.join(args)} --from {found.first} --to {found.last}` shows the commands."
         yield "The cause may also be an installed library or a setting: see docs/how-to/repair.md."
 
 
@@ -161,7 +161,7 @@ Examples:
 @json_option
 @node_options
 def command(
-    app: Any, kind: str, names: tuple[str, ...], results_revision: int | None, as_json: bool, **places: Any
+    app: Any, kind: str, names: tuple[str, ...], results_revision: int | None, as_json: bool, **locations: Any
 ) -> None:
     """Try new code on the data of a running node, a stopped node or a backup. The command changes nothing.
 
@@ -179,16 +179,16 @@ def command(
     """
     if kind and names:
         raise click.UsageError("give either --kind or --group")
-    words = ["LOG", "", "0", "0"] if kind or names else ["ALL", ""]
+    args = ["LOG", "", "0", "0"] if kind or names else ["ALL", ""]
     try:
         # The user's code may print, and stdout belongs to the report.
         with (
             refusing(),
             showing_progress() as progress,
             redirect_stdout(sys.stderr),
-            group_at(places, words, progress) as first,
+            group_at(locations, args, progress) as first,
         ):
-            reports = _rehearse(first, places, app, revision_of(results_revision), kind, names)
+            reports = _rehearse(first, locations, app, revision_of(results_revision), kind, names)
             classes = sorted({*_classes(app, {first.kinds.get(each.group, "") for each in reports})})
     except PaxosError as error:  # the errors of the code are in the reports
         raise click.UsageError(str(error)) from error
@@ -198,22 +198,22 @@ def command(
     code = [f"{name} in {file}" for name, file in classes]
     done = {each.group for each in reports}
     others = Counter(each for name, each in {"": "", **first.kinds}.items() if name not in done)
-    verdict = "passed" if any(each.compared for each in reports) else "not compared"
+    conclusion = "passed" if any(each.compared for each in reports) else "not compared"
     if any(each.problem is not None for each in reports):
-        verdict = "failed"
+        conclusion = "failed"
     if as_json:
         groups = [asdict(each) for each in reports]
-        click.echo(json.dumps({"verdict": verdict, "code": code, "groups": groups, "not_rehearsed": others}))
+        click.echo(json.dumps({"verdict": conclusion, "code": code, "groups": groups, "not_rehearsed": others}))
     else:
         last = (
             "NOT COMPARED: nothing has failed, but no result could be compared"
-            if verdict == "not compared"
-            else verdict.upper()
+            if conclusion == "not compared"
+            else conclusion.upper()
         )
-        if verdict == "failed" and others and not (kind or names or reports[0].replayed):
+        if conclusion == "failed" and others and not (kind or names or reports[0].replayed):
             click.echo(
                 "Only the main state machine was rehearsed. If this class belongs to named groups, add --kind KIND."
             )
         for line in (*_findings(reports), *_summary(reports, others), *(f"code: {each}" for each in code), last):
             click.echo(printable(line))
-    raise SystemExit(_STATUS[verdict])
+    raise SystemExit(_STATUS[conclusion])

@@ -1,4 +1,4 @@
-"""The places at which ``paxos inspect`` reads a group: a running node, a data directory, a backup, or an archive."""
+"""The locations at which ``paxos inspect`` reads a group: a running node, a data directory, a backup, or an archive."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from paxos.offline.moments import Moment, TooEarly, cut, position_text, require_
 from paxos.offline.stopped_node import Progress
 
 #: Seconds for one answer. The node may have to read its whole log for it.
-_PATIENCE: Final = 600.0
+_ANSWER_TIMEOUT: Final = 600.0
 
 cluster_id_option = click.option("--cluster-id", metavar="ID", help="The cluster, if the archive has several.")
 
@@ -44,9 +44,9 @@ def archive_options(command: Callable[..., Any]) -> Callable[..., Any]:
     )
 
 
-def _check_one(places: dict[str, Any]) -> None:
-    if sum(place is not None for place in places.values()) != 1:
-        raise click.UsageError(f"give exactly one of {', '.join(f'--{name}' for name in places)}")
+def _check_one(locations: dict[str, Any]) -> None:
+    if sum(location is not None for location in locations.values()) != 1:
+        raise click.UsageError(f"give exactly one of {', '.join(f'--{name}' for name in locations)}")
 
 
 def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -57,30 +57,30 @@ def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @contextmanager
-def group_at(places: dict[str, Any], words: list[str], progress: Progress) -> Iterator[GroupSource]:
-    """Yields a group at the one place that the user has named. ``places`` has the values of the options, by their names.
+def group_at(locations: dict[str, Any], args: list[str], progress: Progress) -> Iterator[GroupSource]:
+    """Yields a group at the one location that the user has named. ``locations`` has the values of the options, by their names.
 
-    ``words`` ask a running node for an excerpt; see :mod:`paxos.remote.server.backups`. The second one is the name of the group.
+    ``args`` ask a running node for an excerpt; see :mod:`paxos.remote.server.backups`. The second one is the name of the group.
     """
-    _check_one(places)
-    path, group = places["path"], words[1]
+    _check_one(locations)
+    path, group = locations["path"], args[1]
     try:
         with exit_on_sigterm(), ExitStack() as stack:
-            if places["at"] is not None:
+            if locations["at"] is not None:
                 try:
-                    stream = stack.enter_context(places["at"].fetch(*words, stall=_PATIENCE))
+                    stream = stack.enter_context(locations["at"].fetch(*args, stall=_ANSWER_TIMEOUT))
                 except NotRunning:
                     if click.get_current_context().params["at"] or not settings().path:
                         raise
                     path = data_directory(None)
-                    click.echo(f"no node runs at {places['at'].address}, so this is from {path}", err=True)
+                    click.echo(f"no node runs at {locations['at'].address}, so this is from {path}", err=True)
             if path is not None:
                 yield StoredGroup(stack.enter_context(StoppedNode(path)), group, progress)
-            elif places["at"] is not None:
-                again = words[0] == "BEFORE"  # the first pass finds the instance of the time
+            elif locations["at"] is not None:
+                again = args[0] == "BEFORE"  # the first pass finds the instance of the time
                 yield stack.enter_context(fetched_group(io.BufferedReader(stream), group, progress, again=again))
             else:
-                yield stack.enter_context(group_in_backup(places["backup"], group, progress))
+                yield stack.enter_context(group_in_backup(locations["backup"], group, progress))
     except DirectoryInUse as error:
         raise ConfigError(f"a node is running on {path}: ask that node, with --at ADDRESS") from error
     except DamagedCheckpoint as error:
@@ -89,31 +89,31 @@ def group_at(places: dict[str, Any], words: list[str], progress: Progress) -> It
 
 @contextmanager
 def group_before(
-    places: dict[str, Any], group: str, before: Moment | None, progress: Progress, *, since: Moment | None = None
+    locations: dict[str, Any], group: str, before: Moment | None, progress: Progress, *, since: Moment | None = None
 ) -> Iterator[GroupSource]:
-    """Yields a group that ends at the moment ``before``. For ``places``, see :func:`group_at`.
+    """Yields a group that ends at the moment ``before``. For ``locations``, see :func:`group_at`.
 
-    ``places`` may also have an archive as ``backup``, and its ``cluster_id``. The archive in the settings takes the place of a
+    ``locations`` may also have an archive as ``backup``, and its ``cluster_id``. The archive in the settings takes the place of a
     node that does not have the moment, or whenever ``cluster_id`` is given.
 
-    With ``since``, it is only good for a history, and may have more instances than those between the two moments.
+    With ``since``, the group can only give a history. It may have more instances than those between the two moments.
     """
-    places = dict(places)
-    cluster_id, archive, known = places.pop("cluster_id", None), places.get("backup"), None
-    _check_one(places)
+    locations = dict(locations)
+    cluster_id, archive, known = locations.pop("cluster_id", None), locations.get("backup"), None
+    _check_one(locations)
     if cluster_id is not None and not is_archive(archive):
-        if (archive := _archive_of_node(places)) is None:
+        if (archive := _archive_of_node(locations)) is None:
             raise click.UsageError("--cluster-id goes with an archive")
     elif not is_archive(archive):
         restores = click.get_current_context().params.get("new_name")  # perhaps a dropped group
         is_past = before is not None or since is not None or restores
-        archive = _archive_of_node(places) if is_past else None
+        archive = _archive_of_node(locations) if is_past else None
         with ExitStack() as stack:
             try:
-                known = stack.enter_context(group_at(places, _words(group, before, since), progress))
+                known = stack.enter_context(group_at(locations, _args(group, before, since), progress))
                 _prepare(known, before, since, strict=archive is not None)
             except (TooEarly, UnknownGroup, NotRunning, click.UsageError) as error:  # the last: its directory is gone
-                if archive is None and isinstance(error, UnknownGroup) and _archive_of_node(places):
+                if archive is None and isinstance(error, UnknownGroup) and _archive_of_node(locations):
                     raise UnknownGroup(f"{error}. To read a dropped group from the archive, give --before") from error
                 if archive is None:
                     raise
@@ -121,7 +121,7 @@ def group_before(
             else:
                 yield known
                 return
-        cluster_id = _cluster_id(places, known)
+        cluster_id = _cluster_id(locations, known)
     # An instance means something else in another group of the same name.
     id_ = known.row.id if known and known.row and not isinstance(before, datetime) else None
     with (
@@ -141,15 +141,15 @@ def group_before(
         yield source
 
 
-def _archive_of_node(places: dict[str, Any]) -> Any:
+def _archive_of_node(locations: dict[str, Any]) -> Any:
     # With only --at, the user may mean another cluster than that of this machine's variables.
-    if places["at"] is None or (click.get_current_context().params["at"] and not has_config()):
+    if locations["at"] is None or (click.get_current_context().params["at"] and not has_config()):
         return None
     return settings("archive").options.get("archive")
 
 
 def _prepare(source: GroupSource, before: Moment | None, since: Moment | None, *, strict: bool) -> None:
-    """Cuts a source for a state. Raises TooEarly; with ``strict`` also if an archive may have a better answer."""
+    """Makes a source end at the wanted state. Raises TooEarly; with ``strict`` also if an archive may have a better answer."""
     if strict and isinstance(before, datetime):
         require_group(source, before)
     if strict and since:  # without a beginning, the log of the node is enough
@@ -166,16 +166,16 @@ def running_cluster() -> str | None:
         return None
 
 
-def _cluster_id(places: dict[str, Any], known: GroupSource | None) -> str | None:
+def _cluster_id(locations: dict[str, Any], known: GroupSource | None) -> str | None:
     if isinstance(known, StoredGroup):
         return id_of(known.signature)
     try:
-        return id_of(places["at"].run(Operator.signature)) or None
+        return id_of(locations["at"].run(Operator.signature)) or None
     except NotRunning:
         return None
 
 
-def _words(group: str, before: Moment | None, since: Moment | None) -> list[str]:
+def _args(group: str, before: Moment | None, since: Moment | None) -> list[str]:
     end = str(before if isinstance(before, int) else NO_END)
     if since is not None:
         return ["LOG", group, str(since if isinstance(since, int) else 0), end]
@@ -186,7 +186,7 @@ def _words(group: str, before: Moment | None, since: Moment | None) -> list[str]
 
 @contextmanager
 def advising_on_code(group: str) -> Iterator[None]:
-    """Gives the errors about code that does not fit the advice for a tool. Their own advice is for a node."""
+    """Rewrites the advice in errors about mismatched code, because the original advice is for a node, not for a tool."""
     try:
         yield
     except (SchemaDiffers, UnknownVersion) as error:

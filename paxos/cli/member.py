@@ -19,7 +19,7 @@ from paxos.cli.params import check_address, json_option, node_id, parse_nodes, p
 from paxos.cli.run_settings import REDIS
 from paxos.cli.target import Operator, Target, at_option
 
-#: Seconds between two questions what a change waits for.
+#: Seconds between two polls of what a change is waiting for.
 ASK_EVERY: Final = 3.0
 
 EXAMPLES: Final = """\
@@ -67,7 +67,7 @@ def _lines(told: dict[str, Any], node: int) -> list[str]:
 
 
 async def _waiting(client: Operator) -> list[str] | None:
-    """Returns what the changes of the members wait for. A failure of this question must not look like one of the change."""
+    """Returns what the changes of the members wait for. If this query fails, the change must not seem to have failed."""
     try:
         return list(await client.ask("WAITING"))
     except PaxosError as error:

@@ -19,7 +19,7 @@ from typing import Any, Final
 #: Number of messages that may wait. Further ones are lost.
 _MOST: Final = 10_000
 #: Seconds to wait at the end of the process for a reader.
-_PATIENCE: Final = 1.0
+_READER_TIMEOUT: Final = 1.0
 
 
 class Output(logging.Handler):
@@ -42,7 +42,7 @@ class Output(logging.Handler):
     def end(self) -> None:
         """Waits until everything is written, but not long. Then the thread ends."""
         with self._waiting.all_tasks_done:
-            self._waiting.all_tasks_done.wait_for(lambda: not self._waiting.unfinished_tasks, _PATIENCE)
+            self._waiting.all_tasks_done.wait_for(lambda: not self._waiting.unfinished_tasks, _READER_TIMEOUT)
         with suppress(queue.Full):  # nobody reads, so the thread is blocked anyway
             self._waiting.put_nowait(None)
 
@@ -73,7 +73,7 @@ def _write(stream: int, line: str) -> None:
 
 
 def printable(line: str) -> str:
-    """Returns a line without any character that a terminal would obey."""
+    """Returns a line without control characters, which a terminal would interpret."""
     return "".join(each if each.isprintable() else repr(each)[1:-1] for each in line)
 
 
@@ -81,7 +81,7 @@ def complain(line: str) -> None:
     """Writes the last message of a process to stderr. Gives up if nobody reads it."""
     poll = select.poll()
     poll.register(2, select.POLLOUT)
-    if poll.poll(_PATIENCE * 1000):
+    if poll.poll(_READER_TIMEOUT * 1000):
         with suppress(OSError):
             print(printable(line), file=sys.stderr, flush=True)
 

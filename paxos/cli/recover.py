@@ -13,7 +13,7 @@ import click
 
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.params import parse_nodes, parsed
-from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, check_place, id_of, make_cluster
+from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, check_target, id_of, make_cluster
 
 #: Without ``--json``, the command prints at most this number of instances from each list.
 SHOWN = 20
@@ -182,7 +182,7 @@ def command(
       2  DIR cannot be read, for example because a node runs on it
     """
     if new_cluster and to is None:
-        raise click.UsageError("--new-cluster needs --to DIR, the place for the new directories")
+        raise click.UsageError("--new-cluster needs --to DIR, the parent of the new directories")
     if new_cluster and as_json and not (yes or dry_run):
         raise click.UsageError("--new-cluster with --json needs --yes: look at the report first, without --new-cluster")
     with refusing(), ExitStack() as stack:
@@ -195,7 +195,7 @@ def command(
         report = recovery.report
         nodes = nodes or tuple(report.voters)
         if to is not None:
-            check_place(recovery, to, nodes)
+            check_target(recovery, to, nodes)
         if not as_json:
             for line in _lines(report):
                 click.echo(line)

@@ -17,7 +17,7 @@ import paxos.sql
 from paxos.cli import run_redis_port
 from paxos.cli.app_option import load_app
 from paxos.cli.run_process import Say, keep_running, opened, raise_file_limit, run, until
-from paxos.cli.run_settings import REDIS, SQL, Settings, settings_options
+from paxos.cli.run_settings import REDIS, SQL, RunSettings, settings_options
 from paxos.config import all_loopback
 from paxos.group.tasks.children import open_standard_streams
 from paxos.group.tasks.garbage import unfreeze
@@ -31,7 +31,7 @@ _AGAIN: Final = 0.1
 _TELL_EVERY: Final = 10.0
 
 
-def import_machines(settings: Settings, here_first: bool = False) -> dict[str, Any]:
+def import_machines(settings: RunSettings, here_first: bool = False) -> dict[str, Any]:
     """Imports the user's code, and returns the arguments ``state_machine`` and ``kinds``. Raises ValueError.
 
     Each node knows the kinds of the databases and of the Redis service, because another node may make such a group.
@@ -46,7 +46,7 @@ def import_machines(settings: Settings, here_first: bool = False) -> dict[str, A
     }
 
 
-async def serve(settings: Settings, machines: dict[str, Any], say: Say, stop: asyncio.Event) -> None:
+async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop: asyncio.Event) -> None:
     """Runs a node until ``stop`` is set, and opens it again if it needs that. Raises an error if it cannot start."""
     raise_file_limit()
     # A group that is dropped later must not return when the node is opened again.
@@ -75,8 +75,8 @@ async def serve(settings: Settings, machines: dict[str, Any], say: Say, stop: as
             unfreeze()
 
 
-async def _get_ready(node: paxos.Node, settings: Settings, missing: dict[str, str], say: Say) -> None:
-    """Makes the groups in ``missing``, which has their kinds, and empties it. Then says whether the node is ready."""
+async def _get_ready(node: paxos.Node, settings: RunSettings, missing: dict[str, str], say: Say) -> None:
+    """Makes the groups in ``missing`` (name: kind), and removes them from it. Then says whether the node is ready."""
     loop = asyncio.get_running_loop()
     tell_at = loop.time() + _TELL_EVERY
     while missing:
@@ -95,7 +95,7 @@ async def _get_ready(node: paxos.Node, settings: Settings, missing: dict[str, st
     for name in (settings.options.get("share") or {}).keys() - {group.name for group in await node.groups()}:
         logger.warning("the setting share names %r, but this node knows no such database yet", name)
     redis = f", and for Redis clients at {settings.redis.bind}" if settings.redis else ""
-    # A class may fail only in the replay. But a long replay must not keep the operator from the address.
+    # A class may fail only in the replay. But a long replay must not delay the message with the address.
     status, give_up_at = await node.status(), loop.time() + _TELL_EVERY
     logged = status.chosen
     while status.applied < logged and not status.state_machine_error and loop.time() < give_up_at:
@@ -131,7 +131,7 @@ node.toml:
 @click.argument("file", required=False, type=click.Path(dir_okay=False, path_type=Path))
 @settings_options("node_id", "cluster", "path", "serve")
 @click.option("--until-stdin-ends", is_flag=True, hidden=True)
-def command(settings: Settings, until_stdin_ends: bool) -> None:
+def command(settings: RunSettings, until_stdin_ends: bool) -> None:
     """Run one node until SIGTERM or Ctrl-C: with your classes, SQLite databases, or a port for Redis clients.
 
     FILE has the settings in TOML, under the names that Node.open has. A variable such as PAXOS_NODE_ID replaces a setting of

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import paxos
 from paxos.cli.output import Output
-from paxos.cli.run_settings import Settings
+from paxos.cli.run_settings import RunSettings
 from paxos.errors import WAS_REMOVED
 from paxos.remote.server.verb_handlers import problems_of
 
@@ -100,7 +100,7 @@ def _on_signal(stop: asyncio.Event) -> None:
 
 @contextlib.asynccontextmanager
 async def opened(
-    settings: Settings, say: Say, stop: asyncio.Event, again: asyncio.Event, tried: set[object], **machines: Any
+    settings: RunSettings, say: Say, stop: asyncio.Event, again: asyncio.Event, tried: set[object], **machines: Any
 ) -> AsyncIterator[paxos.Node | None]:
     """Opens the node, and closes it at the end. Yields None if ``stop`` is set before the node is open.
 
@@ -116,7 +116,7 @@ async def opened(
         elif alarm.kind == "removed" and settings.when_removed == "exit":
             end()
         elif alarm.kind == "restart-needed" and (alarm.cause != "old-copy" or options.get("self_repair", True)):
-            # Only once for each problem. Otherwise two processes with one id could take the place in turns.
+            # Only once for each problem. Otherwise two processes with one id could keep replacing each other.
             if (problem := (alarm.cause, alarm.group, alarm.instance, alarm.index)) in tried:
                 logger.error(
                     "this problem has returned after an automatic restart: find its cause, and restart the node"
@@ -148,7 +148,7 @@ async def opened(
                     return None
             await asyncio.sleep(_ASK_AGAIN)
 
-    node = await until([stop], opening())  # it may wait for the name of this machine, or for a place
+    node = await until([stop], opening())  # it may wait for the name of this machine, or to be added
     if node is None:
         yield None
         return
@@ -181,7 +181,7 @@ async def until(ends: Sequence[asyncio.Event], work: Coroutine[Any, Any, T]) -> 
 
 
 async def keep_running(
-    node: paxos.Node, settings: Settings, ends: Sequence[asyncio.Event], *beside: Coroutine[Any, Any, None]
+    node: paxos.Node, settings: RunSettings, ends: Sequence[asyncio.Event], *beside: Coroutine[Any, Any, None]
 ) -> None:
     """Watches the node, and runs the tasks ``beside``, until one of the events is set or a task raises an error."""
     tasks = [asyncio.create_task(work) for work in (_watch(node), *beside)]
@@ -211,15 +211,15 @@ async def _watch(node: paxos.Node) -> None:
     """Logs the problems of the status while there is no leader. The node itself logs alarms, and each change of the leader."""
     loop = asyncio.get_running_loop()
     since = loop.time()
-    patience = _LONELY
+    warn_after = _LONELY
     while True:
         status = await node.status()
         if status.leader_id or not status.formed:  # a node without a cluster itself logs what it waits for
             since = loop.time()
-            patience = _LONELY
-        elif loop.time() - since > patience:
+            warn_after = _LONELY
+        elif loop.time() - since > warn_after:
             for problem in await asyncio.to_thread(problems_of, node):
                 logger.warning("no leader: %s. %s", problem.text, problem.advice)
             # The time between two warnings doubles.
-            patience = (loop.time() - since) * 2
+            warn_after = (loop.time() - since) * 2
         await asyncio.sleep(WATCH_PERIOD)

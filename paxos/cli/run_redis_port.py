@@ -10,7 +10,7 @@ from typing import Final
 
 import paxos
 from paxos.cli.run_process import WATCH_PERIOD, raise_file_limit
-from paxos.cli.run_settings import REDIS, RedisSettings, Settings
+from paxos.cli.run_settings import REDIS, RedisSettings, RunSettings
 from paxos.config import DEFAULTS, own_name_known, parse_address, reachable_from
 from paxos.kv import KvServer
 from paxos.kv.access import RedisGate
@@ -58,7 +58,7 @@ def client_limit(nodes: int) -> int:
 class RedisPort:
     """A socket that listens for Redis clients. Raises ConfigError if the address or its protection is not usable."""
 
-    def __init__(self, settings: Settings, redis: RedisSettings) -> None:
+    def __init__(self, settings: RunSettings, redis: RedisSettings) -> None:
         self._settings = settings
         self._redis = redis
         self._max_clients = client_limit(len(settings.cluster))
@@ -93,7 +93,7 @@ class RedisPort:
         await self._server.close()
 
     async def look_after(self, node: paxos.Node) -> None:
-        """Keeps up the group of the keys. After a drop, serves the next group with its name."""
+        """Maintains the group that holds the keys. After a drop, serves the next group with its name."""
         while True:
             async for _ in node.admin.group_changes():
                 with contextlib.suppress(paxos.UnknownGroup):
@@ -131,7 +131,7 @@ def _group_of_keys(node: paxos.Node) -> paxos.Group:
     return node.group(REDIS)
 
 
-async def open_port(settings: Settings, redis: RedisSettings) -> RedisPort:
+async def open_port(settings: RunSettings, redis: RedisSettings) -> RedisPort:
     """Listens as soon as the name in ``redis.bind`` resolves."""
     for waited in itertools.count():
         if await asyncio.to_thread(own_name_known, settings.node_id, settings.cluster, redis.bind, waited):

@@ -52,7 +52,7 @@ class RedisSettings(Access):
 
 
 @dataclass(frozen=True)
-class Settings:
+class RunSettings:
     """The checked settings of a node; see docs/how-to/run.md. All paths are absolute."""
 
     node_id: int = 0
@@ -115,7 +115,7 @@ def _keys_of(table: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
             yield from _keys_of(kinds[0], f"{name}.")
 
 
-KEYS: Final = dict([*_keys_of(Settings), *_keys_of(Options)])
+KEYS: Final = dict([*_keys_of(RunSettings), *_keys_of(Options)])
 _TABLES: Final[dict[str, Any]] = {key: kind for key, kind in KEYS.items() if dataclasses.is_dataclass(kind)}
 #: The keys that have a flag of their own, with its metavar and its help.
 _FLAGS: Final = {
@@ -269,7 +269,7 @@ def _from_environment() -> Iterator[tuple[str, _Given]]:
             raise ConfigError(f"the environment has the unknown setting {name}. The nearest known one is {nearest}")
 
 
-def load(file: Path | None, flags: Mapping[str, str] | None = None) -> Settings:
+def load(file: Path | None, flags: Mapping[str, str] | None = None) -> RunSettings:
     """Reads the file, the environment, and ``flags``, which has texts by their keys. Raises ConfigError."""
     return parse(file, read(file, flags))
 
@@ -290,7 +290,7 @@ def read(file: Path | None, flags: Mapping[str, str] | None) -> dict[str, _Given
     return given
 
 
-def parse(file: Path | None, given: Mapping[str, _Given]) -> Settings:
+def parse(file: Path | None, given: Mapping[str, _Given]) -> RunSettings:
     """Checks the values that :func:`read` has returned. Raises ConfigError."""
     node_id = given["node_id"].parse("node_id", 0) if "node_id" in given else 0
     values: dict[str, Any] = {}
@@ -299,7 +299,7 @@ def parse(file: Path | None, given: Mapping[str, _Given]) -> Settings:
         (values.setdefault(table, {}) if table else values)[name] = each.parse(key, node_id)
     values |= {table: make(**values[table]) for table, make in _TABLES.items() if table in values}
     options = {each.name: values.pop(each.name) for each in dataclasses.fields(Options) if each.name in values}
-    return Settings(**values, options=options, folder=file.absolute().parent if file else None)
+    return RunSettings(**values, options=options, folder=file.absolute().parent if file else None)
 
 
 def settings_options(*needed: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -313,7 +313,7 @@ def settings_options(*needed: str) -> Callable[[Callable[..., Any]], Callable[..
                 settings = load(file, flags | dict(map(split_pair, pairs)))
                 for key in needed:
                     settings.need(key)
-                # Only a start needs this. Other commands must find a new member that the file does not name yet.
+                # Only a starting node needs this. Other commands must find a new member that the file does not name yet.
                 if settings.node_id and settings.cluster:
                     config.parse_cluster(settings.node_id, settings.cluster)
             except ConfigError as error:

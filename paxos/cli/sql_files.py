@@ -82,9 +82,11 @@ def _source(file: Path, progress: _Progress) -> Iterator[sqlite3.Connection]:
                 _check(source, file)
             progress("checking the file", 1, 1)
             if _pragma(source, "page_size") != PAGE:
-                # /tmp is often in memory. SQLite prefers the same places for its own temporary files.
-                place = os.environ.get("SQLITE_TMPDIR") or os.environ.get("TMPDIR") or "/var/tmp"
-                copy = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paxos-import-", dir=place)), "copy")
+                # /tmp is often in memory. SQLite prefers the same folders for its own temporary files.
+                folder = os.environ.get("SQLITE_TMPDIR") or os.environ.get("TMPDIR") or "/var/tmp"
+                copy = Path(
+                    stack.enter_context(tempfile.TemporaryDirectory(prefix="paxos-import-", dir=folder)), "copy"
+                )
                 source = stack.enter_context(closing(_converted(source, copy, progress)))
         except sqlite3.Error as error:
             raise RequestFailed(f"{file} cannot be imported, and nothing was changed: {error}") from error
@@ -146,7 +148,7 @@ def import_(database: str, file: Path, at: Target, replace: bool, timeout: float
                     refuse_content()  # somebody may have written before this connection got the lock
                     last_writer().watch_commits(functools.partial(progress, "sending to the nodes"))
                 locked = True
-                progress("reading the file", pages - left, pages - min(left, _STEP))  # the last step sends, too
+                progress("reading the file", pages - left, pages - min(left, _STEP))  # the last step also sends
 
         refuse_content()
         with _source(file, progress) as source:
@@ -178,7 +180,7 @@ Examples:
 @app_option
 @node_options
 @reads_option
-def export(database: str, file: Path, before: Moment | None, app: Any, reads: str, **places: Any) -> None:
+def export(database: str, file: Path, before: Moment | None, app: Any, reads: str, **locations: Any) -> None:
     """Copy a database into a new, plain SQLite FILE.
 
     FILE has the database as it was at one moment, and writers go on meanwhile. FILE appears only after it is complete and on
@@ -190,20 +192,20 @@ def export(database: str, file: Path, before: Moment | None, app: Any, reads: st
     for old in (f"{file}-wal", f"{file}-journal"):
         if os.path.exists(old) and os.path.getsize(old):  # an import leaves an empty one
             raise RequestFailed(f"{old} exists, and SQLite would apply it to the new file: choose another name")
-    if before is None and [name for name, place in places.items() if place is not None] == ["at"]:
-        size = _export_live(database, file, places["at"], reads)
+    if before is None and [name for name, location in locations.items() if location is not None] == ["at"]:
+        size = _export_live(database, file, locations["at"], reads)
     else:
-        size = _export_replayed(database, file, places, before, app)
+        size = _export_replayed(database, file, locations, before, app)
     click.echo(f"the database {database!r} is exported to {file}: {size:,} bytes")
 
 
-def _export_replayed(database: str, file: Path, places: dict[str, Any], before: Moment | None, app: Any) -> int:
+def _export_replayed(database: str, file: Path, locations: dict[str, Any], before: Moment | None, app: Any) -> int:
     if file.exists():  # `new_file` would say so only after a long replay
         raise RequestFailed(f"{file} exists: choose another name")
     with (
         showing_progress() as progress,
         advising_on_code(database),
-        group_before(places, database, before, progress) as source,
+        group_before(locations, database, before, progress) as source,
     ):
         app = app or (source.kind != SQL and app_of(source.kind, required=False)) or Database
         with replayed(

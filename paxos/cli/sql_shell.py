@@ -27,7 +27,7 @@ from paxos.cli.target import RequestFailed, Target, at_option
 
 #: A table is printed in parts of this many rows, so that a large result needs little memory.
 _TABLE_ROWS: Final = 1000
-#: Steps of SQLite between two looks for Ctrl-C.
+#: Steps of SQLite between two checks for Ctrl-C.
 _STEPS: Final = 10_000
 _HISTORY_LINES: Final = 1000
 _HELP: Final = """\
@@ -51,7 +51,7 @@ reads_option = click.option("--reads", type=click.Choice(["linearizable", "lease
 @contextlib.contextmanager
 def connected(at: Target, database: str, **options: Any) -> Iterator[sqlite3.Connection]:
     """Yields a connection that begins no transaction by itself. Errors of SQLite leave the block as RequestFailed."""
-    at.run(lambda _: asyncio.sleep(0))  # a program waits for a node that is down, but a person hears of it at once
+    at.run(lambda _: asyncio.sleep(0))  # fail at once if the node is down; only programs should wait for it
     try:
         with contextlib.closing(
             paxos.sql.connect(at.address, database, isolation_level=None, **at.keywords(), **options)
@@ -112,7 +112,7 @@ def _print_csv(names: Sequence[str], cursor: sqlite3.Cursor) -> None:
 
 def _json(value: object) -> str:
     if isinstance(value, float) and math.isinf(value):
-        return "9e999" if value > 0 else "-9e999"  # JSON has no word for it
+        return "9e999" if value > 0 else "-9e999"  # JSON has no literal for infinity
     return json.dumps(value.hex() if isinstance(value, bytes) else value, ensure_ascii=False)
 
 

@@ -59,7 +59,7 @@ def _duration(seconds: float) -> str:
 
 
 def _expiring(told: dict[str, Any]) -> Iterator[str]:
-    """Names the certificates that end soon without an alarm. That of a short-lived one comes only in its last fifth."""
+    """Names the certificates that expire soon but have no alarm. A short-lived one gets it in the last fifth of its life."""
     warned = {alarm["node_id"] for alarm in told["alarms"] if alarm["kind"] == "certificate" and alarm["active"]}
     ends = {each["node_id"]: each["certificate_expires"] for each in told["members"] if each["node_id"] not in warned}
     if soon := {node: left for node, end in ends.items() if end and 0 < (left := end - time.time()) < SOON}:
@@ -111,15 +111,15 @@ def _links(members: list[dict[str, Any]]) -> list[str]:
 
 
 def _limits(members: list[dict[str, Any]], every: bool) -> Iterator[str]:
-    """Shows each limit where it is fullest. The room of databases always appears, because the free bytes promise much more."""
+    """Shows the highest use of each limit. The limit of databases always appears, because it is far below the free space."""
     found = [{**limit, "node": member["node_id"]} for member in members for limit in member["limits"] or ()]
     rows: dict[str, list[str]] = {}
     for limit in sorted(found, key=lambda each: -each["used"] / each["allowed"]):
         name, used, allowed = limit["name"], limit["used"], limit["allowed"]
         if every or 10 * used >= allowed or name == "database-bytes":
             amounts = [f"{n / 2**20:,.1f} MiB" if name.endswith("-bytes") else f"{n:,}" for n in (used, allowed)]
-            place = f"node {limit['node']}" + f", group {limit['group']!r}" * bool(limit["group"])
-            rows.setdefault(name, [name, f"{100 * used // allowed} %", *amounts, place])
+            where = f"node {limit['node']}" + f", group {limit['group']!r}" * bool(limit["group"])
+            rows.setdefault(name, [name, f"{100 * used // allowed} %", *amounts, where])
     if rows:
         yield from ["", *columns([["limit", "full", "used", "allowed", "fullest at"], *rows.values()])]
     if "database-bytes" in rows:

@@ -36,9 +36,9 @@ from paxos.remote.server.acl_file import read_password
 _T = TypeVar("_T")
 
 #: Seconds for each step of the connection, and for an answer after the time limit of its call. The node may be in trouble.
-PATIENCE: Final = 10.0
+STEP_TIMEOUT: Final = 10.0
 _WHICH_ADDRESS: Final = "Name the address that a running node has as serve, not one of cluster, redis or metrics"
-#: The advice for a connection that has failed, by words of the reason. The first match counts.
+#: The advice for a connection that has failed, by a phrase in the reason. The first match counts.
 _ADVICE: Final = {
     "needs TLS": "Give --tls-ca FILE",
     "password": "Give the password with --password-file FILE or in PAXOS_PASSWORD, and its user with --user",
@@ -74,9 +74,9 @@ class Operator(Client):
         """Returns the signature of the node's cluster, or an empty text. It needs no right."""
         return self._link.cluster_identity.signature
 
-    async def ask(self, name: str, timeout: float = PATIENCE, **arguments: object) -> Any:
+    async def ask(self, name: str, timeout: float = STEP_TIMEOUT, **arguments: object) -> Any:
         done = self._link.loop.create_future()
-        ask(self._link, done, link.Target(), name, timeout, VERBS[name].encode(arguments))
+        ask(self._link, done, link.TargetGroup(), name, timeout, VERBS[name].encode(arguments))
         return await done
 
 
@@ -108,12 +108,12 @@ class Target:
 
     @contextmanager
     def fetch(
-        self, *words: str, stall: float, progress: Callable[[int, int], object] | None = None
+        self, *args: str, stall: float, progress: Callable[[int, int], object] | None = None
     ) -> Iterator[io.RawIOBase]:
-        """Yields the stream that the call BACKUP begins with ``words``; see :class:`FetchedBackup`."""
+        """Yields the stream that the call BACKUP begins with ``args``; see :class:`FetchedBackup`."""
         with (
             closing(LinkThread(self._connect())) as thread,
-            FetchedBackup(thread.post, lambda: None, words, CATCH_UP, stall, progress) as stream,
+            FetchedBackup(thread.post, lambda: None, args, CATCH_UP, stall, progress) as stream,
         ):
             try:
                 yield stream
@@ -130,10 +130,10 @@ class Target:
         advice = "Use the node's own socket, as its user" if local else "Give another --user, or add the right"
         return RequestFailed(f"{self.address}: {error}. {advice}")
 
-    async def _connect(self) -> link.Link:
-        made = link.Link(self.address, ClusterIdentity(), self.login, PATIENCE)
+    async def _connect(self) -> link.ClientLink:
+        made = link.ClientLink(self.address, ClusterIdentity(), self.login, STEP_TIMEOUT)
         try:
-            return await made.reached(5 * PATIENCE)
+            return await made.reached(5 * STEP_TIMEOUT)
         except (NotAvailable, AccessDenied) as error:
             if made.all_reasons().endswith((os.strerror(errno.ECONNREFUSED), os.strerror(errno.ENOENT))):
                 text = f"{self.address}: nothing listens there. If that node is down, ask another one. {_WHICH_ADDRESS}"
@@ -143,7 +143,7 @@ class Target:
             usual = _TLS_ADVICE if self.login.tls_ca else _WHICH_ADDRESS
             if why.endswith(os.strerror(errno.EACCES)):
                 usual = obstacle_to_socket(self.address)
-            advice = next((text for words, text in _ADVICE.items() if words in why.removeprefix(self.address)), usual)
+            advice = next((text for phrase, text in _ADVICE.items() if phrase in why.removeprefix(self.address)), usual)
             raise RequestFailed(f"{why}. {advice}") from error
 
 
@@ -189,7 +189,7 @@ def _target(
     tls_key: Path | None,
 ) -> Target:
     address = at or setting("serve", "--at ADDRESS")
-    if isinstance(place := parse_endpoint(address), str):  # the permissions of the socket decide who may connect
+    if isinstance(endpoint := parse_endpoint(address), str):  # the permissions of the socket decide who may connect
         return Target(address, Login())
     password = read_password(password_file) if password_file else os.environb.get(b"PAXOS_PASSWORD") or None
     # With only --at, the user may mean another cluster, which must not get the password of this machine's node.
@@ -202,9 +202,9 @@ def _target(
         if access.tls and not tls_ca:
             authority = Path(access.tls, AUTHORITIES)
             tls_ca = authority if authority.exists() else Path(access.tls, CERTIFICATE)
-    if at is None and reachable_from(place[0]) == "nowhere":  # such as 0.0.0.0, which no certificate names
-        own, loopback = settings().cluster.get(settings().node_id), "::1" if ":" in place[0] else "127.0.0.1"
-        address = address_text(parse_address(own)[0] if own and tls_ca else loopback, place[1])
+    if at is None and reachable_from(endpoint[0]) == "nowhere":  # such as 0.0.0.0, which no certificate names
+        own, loopback = settings().cluster.get(settings().node_id), "::1" if ":" in endpoint[0] else "127.0.0.1"
+        address = address_text(parse_address(own)[0] if own and tls_ca else loopback, endpoint[1])
     if tls_key and not tls_cert:
         raise click.UsageError("--tls-key needs --tls-cert")
     if tls_cert and not tls_ca:

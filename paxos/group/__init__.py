@@ -1,6 +1,6 @@
 """One Paxos group on one node: it takes calls, applies the chosen values in order, and answers. Read `group.py` first.
 
-The engine chooses the values; see `_core.pyx`. `Group` hands the events of the engine to these parts:
+The engine chooses the values; see `_core.pyx`. `GroupRuntime` hands the events of the engine to these parts:
 
     calls         holds proposals and reads until they have their answers
     applying      applies the chosen instances, and brings the state back after a restart or after damage
@@ -13,11 +13,11 @@ The engine chooses the values; see `_core.pyx`. `Group` hands the events of the 
     backups       has the format of a backup
     tasks         runs work that takes time, and sends messages to other nodes
 
-**How a proposal gets its result.** Most values skip `Group.handle`: they take the fast path in `native/engine/_receiver.pyx`.
+**How a proposal gets its result.** Most values skip `GroupRuntime.handle`: see the fast path in `native/engine/_receiver.pyx`.
 
     the group                                                        the engine
     Proposals.submit stores the future     |-- the value --------->| a quorum logs it as instance 42
-    Group.handle                           |<--------- Chosen 42 --|
+    GroupRuntime.handle                    |<--------- Chosen 42 --|
     Applier.apply runs the state machines  |                       |
     Proposals.answer_all sets the result   |                       |
 """

@@ -15,7 +15,7 @@ from paxos.alarm import Alarms
 from paxos.errors import Diverged, OutcomeUnknown, PaxosError
 from paxos.group.applying.applier import Applier
 from paxos.group.applying.fetcher import Fetcher
-from paxos.group.applying.recovery import Recovery
+from paxos.group.applying.recovery import GroupRecovery
 from paxos.group.calls.proposals import Proposals
 from paxos.group.calls.reads import Reads
 from paxos.group.checkpoints.manager import CheckpointManager
@@ -26,7 +26,7 @@ from paxos.group.checks.failed_call_vote import Verdicts
 from paxos.group.checks.skip_vote import Skipping
 from paxos.group.events.publisher import Publisher
 from paxos.group.life_cycle.last_resort import LastResort
-from paxos.group.life_cycle.state import Change, GroupState, dropped, node_closed
+from paxos.group.life_cycle.state import GroupState, StateChange, dropped, node_closed
 from paxos.group.members.current_members import KnownMembers
 from paxos.group.members.known_leader import Leader, Leadership
 from paxos.group.system.agreed import Agreed
@@ -48,11 +48,11 @@ from paxos.native.engine.engine_events import (
     Chosen,
     ChunkFailed,
     ClusterFormed,
-    Event,
+    EngineEvent,
     FellBehind,
     LeaderChanged,
     LeadershipChosen,
-    LogLine,
+    LogMessage,
     MembershipChanged,
     PeerMessage,
     ReadAnswer,
@@ -62,12 +62,12 @@ from paxos.native.engine.engine_events import (
 FIRST_STATE = 5 * 10**9
 
 #: Tells the owner of a group that the group has handled events. The owner may then read the state machines.
-Notify = Callable[["Group"], object]
+Notify = Callable[["GroupRuntime"], object]
 
 
 # A node may have thousands of groups. With slots, the attributes of a group share few cache lines.
 @dataclass(slots=True, eq=False, repr=False, weakref_slot=True)
-class Group:
+class GroupRuntime:
     """The parts of one group. The first group of a node has the id 0, and no kind.
 
     ``ready`` and ``checkpoint`` may be called on any thread. Use all other methods on the applying thread only.
@@ -94,11 +94,11 @@ class Group:
     skip_vote: Skipping
     last_resort: LastResort
     fetcher: Fetcher
-    recovery: Recovery
+    recovery: GroupRecovery
     publisher: Publisher
     verdicts: Verdicts
     #: The events that the engine has delivered, but that are not handled yet.
-    _events: deque[Event] = field(default_factory=deque, init=False)
+    _events: deque[EngineEvent] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
     _readiness: Signal = field(default_factory=Signal, init=False)
 
@@ -148,7 +148,7 @@ class Group:
         """Returns whether time limits must be watched, although there may be no events."""
         return bool(self.proposals.waiting) or self.applier.applying or self.applier.suspended
 
-    # -- the start
+    # -- startup
 
     def start(self, recovered: Notify) -> None:
         """Restores a checkpoint if the log lacks needed instances. Then calls ``recovered``, and starts the engine.
@@ -183,13 +183,13 @@ class Group:
                 pass
         first = max(applier.applied + 1, 0 if restored is None else restored.instance)
         from_files = (applier.own_thread or applier.suspended) and self._files_fill_gap(first, first_logged)
-        self.state.change(Change.RECOVER if first >= first_logged or from_files else Change.LOSE_STATE)
+        self.state.change(StateChange.RECOVER if first >= first_logged or from_files else StateChange.LOSE_STATE)
         self._start_engine(first, first_logged, recovered, from_files=from_files)
 
     def _start_then_recover(self, manifest: Manifest, first_logged: int, recovered: Notify) -> None:
         """The group is RECOVERING until it has restored the checkpoint. The node votes meanwhile."""
         first = max(self.applier.applied + 1, manifest.instance)
-        self.state.change(Change.LOSE_STATE)
+        self.state.change(StateChange.LOSE_STATE)
         self._start_engine(first, first_logged, recovered, from_files=self._files_fill_gap(first, first_logged))
         self.recovery.restore_newest()
 
@@ -203,7 +203,7 @@ class Group:
         self.applier.started(self.engine.start(first - 1))
         if self.applier.marked is not None:
             self.applier.marked.ask_log(first_logged)
-            self.publisher.tell_patience()
+            self.publisher.update_wakeup_delay()
         if from_files:
             self.applier.suspend()
         if from_files or (self.error is not None and first < first_logged):
@@ -211,7 +211,7 @@ class Group:
             self.engine.deliver_after(first_logged - 1)
 
     def _propose_for(self, machine: int, value: bytes) -> Callable[[], bool]:
-        """Makes one attempt. Returns a function that says whether it has ended; the state shows whether it has worked."""
+        """Proposes a value once. The returned function says whether the proposal has ended; the state shows if it succeeded."""
         ended: Future[object] = Future()
         try:
             self.proposals.submit(ended, value, 1.0, machine)
@@ -221,7 +221,7 @@ class Group:
 
     # -- events of the engine
 
-    def handle(self, new: Sequence[Event], notify: Notify) -> None:
+    def handle(self, new: Sequence[EngineEvent], notify: Notify) -> None:
         """Applies values, and completes proposals and reads. Without events, does only the work that is due.
 
         Calls ``notify`` between two instances, after the events were handled.
@@ -244,7 +244,7 @@ class Group:
             raise
 
     def answer_reads(self, event: ReadAnswer) -> None:
-        """Is ``handle`` for a lone read index while the fast path is open. No other work of the group is due then."""
+        """Replaces ``handle`` for a lone read index while the fast path is open. No other work of the group is due then."""
         try:
             self._handle_event(event)
             self.checks.follow_objections()
@@ -256,7 +256,7 @@ class Group:
                 self.applier.close_fast_path()
                 self.engine.poke()
 
-    def _take_values(self, new: Sequence[Event]) -> Sequence[Event]:
+    def _take_values(self, new: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
         """Does what cannot wait for a slow method of the state machines. Returns the events that need more work."""
         for event in new:
             if type(event) is Chosen:
@@ -270,7 +270,7 @@ class Group:
                 self.applier.marked.log_has(event.instance, event.logged)
         return [event for event in new if type(event) is not Chosen] if self.applier.suspended else new
 
-    def _queue(self, new: Sequence[Event]) -> bool:
+    def _queue(self, new: Sequence[EngineEvent]) -> bool:
         """Queues events for ``_handle_events``, unless a method hangs. Returns whether it has queued any."""
         if self.state.hangs:
             self._handle_during_hang(new)
@@ -281,7 +281,7 @@ class Group:
         self._events += new
         return bool(new)
 
-    def _handle_during_hang(self, new: Sequence[Event]) -> None:
+    def _handle_during_hang(self, new: Sequence[EngineEvent]) -> None:
         """Handles the events that need no state machine. So the group keeps a leader, and follows its members."""
         self._events += new
         while self._events:
@@ -292,7 +292,7 @@ class Group:
                 self.proposals.settle(event.number, event.code)
             elif type(event) is PeerMessage:  # the other nodes repeat the messages that are dropped here
                 self.guard(self.peers.receive, event.node, event.data, WITHOUT_STATE)
-            elif type(event) in (LeaderChanged, LeadershipChosen, MembershipChanged, FellBehind, LogLine):
+            elif type(event) in (LeaderChanged, LeadershipChosen, MembershipChanged, FellBehind, LogMessage):
                 self._handle_event(event)
             else:
                 self.applier.keep(event)
@@ -307,7 +307,7 @@ class Group:
         """Stops the group and returns True at its tombstone (rule 41). No node applies it, so no checkpoint can hide it."""
         for id_, records in runs:
             if id_ == SKIPS and Tombstone(self.id).encode() in records:
-                self.state.change(Change.DROP)
+                self.state.change(StateChange.DROP)
                 return True
         return False
 
@@ -359,7 +359,7 @@ class Group:
                 self._handle_event(event)
         return only_values
 
-    def _handle_event(self, event: Event) -> None:
+    def _handle_event(self, event: EngineEvent) -> None:
         if type(event) is ReadAnswer:
             self.applier.check_claim(event.index)  # a new read index proves that no later instance was chosen
             self.reads.readable(event.index, event.token)
@@ -373,7 +373,7 @@ class Group:
                 self.applier.marked.share_lease()
         elif type(event) is MembershipChanged:
             self.members.mark_changed()
-        elif type(event) is LogLine:
+        elif type(event) is LogMessage:
             if event.alarm is None:
                 self.alarms.log(event.level, "%s", event.text)
             elif event.alarm == "old-copy":
@@ -439,24 +439,24 @@ class Group:
             if self.applier.applying:
                 self.reads.end_late(now)
 
-    def _follow_state(self, change: Change) -> None:
+    def _follow_state(self, change: StateChange) -> None:
         """Closes the fast paths after a change of the state. Ends the calls that cannot succeed any more."""
         self.applier.close_fast_path()
         self.proposals.follow_state()
-        failed = change in (Change.FAIL, Change.DIVERGE)
-        if change not in (Change.LOSE_STATE, Change.DROP, Change.LEAVE, Change.CLOSE):
+        failed = change in (StateChange.FAIL, StateChange.DIVERGE)
+        if change not in (StateChange.LOSE_STATE, StateChange.DROP, StateChange.LEAVE, StateChange.CLOSE):
             self.upkeep.background.soon(self._follow_failure)
         if failed:
             if self.state.cause.compared:
                 self.checkpoints.retention.server.withdraw()
             self.proposals.end_all(self.state.failure)
             self._readiness.notify()
-        if change is Change.DROP:
+        if change is StateChange.DROP:
             self.proposals.end_all(lambda: OutcomeUnknown(f"{dropped(self.name)} while the proposal was under way"))
-        if failed or change in (Change.LEAVE, Change.DROP):
+        if failed or change in (StateChange.LEAVE, StateChange.DROP):
             self.reads.end()
             self.publisher.end()
-        if change is Change.FAIL and isinstance(self.error, Diverged) and self.checkpoints.running:
+        if change is StateChange.FAIL and isinstance(self.error, Diverged) and self.checkpoints.running:
             # The unfinished checkpoint may have the outcome that a verdict has overruled (rule 64).
             self.state.fail(self.error, self.state.cause.text, differs=True)
 

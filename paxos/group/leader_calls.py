@@ -8,13 +8,13 @@ from functools import partial
 
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.checks.voters import electorate
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.members.known_leader import LEASE_MAX, Leader, Leadership, ask
 from paxos.group.system.records import EMPTY
 from paxos.group.tasks.completion import NOBODY, Completion
 
 
-def hand_over(group: Group, node_id: int, completion: Completion) -> Leader:
+def hand_over(group: GroupRuntime, node_id: int, completion: Completion) -> Leader:
     """Hands the leadership over to node ``node_id``, or to any suitable node if ``node_id`` is 0. Returns the old leader.
 
     ``completion`` receives the new leader. May be called on any thread. Raises ``NotAvailable`` if this node is not
@@ -51,7 +51,7 @@ def hand_over(group: Group, node_id: int, completion: Completion) -> Leader:
     return leader
 
 
-def has_majority(group: Group, without: Iterable[int] = ()) -> bool:
+def has_majority(group: GroupRuntime, without: Iterable[int] = ()) -> bool:
     """Returns whether this node is connected to a majority of the voters, also ``without`` some other nodes."""
     if not group.engine.node.formed():
         return False
@@ -59,14 +59,14 @@ def has_majority(group: Group, without: Iterable[int] = ()) -> bool:
     return sum(voters.votes(True, {**up, **dict.fromkeys(without, False)})) >= voters.majority
 
 
-def propose_timestamp(group: Group, *, as_follower: bool = False) -> None:
+def propose_timestamp(group: GroupRuntime, *, as_follower: bool = False) -> None:
     """Proposes an empty batch, by default only if this node leads. Its timestamp has the time that the leader has measured."""
     if (as_follower or group.leads()) and not group.applier.suspended:  # else the timestamp would not be applied
         with contextlib.suppress(PaxosError):  # the next timer tries again
             group.proposals.submit_cluster_record(NOBODY, EMPTY, group.peers.stretch(1))
 
 
-def set_lease(group: Group, seconds: float, completion: Completion) -> None:
+def set_lease(group: GroupRuntime, seconds: float, completion: Completion) -> None:
     """Proposes a new length of leases. ``completion`` gets its result after the length is chosen.
 
     May be called on any thread. Raises ``NotAvailable`` if this node is not the leader, and ``ConfigError`` if the
@@ -83,7 +83,7 @@ def set_lease(group: Group, seconds: float, completion: Completion) -> None:
     group.engine.set_lease(lease)
 
 
-def _as_leader(group: Group, do: str) -> Leader:
+def _as_leader(group: GroupRuntime, do: str) -> Leader:
     if group.closed:
         raise group.state.gone()
     leader = group.leadership.now

@@ -9,6 +9,11 @@ the log. Clients get linearizable results at every node, unless the server was m
     await offer_memory(node)  # so that writes are refused before this node has no memory left
 """
 
+# server, connection, client_state      accept clients, and keep the commands of each in order
+# command_table, values, resp_replies   check commands, encode them for the log, and encode the replies
+# batcher, transactions                 pass the commands to the node
+# machine, snapshot_format              the replicated dictionary, and its checkpoints
+
 from __future__ import annotations
 
 from paxos.kv.machine import KvStateMachine, UnsupportedValue

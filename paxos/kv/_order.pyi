@@ -1,9 +1,9 @@
-"""Keys in the order of a number: their deadline, or their place for SCAN."""
+"""Keys in the order of a number: their deadline, or their position for SCAN."""
 
 from typing import final
 
-def place_of(key: bytes) -> int:
-    """Returns the place of a key in the order of SCAN: its FNV-1a hash of 32 bits. It is the same in each process."""
+def scan_position(key: bytes) -> int:
+    """Returns the position of a key in the order of SCAN: its FNV-1a hash of 32 bits. It is the same in each process."""
 
 @final
 class Order:
@@ -15,7 +15,7 @@ class Order:
     def add(self, number: int, key: bytes) -> None:
         """Adds a pair that the set does not have."""
     def add_key(self, key: bytes) -> None:
-        """Adds a key with the number ``place_of(key)``."""
+        """Adds a key with the number ``scan_position(key)``."""
     def remove(self, number: int, key: bytes) -> None:
         """Removes a pair. Raises KeyError if the set does not have it."""
     def first(self) -> tuple[int, bytes] | None:

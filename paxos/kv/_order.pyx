@@ -1,5 +1,5 @@
 # cython: overflowcheck=False
-"""Keys in the order of a number: their deadline, or their place for SCAN. See the stub _order.pyi."""
+"""Keys in the order of a number: their deadline, or their position for SCAN. See the stub _order.pyi."""
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING
@@ -21,7 +21,7 @@ cdef struct Entry:
 @cython.final
 @cython.internal
 cdef class Block:
-    """Entries that lie between those of the neighbours. They are sorted late, so that a new one touches little memory."""
+    """Entries that lie between those of the neighbours. Sorting is lazy, so that an insertion touches little memory."""
 
     cdef Py_ssize_t size
     cdef Py_ssize_t in_order        # this many entries at the start are sorted
@@ -71,13 +71,13 @@ cdef class Block:
         return low
 
 
-cpdef uint32_t place_of(bytes key) except? 0:
+cpdef uint32_t scan_position(bytes key) except? 0:
     cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(key)
-    cdef uint32_t place = 2166136261U
+    cdef uint32_t position = 2166136261U
     cdef Py_ssize_t i
     for i in range(len(key)):
-        place = (place ^ p[i]) * 16777619U
-    return place
+        position = (position ^ p[i]) * 16777619U
+    return position
 
 
 @cython.final
@@ -95,7 +95,7 @@ cdef class Order:
         PyMem_Free(self.lasts)
 
     cdef Block insert_block(self, Py_ssize_t index):
-        """Returns a new block. The caller must fill it, and set its place in `lasts`."""
+        """Returns a new block. The caller must fill it, and set its entry in `lasts`."""
         cdef Block block = Block.__new__(Block)
         cdef Py_ssize_t count = len(self.blocks)
         cdef void *larger
@@ -150,7 +150,7 @@ cdef class Order:
         block.size += 1
 
     def add_key(self, bytes key not None):
-        self.add(place_of(key), key)
+        self.add(scan_position(key), key)
 
     def remove(self, int64_t number, bytes key not None):
         cdef Block block

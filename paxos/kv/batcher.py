@@ -35,7 +35,7 @@ BATCH_VALUES: Final = 512
 BATCH_BYTES: Final = 256 * 1024
 
 
-class Caller(Protocol):
+class Submitter(Protocol):
     """The object that has submitted a batch. It gets the outcomes of this batch."""
 
     def complete(self, outcomes: Sequence[object], /) -> None: ...
@@ -69,7 +69,7 @@ class Batcher:
         self.reader = _Calls(
             lambda query: self.group.read(query, consistency=reads, timeout=timeout),
             lambda queries: self.group.read_many(queries, consistency=reads, timeout=timeout),
-            lambda words: ErrorReply(f"ERR {words}"),
+            lambda reason: ErrorReply(f"ERR {reason}"),
             reads=True,
             repeat=None if reads == "stale" else lambda caller, queries: _InLog(self.proposer, caller, queries),
         )
@@ -79,7 +79,7 @@ class Batcher:
         """The first group that ``find`` has returned. Until then, each use raises the error of ``find``."""
         return self._find()
 
-    def submit(self, caller: Caller, commands: list[bytes], size: int) -> Transaction | None:
+    def submit(self, caller: Submitter, commands: list[bytes], size: int) -> Transaction | None:
         """Takes a batch. If it has both reads and writes, returns the transaction that they became."""
         reads = sum([command[1] in v.READ_ONLY for command in commands])
         if 0 < reads < len(commands):
@@ -87,7 +87,7 @@ class Batcher:
         (self.reader if reads else self.proposer).submit(caller, commands, size)
         return None
 
-    def submit_transaction(self, caller: Caller, transaction: Transaction) -> Transaction:
+    def submit_transaction(self, caller: Submitter, transaction: Transaction) -> Transaction:
         """Takes a transaction, and returns it."""
         if transaction.reads:
             self.reader.submit(caller, [transaction], transaction.size)
@@ -99,7 +99,7 @@ class Batcher:
 class _InLog:
     """Repeats a batch of reads in a new instance. The whole batch is repeated, so that no read sees less than the one before."""
 
-    def __init__(self, proposer: _Calls, caller: Caller, queries: list[Any]) -> None:
+    def __init__(self, proposer: _Calls, caller: Submitter, queries: list[Any]) -> None:
         self._caller = caller
         self._own = not isinstance(queries[0], Transaction)
         self._transaction: Transaction = Transaction(queries, 0) if self._own else queries[0]
@@ -118,7 +118,7 @@ class _Calls:
 
     ``start`` calls the node, which returns one outcome for each value or raises an error. ``start_one`` does this
     for a single value, which is faster for a write. ``doubt`` makes the outcome of a value after an unexpected error.
-    Only ``reads`` have :class:`Unsure` outcomes. ``repeat`` takes over their batch. Without it, such an outcome is good enough.
+    Only ``reads`` have :class:`Unsure` outcomes. ``repeat`` takes over their batch. Without ``repeat``, they count as final.
     """
 
     def __init__(
@@ -128,17 +128,17 @@ class _Calls:
         doubt: Callable[[str], object],
         *,
         reads: bool = False,
-        repeat: Callable[[Caller, list[Any]], object] | None = None,
+        repeat: Callable[[Submitter, list[Any]], object] | None = None,
     ) -> None:
         self._start_one = start_one
         self._start = start
         self._doubt = doubt
         self._reads = reads
         self._repeat = repeat
-        self._waiting: list[tuple[Caller, list[Any], int]] = []
+        self._waiting: list[tuple[Submitter, list[Any], int]] = []
         self.under_way: set[asyncio.Future[Any]] = set()
 
-    def submit(self, caller: Caller, values: list[Any], size: int) -> None:
+    def submit(self, caller: Submitter, values: list[Any], size: int) -> None:
         """Takes a batch of a connection. ``size``: the number of bytes in it."""
         if not self._waiting:
             asyncio.get_running_loop().call_soon(self._flush)
@@ -146,7 +146,7 @@ class _Calls:
 
     def _flush(self) -> None:
         waiting, self._waiting = self._waiting, []
-        group: list[tuple[Caller, int]] = []
+        group: list[tuple[Submitter, int]] = []
         values: list[Any] = []
         size = 0
         for caller, own, own_size in waiting:
@@ -159,7 +159,7 @@ class _Calls:
             size += own_size
         self._call(group, values)
 
-    def _call(self, group: list[tuple[Caller, int]], values: list[Any]) -> None:
+    def _call(self, group: list[tuple[Submitter, int]], values: list[Any]) -> None:
         try:
             call = asyncio.ensure_future(self._start_one(values[0]) if len(values) == 1 else self._start(values))
         except Exception as error:  # the node may also raise an error at once
@@ -168,7 +168,7 @@ class _Calls:
         self.under_way.add(call)
         call.add_done_callback(lambda done: self._done(group, values, done))
 
-    def _done(self, group: list[tuple[Caller, int]], values: list[Any], done: asyncio.Future[Any]) -> None:
+    def _done(self, group: list[tuple[Submitter, int]], values: list[Any], done: asyncio.Future[Any]) -> None:
         self.under_way.discard(done)
         count = len(values)
         outcomes: Sequence[object]

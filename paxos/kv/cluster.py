@@ -73,10 +73,10 @@ async def shards(server: Service) -> Reply:
         Map(
             [
                 (b"id", _id(node)), (b"port", port), (b"ip", host.encode()), (b"endpoint", host.encode()),
-                (b"role", b"replica" if place else b"master"), (b"replication-offset", 0), (b"health", b"online"),
+                (b"role", b"replica" if index else b"master"), (b"replication-offset", 0), (b"health", b"online"),
             ]
         )
-        for place, (node, host, port) in enumerate(await _serving(server))
+        for index, (node, host, port) in enumerate(await _serving(server))
     ]  # fmt: skip
     return [Map([(b"slots", [*ALL_SLOTS]), (b"nodes", found)])]
 

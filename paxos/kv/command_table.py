@@ -1,7 +1,7 @@
 """The table of Redis commands. Turns each command of a client into a value, a query, a reply or an action.
 
-Each command is one row of ``COMMANDS``, at the end of this file. The row has a handler function. The handler gets the session
-of the connection, and the words of the command. The handler returns one of these:
+Each command is one entry of ``COMMANDS``, at the end of this file. The entry has a handler function. The handler gets the session
+of the connection, and the arguments of the command. The handler returns one of these:
 
 - ``bytes``: an encoded command. If its operation is in ``values.READ_ONLY``, the server sends it to the state machine
   as a query. Otherwise the server proposes it as a value.
@@ -32,14 +32,14 @@ from paxos.kv.resp_replies import OK, PONG, ErrorReply, Local, Map, Reply, Statu
 from paxos.kv.transactions import NEVER, Transaction
 from paxos.remote.server.users import CATEGORIES, DEFAULT, NOBODY
 
-Words: TypeAlias = list[bytes]
+Args: TypeAlias = list[bytes]
 Entry: TypeAlias = bytes | Local | Work | Transaction
-Handler: TypeAlias = Callable[[Session, Words], Entry]
+Handler: TypeAlias = Callable[[Session, Args], Entry]
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
-    """A command or subcommand with ``least`` to ``most`` words. Its names count as words."""
+class CommandSpec:
+    """A command or subcommand with ``least`` to ``most`` arguments. Its names count as arguments."""
 
     least: int
     most: int
@@ -47,14 +47,14 @@ class Command:
     """The ACL categories, as in Redis 7. No user can get the right to run a command without categories."""
     handler: Handler
     last_key: int = 0
-    """The index of the last word that is a key. The keys begin with word 1. 0: there are no keys. -1: the last word."""
+    """The index of the last argument that is a key. The keys begin with argument 1. 0: there are no keys. -1: the last one."""
     key_step: int = 1
-    """The distance between two words that are keys."""
+    """The distance between two arguments that are keys."""
     after_multi: Literal["queued", "runs", "refused"] = "queued"
     """The treatment of the command in a transaction. A command whose handler returns :class:`Work` is always refused."""
     for_everybody: bool = False
     """Whether the command needs no authentication."""
-    subcommands: Mapping[bytes, Command] = field(default_factory=dict)
+    subcommands: Mapping[bytes, CommandSpec] = field(default_factory=dict)
 
 
 _ANY: Final = 1 << 30
@@ -63,7 +63,7 @@ _MAX_WATCHED: Final = 1000
 _MAX_SCANNED: Final = 1000
 #: The most ``SCAN`` commands in a transaction. Each may take milliseconds, and the node does nothing else meanwhile.
 _MAX_SCANS: Final = 16
-#: The options for a deadline: from when their number counts, and its unit in ms.
+#: For each option that sets a deadline: whether its number is relative or absolute, and the unit in ms.
 _TIMES: Final = {b"EX": (v.AFTER, 1000), b"PX": (v.AFTER, 1), b"EXAT": (v.AT, 1000), b"PXAT": (v.AT, 1)}
 
 SYNTAX_ERROR: Final = Local(ErrorReply("ERR syntax error"))
@@ -94,37 +94,37 @@ _CONFIG: Final = {
 }
 
 
-def dispatch(session: Session, words: Words) -> Entry:
-    """Calls the handler of a command, and returns its result. ``words`` must not be empty.
+def dispatch(session: Session, args: Args) -> Entry:
+    """Calls the handler of a command, and returns its result. ``args`` must not be empty.
 
     After ``MULTI``, the command is only checked and kept for ``EXEC``.
     """
     if session.multi is not None:
-        return _keep(session, session.multi, words)
-    return _handle(session, words)
+        return _keep(session, session.multi, args)
+    return _handle(session, args)
 
 
-def _handle(session: Session, words: Words) -> Entry:
+def _handle(session: Session, args: Args) -> Entry:
     """All commands pass through this function, also those in a transaction. So it checks the rights of the user.
 
     The only exception is :func:`paxos.kv._fast_path.fast_path_commands`, which takes only ``unchecked`` commands of the user.
     """
-    name = words[0]
+    name = args[0]
     command = COMMANDS.get(name)
     if command is None:
         name = name.upper()
         command = COMMANDS.get(name)
         if command is None:
-            return _unknown(words)
-    if not command.least <= len(words) <= command.most:
+            return _unknown(args)
+    if not command.least <= len(args) <= command.most:
         return _wrong_arity(name)
     if name not in session.user.unchecked and not command.for_everybody:
-        if command.subcommands and len(words) > 1:
-            subname = words[1][:64].upper()
+        if command.subcommands and len(args) > 1:
+            subname = args[1][:64].upper()
             if subname not in command.subcommands:
-                return _unknown_subcommand(session, words)
+                return _unknown_subcommand(session, args)
             name, command = name + b"|" + subname, command.subcommands[subname]
-            if not command.least <= len(words) <= command.most:
+            if not command.least <= len(args) <= command.most:
                 return _wrong_arity(name)
         if (error := _refusal(session, name, command)) is not None:
             if name == b"EXEC":
@@ -132,10 +132,10 @@ def _handle(session: Session, words: Words) -> Entry:
                 error = ErrorReply(f"EXECABORT Transaction discarded because of: {error.text}")
             session.refuse_transaction()
             return Local(error)
-    return command.handler(session, words)
+    return command.handler(session, args)
 
 
-def _refusal(session: Session, name: bytes, command: Command) -> ErrorReply | None:
+def _refusal(session: Session, name: bytes, command: CommandSpec) -> ErrorReply | None:
     """Returns the error of Redis 7 if the session must not run a command. ``name``: as in ``RIGHTS``."""
     user = session.user
     if user is NOBODY:
@@ -152,17 +152,17 @@ def _refusal(session: Session, name: bytes, command: Command) -> ErrorReply | No
 # ---- transactions ----
 
 
-def _keep(session: Session, multi: Multi, words: Words) -> Entry:
+def _keep(session: Session, multi: Multi, args: Args) -> Entry:
     """Keeps a command for ``EXEC``. If this function refuses a command, ``EXEC`` executes no command at all. So a client
     that tries again writes nothing twice."""
-    name = words[0].upper()
+    name = args[0].upper()
     rule = COMMANDS[name].after_multi if name in COMMANDS else "queued"
     if rule == "runs":
-        return _handle(session, words)
-    entry = None if rule == "refused" else _handle(session, words)
-    size = 64 + sum(map(len, words)) + 4 * len(words)
+        return _handle(session, args)
+    entry = None if rule == "refused" else _handle(session, args)
+    size = 64 + sum(map(len, args)) + 4 * len(args)
     if not isinstance(entry, bytes | Local):
-        entry = Local(ErrorReply(f"ERR {words[0][:64].decode('latin-1')} is not allowed inside a transaction"))
+        entry = Local(ErrorReply(f"ERR {args[0][:64].decode('latin-1')} is not allowed inside a transaction"))
     elif isinstance(entry, bytes) and entry[1] == v.OP_SCAN and multi.scans >= _MAX_SCANS:
         entry = Local(ErrorReply(f"ERR a transaction has at most {_MAX_SCANS} SCAN commands: send the others alone"))
     elif multi.size + size > session.server.max_value:
@@ -174,12 +174,12 @@ def _keep(session: Session, multi: Multi, words: Words) -> Entry:
     return QUEUED
 
 
-def _multi(session: Session, words: Words) -> Local:
+def _multi(session: Session, args: Args) -> Local:
     session.begin_transaction()
     return LOCAL_OK
 
 
-def _exec(session: Session, words: Words) -> Local | Transaction:
+def _exec(session: Session, args: Args) -> Local | Transaction:
     multi, watched = session.multi, session.watched
     if multi is None:
         return Local(ErrorReply("ERR EXEC without MULTI"))
@@ -189,16 +189,16 @@ def _exec(session: Session, words: Words) -> Local | Transaction:
     return Transaction(multi.entries, multi.size, watched)
 
 
-def _discard(session: Session, words: Words) -> Local:
+def _discard(session: Session, args: Args) -> Local:
     if session.multi is None:
         return Local(ErrorReply("ERR DISCARD without MULTI"))
     session.end_transaction()
     return LOCAL_OK
 
 
-def _watch(session: Session, words: Words) -> Local | Work:
+def _watch(session: Session, args: Args) -> Local | Work:
     watched = session.watched
-    names = {name: key for key in words[1:] if (name := v.watched_name(key)) not in watched}
+    names = {name: key for key in args[1:] if (name := v.watched_name(key)) not in watched}
     if len(names) + len(watched) > _MAX_WATCHED:
         return Local(ErrorReply(f"ERR a transaction can watch at most {_MAX_WATCHED} keys"))
     # If the versions cannot be found out, the transaction is not executed.
@@ -215,7 +215,7 @@ def _watch(session: Session, words: Words) -> Local | Work:
     return Work(work)
 
 
-def _unwatch(session: Session, words: Words) -> Local:
+def _unwatch(session: Session, args: Args) -> Local:
     if session.multi is None:  # after MULTI, the command runs only with EXEC, which checks the watched keys first
         session.end_transaction()
     return LOCAL_OK
@@ -224,27 +224,27 @@ def _unwatch(session: Session, words: Words) -> Local:
 # ---- errors ----
 
 
-def _http(session: Session, words: Words) -> Local:
+def _http(session: Session, args: Args) -> Local:
     session.server.warn(
         f"{session.address} has sent an HTTP request to the port for Redis clients. It was disconnected"
     )
     return Local(ErrorReply("ERR this port is for Redis clients, not for HTTP"), close=True)
 
 
-def _unknown(words: Words) -> Local:
-    # Like Redis, quote the words of the command in the error. Long words are shortened.
-    name = words[0][:128].decode("utf-8", "backslashreplace")
-    if words[0].upper() in LACKING:  # client libraries look for the first words
+def _unknown(args: Args) -> Local:
+    # Like Redis, quote the arguments of the command in the error. Long arguments are shortened.
+    name = args[0][:128].decode("utf-8", "backslashreplace")
+    if args[0].upper() in LACKING:  # client libraries look for the beginning of this text
         return Local(
             ErrorReply(f"ERR unknown command '{name}': Redis has it, but this service does not. See COMMAND LIST")
         )
-    shown = " ".join(f"'{word[:64].decode('utf-8', 'backslashreplace')}'" for word in words[1:5])
+    shown = " ".join(f"'{arg[:64].decode('utf-8', 'backslashreplace')}'" for arg in args[1:5])
     return Local(ErrorReply(f"ERR unknown command '{name}', with args beginning with: {shown}"))
 
 
-def _unknown_subcommand(session: Session, words: Words) -> Local:
-    sub = words[1][:128].decode("utf-8", "backslashreplace")
-    name = words[0].upper()
+def _unknown_subcommand(session: Session, args: Args) -> Local:
+    sub = args[1][:128].decode("utf-8", "backslashreplace")
+    name = args[0].upper()
     known = b", ".join(COMMANDS[name].subcommands).decode()
     return Local(ErrorReply(f"ERR unknown subcommand '{sub}'. In this service, {name.decode()} has only {known}"))
 
@@ -259,8 +259,8 @@ def _wrong_arity(name: bytes) -> Local:
 def _one_key(operation: int) -> Handler:
     prefix = v.encode_key(operation, b"")
 
-    def handler(session: Session, words: Words) -> bytes:
-        return prefix + words[1]
+    def handler(session: Session, args: Args) -> bytes:
+        return prefix + args[1]
 
     return handler
 
@@ -268,34 +268,34 @@ def _one_key(operation: int) -> Handler:
 def _bare(operation: int) -> Handler:
     value = v.encode_bare(operation)
 
-    def handler(session: Session, words: Words) -> bytes:
+    def handler(session: Session, args: Args) -> bytes:
         return value
 
     return handler
 
 
 def _many(operation: int) -> Handler:
-    def handler(session: Session, words: Words) -> bytes:
-        return v.encode_many(operation, words[1:])
+    def handler(session: Session, args: Args) -> bytes:
+        return v.encode_many(operation, args[1:])
 
     return handler
 
 
-def _set(session: Session, words: Words) -> bytes | Local:
-    found = _options(words, 3, _SET_OPTIONS)
-    return found if isinstance(found, Local) else v.encode_set(words[1], words[2], *found)
+def _set(session: Session, args: Args) -> bytes | Local:
+    found = _options(args, 3, _SET_OPTIONS)
+    return found if isinstance(found, Local) else v.encode_set(args[1], args[2], *found)
 
 
 _SET_OPTIONS: Final = {b"NX": v.SET_NX, b"XX": v.SET_XX, b"GET": v.SET_GET, b"KEEPTTL": v.SET_KEEPTTL}
 
 
-def _options(words: Words, start: int, known: Mapping[bytes, int]) -> tuple[int, int] | Local:
-    """Returns the flags and the milliseconds for the options of ``SET`` or ``GETEX``, which begin at the word ``start``."""
+def _options(args: Args, start: int, known: Mapping[bytes, int]) -> tuple[int, int] | Local:
+    """Returns the flags and the milliseconds for the options of ``SET`` or ``GETEX``, which begin at the argument ``start``."""
     flags, number = 0, None
     timed = b""  # the option that concerns the deadline. It may be repeated, but it excludes the others
-    rest = iter(words[start:])
-    for word in rest:
-        option = word.upper()
+    rest = iter(args[start:])
+    for arg in rest:
+        option = arg.upper()
         if option in _TIMES:
             if (number := next(rest, None)) is None:
                 return SYNTAX_ERROR
@@ -311,13 +311,13 @@ def _options(words: Words, start: int, known: Mapping[bytes, int]) -> tuple[int,
         return SYNTAX_ERROR
     if number is None:
         return flags, 0
-    ms = _milliseconds(words[0], timed, number, least=1)
+    ms = _milliseconds(args[0], timed, number, least=1)
     return ms if isinstance(ms, Local) else (flags | _TIMES[timed][0], ms)
 
 
-def _milliseconds(name: bytes, option: bytes, word: bytes, least: int) -> int | Local:
+def _milliseconds(name: bytes, option: bytes, arg: bytes, least: int) -> int | Local:
     """Returns the number after one of the options ``_TIMES`` in ms, or the error of the command ``name``."""
-    if (number := parse_int64(word)) is None:
+    if (number := parse_int64(arg)) is None:
         return BAD_INTEGER
     start, unit = _TIMES[option]
     # This clock only refuses a deadline that would overflow. The deadline itself comes from the agreed time.
@@ -327,43 +327,43 @@ def _milliseconds(name: bytes, option: bytes, word: bytes, least: int) -> int | 
 
 
 def _setex(option: bytes) -> Handler:
-    def handler(session: Session, words: Words) -> bytes | Local:
-        ms = _milliseconds(words[0], option, words[2], least=1)
-        return ms if isinstance(ms, Local) else v.encode_set(words[1], words[3], v.AFTER, ms)
+    def handler(session: Session, args: Args) -> bytes | Local:
+        ms = _milliseconds(args[0], option, args[2], least=1)
+        return ms if isinstance(ms, Local) else v.encode_set(args[1], args[3], v.AFTER, ms)
 
     return handler
 
 
-def _setnx(session: Session, words: Words) -> bytes:
-    return v.encode_set(words[1], words[2], v.SET_NX | v.SET_COUNT)
+def _setnx(session: Session, args: Args) -> bytes:
+    return v.encode_set(args[1], args[2], v.SET_NX | v.SET_COUNT)
 
 
-def _mset(session: Session, words: Words) -> bytes | Local:
-    if len(words) % 2 == 0:
-        return _wrong_arity(words[0])
-    return v.encode_many(v.OP_MSET, words[1:])
+def _mset(session: Session, args: Args) -> bytes | Local:
+    if len(args) % 2 == 0:
+        return _wrong_arity(args[0])
+    return v.encode_many(v.OP_MSET, args[1:])
 
 
-def _getex(session: Session, words: Words) -> bytes | Local:
-    if len(words) == 2:
-        return v.encode_key(v.OP_GET, words[1])
-    found = _options(words, 2, {b"PERSIST": 0})
-    return found if isinstance(found, Local) else v.encode_timed(v.OP_GETEX, words[1], *found)
+def _getex(session: Session, args: Args) -> bytes | Local:
+    if len(args) == 2:
+        return v.encode_key(v.OP_GET, args[1])
+    found = _options(args, 2, {b"PERSIST": 0})
+    return found if isinstance(found, Local) else v.encode_timed(v.OP_GETEX, args[1], *found)
 
 
 def _expire(option: bytes) -> Handler:
-    def handler(session: Session, words: Words) -> bytes | Local:
+    def handler(session: Session, args: Args) -> bytes | Local:
         flags = 0
-        for word in words[3:]:
-            if word.upper() not in _EXPIRE_OPTIONS:
-                return Local(ErrorReply(f"ERR Unsupported option {word[:64].decode('latin-1')}"))
-            flags |= _EXPIRE_OPTIONS[word.upper()]
+        for arg in args[3:]:
+            if arg.upper() not in _EXPIRE_OPTIONS:
+                return Local(ErrorReply(f"ERR Unsupported option {arg[:64].decode('latin-1')}"))
+            flags |= _EXPIRE_OPTIONS[arg.upper()]
         if flags & v.EXPIRE_NX and flags != v.EXPIRE_NX:
             return Local(ErrorReply("ERR NX and XX, GT or LT options at the same time are not compatible"))
         if flags & v.EXPIRE_GT and flags & v.EXPIRE_LT:
             return Local(ErrorReply("ERR GT and LT options at the same time are not compatible"))
-        ms = _milliseconds(words[0], option, words[2], least=v.INT64_MIN)
-        return ms if isinstance(ms, Local) else v.encode_timed(v.OP_EXPIRE, words[1], flags | _TIMES[option][0], ms)
+        ms = _milliseconds(args[0], option, args[2], least=v.INT64_MIN)
+        return ms if isinstance(ms, Local) else v.encode_timed(v.OP_EXPIRE, args[1], flags | _TIMES[option][0], ms)
 
     return handler
 
@@ -372,71 +372,71 @@ _EXPIRE_OPTIONS: Final = {b"NX": v.EXPIRE_NX, b"XX": v.EXPIRE_XX, b"GT": v.EXPIR
 
 
 def _ttl(flags: int) -> Handler:
-    return lambda _, words: v.encode_timed(v.OP_TTL, words[1], flags)
+    return lambda _, args: v.encode_timed(v.OP_TTL, args[1], flags)
 
 
-def _scan(session: Session, words: Words) -> bytes | Local:
-    if not (words[1].isdigit() and len(words[1]) <= 20 and int(words[1]) < 1 << 32):
+def _scan(session: Session, args: Args) -> bytes | Local:
+    if not (args[1].isdigit() and len(args[1]) <= 20 and int(args[1]) < 1 << 32):
         return Local(ErrorReply("ERR invalid cursor"))
     count, types, pattern = 10, sum(v.TYPES.values()), b"*"
-    if len(words) % 2:
+    if len(args) % 2:
         return SYNTAX_ERROR
-    for option, word in zip(map(bytes.upper, words[2::2]), words[3::2], strict=True):
+    for option, arg in zip(map(bytes.upper, args[2::2]), args[3::2], strict=True):
         if option == b"COUNT":
-            if (number := parse_int64(word)) is None or number < 1:
+            if (number := parse_int64(arg)) is None or number < 1:
                 return BAD_INTEGER if number is None else SYNTAX_ERROR
             count = min(number, _MAX_SCANNED)
         elif option == b"TYPE":
-            types = v.TYPES.get(word.lower(), 0)
+            types = v.TYPES.get(arg.lower(), 0)
         elif option != b"MATCH":
             return SYNTAX_ERROR
-        elif len(pattern := word) > MAX_PATTERN:
-            return Local(ErrorReply(f"ERR the pattern has {len(word)} bytes, and the limit is {MAX_PATTERN}"))
-    return v.encode_scan(int(words[1]), count, types, pattern)
+        elif len(pattern := arg) > MAX_PATTERN:
+            return Local(ErrorReply(f"ERR the pattern has {len(arg)} bytes, and the limit is {MAX_PATTERN}"))
+    return v.encode_scan(int(args[1]), count, types, pattern)
 
 
-def _incrby(session: Session, words: Words) -> bytes | Local:
-    delta = parse_int64(words[2])
-    return BAD_INTEGER if delta is None else v.encode_incrby(words[1], delta)
+def _incrby(session: Session, args: Args) -> bytes | Local:
+    delta = parse_int64(args[2])
+    return BAD_INTEGER if delta is None else v.encode_incrby(args[1], delta)
 
 
-def _decrby(session: Session, words: Words) -> bytes | Local:
-    delta = parse_int64(words[2])
+def _decrby(session: Session, args: Args) -> bytes | Local:
+    delta = parse_int64(args[2])
     if delta is None:
         return BAD_INTEGER
     if delta == v.INT64_MIN:
         return Local(ErrorReply("ERR decrement would overflow"))
-    return v.encode_incrby(words[1], -delta)
+    return v.encode_incrby(args[1], -delta)
 
 
 def _range(operation: int) -> Handler:
-    def handler(session: Session, words: Words) -> bytes | Local:
-        start = parse_int64(words[2])
-        stop = parse_int64(words[3])
-        return BAD_INTEGER if start is None or stop is None else v.encode_range(operation, words[1], start, stop)
+    def handler(session: Session, args: Args) -> bytes | Local:
+        start = parse_int64(args[2])
+        stop = parse_int64(args[3])
+        return BAD_INTEGER if start is None or stop is None else v.encode_range(operation, args[1], start, stop)
 
     return handler
 
 
 def _pop(operation: int) -> Handler:
-    def handler(session: Session, words: Words) -> bytes | Local:
-        if len(words) == 2:
-            return v.encode_removal(operation, words[1], -1)
-        if (count := parse_int64(words[2])) is None or count < 0:
+    def handler(session: Session, args: Args) -> bytes | Local:
+        if len(args) == 2:
+            return v.encode_removal(operation, args[1], -1)
+        if (count := parse_int64(args[2])) is None or count < 0:
             return Local(ErrorReply("ERR value is out of range, must be positive"))
-        return v.encode_removal(operation, words[1], count)
+        return v.encode_removal(operation, args[1], count)
 
     return handler
 
 
-def _lrem(session: Session, words: Words) -> bytes | Local:
-    count = parse_int64(words[2])
-    return BAD_INTEGER if count is None else v.encode_removal(v.OP_LREM, words[1], count, words[3])
+def _lrem(session: Session, args: Args) -> bytes | Local:
+    count = parse_int64(args[2])
+    return BAD_INTEGER if count is None else v.encode_removal(v.OP_LREM, args[1], count, args[3])
 
 
-def _keys(session: Session, words: Words) -> bytes | Local:
+def _keys(session: Session, args: Args) -> bytes | Local:
     # The general patterns of Redis can take very long. Prefixes are enough to go through all keys in parts.
-    found = re.fullmatch(rb"((?:[^*?\[\\]|\\.)*)\*", words[1], re.DOTALL)
+    found = re.fullmatch(rb"((?:[^*?\[\\]|\\.)*)\*", args[1], re.DOTALL)
     if found is None:
         return Local(
             ErrorReply("ERR KEYS knows only patterns for the start of a key, such as 'user:*' or '*'. SCAN knows all")
@@ -444,8 +444,8 @@ def _keys(session: Session, words: Words) -> bytes | Local:
     return v.encode_key(v.OP_KEYS, re.sub(rb"\\(.)", rb"\1", found[1], flags=re.DOTALL))
 
 
-def _flush(session: Session, words: Words) -> bytes | Local:
-    if [word.upper() for word in words[1:]] not in ([], [b"ASYNC"], [b"SYNC"]):
+def _flush(session: Session, args: Args) -> bytes | Local:
+    if [arg.upper() for arg in args[1:]] not in ([], [b"ASYNC"], [b"SYNC"]):
         return SYNTAX_ERROR
     return v.encode_bare(v.OP_FLUSHDB)
 
@@ -453,9 +453,9 @@ def _flush(session: Session, words: Words) -> bytes | Local:
 # ---- the connection and the server ----
 
 
-def _info(session: Session, words: Words) -> Local | Work:
+def _info(session: Session, args: Args) -> Local | Work:
     server = session.server
-    sections = wanted_sections([word.decode("latin-1").lower() for word in words[1:]])
+    sections = wanted_sections([arg.decode("latin-1").lower() for arg in args[1:]])
     if WITH_USAGE.isdisjoint(sections):
         return Local(server.info(sections, session.user).encode())
 
@@ -465,17 +465,17 @@ def _info(session: Session, words: Words) -> Local | Work:
     return Work(work)
 
 
-def _ok(session: Session, words: Words) -> Local:
+def _ok(session: Session, args: Args) -> Local:
     return LOCAL_OK
 
 
-def _select(session: Session, words: Words) -> Local:
-    if parse_int64(words[1]) is None:
+def _select(session: Session, args: Args) -> Local:
+    if parse_int64(args[1]) is None:
         return BAD_INTEGER
-    return LOCAL_OK if words[1] == b"0" else Local(ErrorReply("ERR DB index is out of range"))
+    return LOCAL_OK if args[1] == b"0" else Local(ErrorReply("ERR DB index is out of range"))
 
 
-def _reset(session: Session, words: Words) -> Local:
+def _reset(session: Session, args: Args) -> Local:
     session.reset()
     return Local(Status(b"RESET"), protocol=2)
 
@@ -490,30 +490,30 @@ _BAD_NAME: Final = Local(
 )
 
 
-def _hello(session: Session, words: Words) -> Local:
+def _hello(session: Session, args: Args) -> Local:
     protocol = session.protocol
     name: bytes | None = None
-    login: Words = []
-    if len(words) > 1:
-        wanted = parse_int64(words[1])
+    login: Args = []
+    if len(args) > 1:
+        wanted = parse_int64(args[1])
         if wanted is None:
             return Local(ErrorReply("ERR Protocol version is not an integer or out of range"))
         if wanted not in (2, 3):
             return Local(ErrorReply("NOPROTO unsupported protocol version"))
         protocol = wanted
     at = 2
-    while at < len(words):
-        option = words[at].upper()
-        if option == b"SETNAME" and at + 1 < len(words):
-            name = words[at + 1]
+    while at < len(args):
+        option = args[at].upper()
+        if option == b"SETNAME" and at + 1 < len(args):
+            name = args[at + 1]
             if not _valid_name(name):
                 return _BAD_NAME
             at += 2
-        elif option == b"AUTH" and at + 2 < len(words):
-            login = words[at + 1 : at + 3]
+        elif option == b"AUTH" and at + 2 < len(args):
+            login = args[at + 1 : at + 3]
             at += 3
         else:
-            return Local(ErrorReply(f"ERR Syntax error in HELLO option '{words[at][:64].decode('latin-1')}'"))
+            return Local(ErrorReply(f"ERR Syntax error in HELLO option '{args[at][:64].decode('latin-1')}'"))
     if login and (error := session.log_in(*login)) is not None:
         return Local(error)
     if session.user is NOBODY:
@@ -533,20 +533,20 @@ def _hello(session: Session, words: Words) -> Local:
     return Local(Map(pairs), protocol=protocol)
 
 
-def _auth(session: Session, words: Words) -> Local:
-    if len(words) > 3:
+def _auth(session: Session, args: Args) -> Local:
+    if len(args) > 3:
         return SYNTAX_ERROR
-    if len(words) == 2 and session.server.gate.users.get(DEFAULT, NOBODY).nopass:
+    if len(args) == 2 and session.server.gate.users.get(DEFAULT, NOBODY).nopass:
         return NO_PASSWORD
-    return Local(session.log_in(words[1] if len(words) == 3 else DEFAULT, words[-1]) or OK)
+    return Local(session.log_in(args[1] if len(args) == 3 else DEFAULT, args[-1]) or OK)
 
 
-def _acl_cat(session: Session, words: Words) -> Local:
-    if len(words) == 2:
+def _acl_cat(session: Session, args: Args) -> Local:
+    if len(args) == 2:
         return Local([*IN_CATEGORY])
-    if words[2].lower() not in IN_CATEGORY:
-        return Local(ErrorReply(f"ERR Unknown category '{words[2][:128].decode('latin-1')}'"))
-    return Local([name.lower() for name in sorted(IN_CATEGORY[words[2].lower()])])
+    if args[2].lower() not in IN_CATEGORY:
+        return Local(ErrorReply(f"ERR Unknown category '{args[2][:128].decode('latin-1')}'"))
+    return Local([name.lower() for name in sorted(IN_CATEGORY[args[2].lower()])])
 
 
 def describe(name: bytes) -> Reply:
@@ -560,16 +560,16 @@ def describe(name: bytes) -> Reply:
     step = first_key * command.key_step
     flags: list[Reply] = [Status(b"write" if "write" in kinds else b"readonly")] if first_key else []
     categories: list[Reply] = [Status(b"@" + kind.encode()) for kind in kinds]
-    # The three empty lists would have hints, more places of keys, and subcommands.
+    # The three empty lists would have hints, more positions of keys, and subcommands.
     return [name.lower(), arity, flags, first_key, command.last_key, step, categories, [], [], []]
 
 
-def _command_info(session: Session, words: Words) -> Local:
-    return Local([describe(word.upper()) for word in words[2:]])
+def _command_info(session: Session, args: Args) -> Local:
+    return Local([describe(arg.upper()) for arg in args[2:]])
 
 
-def _config_get(session: Session, words: Words) -> Work:
-    patterns = [word.decode("latin-1").lower() for word in words[2:] if len(word) <= 64]
+def _config_get(session: Session, args: Args) -> Work:
+    patterns = [arg.decode("latin-1").lower() for arg in args[2:] if len(arg) <= 64]
 
     async def work() -> Reply:
         usage = await session.server.usage()
@@ -583,8 +583,8 @@ def _config_get(session: Session, words: Words) -> Work:
     return Work(work)
 
 
-def _config_set(session: Session, words: Words) -> bytes | Local:
-    name, text = words[2:]
+def _config_set(session: Session, args: Args) -> bytes | Local:
+    name, text = args[2:]
     if name.lower() != b"maxmemory":
         shown = name[:64].decode("latin-1")
         return Local(ErrorReply(f"ERR '{shown}' cannot be changed here: CONFIG SET knows only 'maxmemory'"))
@@ -601,134 +601,134 @@ def _cluster(answer: Callable[[Service], Awaitable[Reply]]) -> Handler:
     return lambda session, _: Work(lambda: answer(session.server))
 
 
-def _client_setname(session: Session, words: Words) -> Local:
-    if not _valid_name(words[2]):
+def _client_setname(session: Session, args: Args) -> Local:
+    if not _valid_name(args[2]):
         return _BAD_NAME
-    session.set_name(words[2])
+    session.set_name(args[2])
     return LOCAL_OK
 
 
-def _client_list(session: Session, words: Words) -> Work:
+def _client_list(session: Session, args: Args) -> Work:
     async def work() -> Reply:
         return b"".join([other.line() + b"\n" for other in session.server.sessions()])
 
     return Work(work)  # the list may be long, so the server makes it only after the earlier replies
 
 
-def _client_setinfo(session: Session, words: Words) -> Local:
-    if words[2].upper() not in (b"LIB-NAME", b"LIB-VER"):
+def _client_setinfo(session: Session, args: Args) -> Local:
+    if args[2].upper() not in (b"LIB-NAME", b"LIB-VER"):
         return Local(ErrorReply("ERR Unrecognized option for CLIENT SETINFO"))
     return LOCAL_OK
 
 
-def _on_or_off(session: Session, words: Words) -> Local:
-    return LOCAL_OK if words[2].upper() in (b"ON", b"OFF") else SYNTAX_ERROR
+def _on_or_off(session: Session, args: Args) -> Local:
+    return LOCAL_OK if args[2].upper() in (b"ON", b"OFF") else SYNTAX_ERROR
 
 
 # ---- the table ----
 
 # fmt: off
-COMMANDS: Final[dict[bytes, Command]] = {
+COMMANDS: Final[dict[bytes, CommandSpec]] = {
     # strings
-    b"APPEND": Command(3, 3, "write string fast", lambda _, words: v.encode_append(words[1], words[2]), last_key=1),
-    b"DECR": Command(2, 2, "write string fast", lambda _, words: v.encode_incrby(words[1], -1), last_key=1),
-    b"DECRBY": Command(3, 3, "write string fast", _decrby, last_key=1),
-    b"GET": Command(2, 2, "read string fast", _one_key(v.OP_GET), last_key=1),
-    b"GETDEL": Command(2, 2, "write string fast", _one_key(v.OP_GETDEL), last_key=1),
-    b"GETEX": Command(2, _ANY, "write string fast", _getex, last_key=1),
-    b"GETRANGE": Command(4, 4, "read string slow", _range(v.OP_GETRANGE), last_key=1),
-    b"INCR": Command(2, 2, "write string fast", lambda _, words: v.encode_incrby(words[1], 1), last_key=1),
-    b"INCRBY": Command(3, 3, "write string fast", _incrby, last_key=1),
-    b"MGET": Command(2, _ANY, "read string fast", _many(v.OP_MGET), last_key=-1),
-    b"MSET": Command(3, _ANY, "write string slow", _mset, last_key=-1, key_step=2),
-    b"PSETEX": Command(4, 4, "write string slow", _setex(b"PX"), last_key=1),
-    b"SET": Command(3, _ANY, "write string slow", _set, last_key=1),
-    b"SETEX": Command(4, 4, "write string slow", _setex(b"EX"), last_key=1),
-    b"SETNX": Command(3, 3, "write string fast", _setnx, last_key=1),
-    b"STRLEN": Command(2, 2, "read string fast", _one_key(v.OP_STRLEN), last_key=1),
+    b"APPEND": CommandSpec(3, 3, "write string fast", lambda _, args: v.encode_append(args[1], args[2]), last_key=1),
+    b"DECR": CommandSpec(2, 2, "write string fast", lambda _, args: v.encode_incrby(args[1], -1), last_key=1),
+    b"DECRBY": CommandSpec(3, 3, "write string fast", _decrby, last_key=1),
+    b"GET": CommandSpec(2, 2, "read string fast", _one_key(v.OP_GET), last_key=1),
+    b"GETDEL": CommandSpec(2, 2, "write string fast", _one_key(v.OP_GETDEL), last_key=1),
+    b"GETEX": CommandSpec(2, _ANY, "write string fast", _getex, last_key=1),
+    b"GETRANGE": CommandSpec(4, 4, "read string slow", _range(v.OP_GETRANGE), last_key=1),
+    b"INCR": CommandSpec(2, 2, "write string fast", lambda _, args: v.encode_incrby(args[1], 1), last_key=1),
+    b"INCRBY": CommandSpec(3, 3, "write string fast", _incrby, last_key=1),
+    b"MGET": CommandSpec(2, _ANY, "read string fast", _many(v.OP_MGET), last_key=-1),
+    b"MSET": CommandSpec(3, _ANY, "write string slow", _mset, last_key=-1, key_step=2),
+    b"PSETEX": CommandSpec(4, 4, "write string slow", _setex(b"PX"), last_key=1),
+    b"SET": CommandSpec(3, _ANY, "write string slow", _set, last_key=1),
+    b"SETEX": CommandSpec(4, 4, "write string slow", _setex(b"EX"), last_key=1),
+    b"SETNX": CommandSpec(3, 3, "write string fast", _setnx, last_key=1),
+    b"STRLEN": CommandSpec(2, 2, "read string fast", _one_key(v.OP_STRLEN), last_key=1),
     # lists
-    b"LLEN": Command(2, 2, "read list fast", _one_key(v.OP_LLEN), last_key=1),
-    b"LPOP": Command(2, 3, "write list fast", _pop(v.OP_LPOP), last_key=1),
-    b"LRANGE": Command(4, 4, "read list slow", _range(v.OP_LRANGE), last_key=1),
-    b"LREM": Command(4, 4, "write list slow", _lrem, last_key=1),
-    b"LTRIM": Command(4, 4, "write list slow", _range(v.OP_LTRIM), last_key=1),
-    b"RPOP": Command(2, 3, "write list fast", _pop(v.OP_RPOP), last_key=1),
-    b"RPUSH": Command(3, _ANY, "write list fast", _many(v.OP_RPUSH), last_key=1),
+    b"LLEN": CommandSpec(2, 2, "read list fast", _one_key(v.OP_LLEN), last_key=1),
+    b"LPOP": CommandSpec(2, 3, "write list fast", _pop(v.OP_LPOP), last_key=1),
+    b"LRANGE": CommandSpec(4, 4, "read list slow", _range(v.OP_LRANGE), last_key=1),
+    b"LREM": CommandSpec(4, 4, "write list slow", _lrem, last_key=1),
+    b"LTRIM": CommandSpec(4, 4, "write list slow", _range(v.OP_LTRIM), last_key=1),
+    b"RPOP": CommandSpec(2, 3, "write list fast", _pop(v.OP_RPOP), last_key=1),
+    b"RPUSH": CommandSpec(3, _ANY, "write list fast", _many(v.OP_RPUSH), last_key=1),
     # keys of any type
-    b"DBSIZE": Command(1, 1, "keyspace read fast", _bare(v.OP_DBSIZE)),
-    b"DEL": Command(2, _ANY, "keyspace write slow", _many(v.OP_DEL), last_key=-1),
-    b"EXISTS": Command(2, _ANY, "keyspace read fast", _many(v.OP_EXISTS), last_key=-1),
-    b"FLUSHALL": Command(1, _ANY, "keyspace write slow dangerous", _flush),
-    b"FLUSHDB": Command(1, _ANY, "keyspace write slow dangerous", _flush),
-    b"KEYS": Command(2, 2, "keyspace read slow dangerous", _keys),
-    b"SCAN": Command(2, _ANY, "keyspace read slow", _scan),
-    b"TYPE": Command(2, 2, "keyspace read fast", _one_key(v.OP_TYPE), last_key=1),
-    b"UNLINK": Command(2, _ANY, "keyspace write fast", _many(v.OP_DEL), last_key=-1),
+    b"DBSIZE": CommandSpec(1, 1, "keyspace read fast", _bare(v.OP_DBSIZE)),
+    b"DEL": CommandSpec(2, _ANY, "keyspace write slow", _many(v.OP_DEL), last_key=-1),
+    b"EXISTS": CommandSpec(2, _ANY, "keyspace read fast", _many(v.OP_EXISTS), last_key=-1),
+    b"FLUSHALL": CommandSpec(1, _ANY, "keyspace write slow dangerous", _flush),
+    b"FLUSHDB": CommandSpec(1, _ANY, "keyspace write slow dangerous", _flush),
+    b"KEYS": CommandSpec(2, 2, "keyspace read slow dangerous", _keys),
+    b"SCAN": CommandSpec(2, _ANY, "keyspace read slow", _scan),
+    b"TYPE": CommandSpec(2, 2, "keyspace read fast", _one_key(v.OP_TYPE), last_key=1),
+    b"UNLINK": CommandSpec(2, _ANY, "keyspace write fast", _many(v.OP_DEL), last_key=-1),
     # expiry
-    b"EXPIRE": Command(3, _ANY, "keyspace write fast", _expire(b"EX"), last_key=1),
-    b"EXPIREAT": Command(3, _ANY, "keyspace write fast", _expire(b"EXAT"), last_key=1),
-    b"EXPIRETIME": Command(2, 2, "keyspace read fast", _ttl(v.AT | v.TTL_SECONDS), last_key=1),
-    b"PERSIST": Command(2, 2, "keyspace write fast", _one_key(v.OP_PERSIST), last_key=1),
-    b"PEXPIRE": Command(3, _ANY, "keyspace write fast", _expire(b"PX"), last_key=1),
-    b"PEXPIREAT": Command(3, _ANY, "keyspace write fast", _expire(b"PXAT"), last_key=1),
-    b"PEXPIRETIME": Command(2, 2, "keyspace read fast", _ttl(v.AT), last_key=1),
-    b"PTTL": Command(2, 2, "keyspace read fast", _ttl(0), last_key=1),
-    b"TTL": Command(2, 2, "keyspace read fast", _ttl(v.TTL_SECONDS), last_key=1),
+    b"EXPIRE": CommandSpec(3, _ANY, "keyspace write fast", _expire(b"EX"), last_key=1),
+    b"EXPIREAT": CommandSpec(3, _ANY, "keyspace write fast", _expire(b"EXAT"), last_key=1),
+    b"EXPIRETIME": CommandSpec(2, 2, "keyspace read fast", _ttl(v.AT | v.TTL_SECONDS), last_key=1),
+    b"PERSIST": CommandSpec(2, 2, "keyspace write fast", _one_key(v.OP_PERSIST), last_key=1),
+    b"PEXPIRE": CommandSpec(3, _ANY, "keyspace write fast", _expire(b"PX"), last_key=1),
+    b"PEXPIREAT": CommandSpec(3, _ANY, "keyspace write fast", _expire(b"PXAT"), last_key=1),
+    b"PEXPIRETIME": CommandSpec(2, 2, "keyspace read fast", _ttl(v.AT), last_key=1),
+    b"PTTL": CommandSpec(2, 2, "keyspace read fast", _ttl(0), last_key=1),
+    b"TTL": CommandSpec(2, 2, "keyspace read fast", _ttl(v.TTL_SECONDS), last_key=1),
     # transactions
-    b"DISCARD": Command(1, 1, "fast transaction", _discard, after_multi="runs"),
-    b"EXEC": Command(1, 1, "slow transaction", _exec, after_multi="runs"),
-    b"MULTI": Command(1, 1, "fast transaction", _multi, after_multi="refused"),
-    b"UNWATCH": Command(1, 1, "fast transaction", _unwatch),
-    b"WATCH": Command(2, _ANY, "fast transaction", _watch, last_key=-1, after_multi="refused"),
+    b"DISCARD": CommandSpec(1, 1, "fast transaction", _discard, after_multi="runs"),
+    b"EXEC": CommandSpec(1, 1, "slow transaction", _exec, after_multi="runs"),
+    b"MULTI": CommandSpec(1, 1, "fast transaction", _multi, after_multi="refused"),
+    b"UNWATCH": CommandSpec(1, 1, "fast transaction", _unwatch),
+    b"WATCH": CommandSpec(2, _ANY, "fast transaction", _watch, last_key=-1, after_multi="refused"),
     # the connection
-    b"AUTH": Command(2, _ANY, "fast connection", _auth, after_multi="refused", for_everybody=True),
-    b"CLIENT": Command(2, _ANY, "", _unknown_subcommand, subcommands={
-        b"GETNAME": Command(2, 2, "slow connection", lambda session, _: Local(session.name or None)),
-        b"ID": Command(2, 2, "slow connection", lambda session, _: Local(session.client_id)),
-        b"INFO": Command(2, 2, "slow connection", lambda session, _: Local(session.line() + b"\n")),
-        b"LIST": Command(2, _ANY, "admin slow dangerous connection", _client_list),
-        b"NO-EVICT": Command(3, 3, "admin slow dangerous connection", _on_or_off),
-        b"NO-TOUCH": Command(3, 3, "slow connection", _on_or_off),
-        b"SETINFO": Command(4, 4, "slow connection", _client_setinfo),
-        b"SETNAME": Command(3, 3, "slow connection", _client_setname),
+    b"AUTH": CommandSpec(2, _ANY, "fast connection", _auth, after_multi="refused", for_everybody=True),
+    b"CLIENT": CommandSpec(2, _ANY, "", _unknown_subcommand, subcommands={
+        b"GETNAME": CommandSpec(2, 2, "slow connection", lambda session, _: Local(session.name or None)),
+        b"ID": CommandSpec(2, 2, "slow connection", lambda session, _: Local(session.client_id)),
+        b"INFO": CommandSpec(2, 2, "slow connection", lambda session, _: Local(session.line() + b"\n")),
+        b"LIST": CommandSpec(2, _ANY, "admin slow dangerous connection", _client_list),
+        b"NO-EVICT": CommandSpec(3, 3, "admin slow dangerous connection", _on_or_off),
+        b"NO-TOUCH": CommandSpec(3, 3, "slow connection", _on_or_off),
+        b"SETINFO": CommandSpec(4, 4, "slow connection", _client_setinfo),
+        b"SETNAME": CommandSpec(3, 3, "slow connection", _client_setname),
     }),
-    b"ECHO": Command(2, 2, "fast connection", lambda _, words: Local(words[1])),
-    b"HELLO": Command(1, _ANY, "fast connection", _hello, after_multi="refused", for_everybody=True),
-    b"PING": Command(1, 2, "fast connection", lambda _, words: Local(PONG if len(words) == 1 else words[1])),
-    b"QUIT": Command(1, _ANY, "fast connection", lambda *_: BYE, after_multi="runs", for_everybody=True),
-    b"READONLY": Command(1, 1, "fast connection", _ok),
-    b"READWRITE": Command(1, 1, "fast connection", _ok),
-    b"RESET": Command(1, 1, "fast connection", _reset, after_multi="runs", for_everybody=True),
-    b"SELECT": Command(2, 2, "fast connection", _select),
+    b"ECHO": CommandSpec(2, 2, "fast connection", lambda _, args: Local(args[1])),
+    b"HELLO": CommandSpec(1, _ANY, "fast connection", _hello, after_multi="refused", for_everybody=True),
+    b"PING": CommandSpec(1, 2, "fast connection", lambda _, args: Local(PONG if len(args) == 1 else args[1])),
+    b"QUIT": CommandSpec(1, _ANY, "fast connection", lambda *_: BYE, after_multi="runs", for_everybody=True),
+    b"READONLY": CommandSpec(1, 1, "fast connection", _ok),
+    b"READWRITE": CommandSpec(1, 1, "fast connection", _ok),
+    b"RESET": CommandSpec(1, 1, "fast connection", _reset, after_multi="runs", for_everybody=True),
+    b"SELECT": CommandSpec(2, 2, "fast connection", _select),
     # the start of an HTTP request
-    b"HOST:": Command(1, _ANY, "", _http, after_multi="runs", for_everybody=True),
-    b"POST": Command(1, _ANY, "", _http, after_multi="runs", for_everybody=True),
+    b"HOST:": CommandSpec(1, _ANY, "", _http, after_multi="runs", for_everybody=True),
+    b"POST": CommandSpec(1, _ANY, "", _http, after_multi="runs", for_everybody=True),
     # the server
-    b"ACL": Command(2, _ANY, "", _unknown_subcommand, subcommands={
-        b"CAT": Command(2, 3, "slow", _acl_cat),
-        b"LOAD": Command(2, 2, "admin slow dangerous", lambda session, _: Work(lambda: session.server.load_users(session))),
-        b"USERS": Command(2, 2, "admin slow dangerous", lambda session, _: Local([*sorted(session.server.gate.users)])),
-        b"WHOAMI": Command(2, 2, "slow", lambda session, _: Local(session.user.name)),
+    b"ACL": CommandSpec(2, _ANY, "", _unknown_subcommand, subcommands={
+        b"CAT": CommandSpec(2, 3, "slow", _acl_cat),
+        b"LOAD": CommandSpec(2, 2, "admin slow dangerous", lambda session, _: Work(lambda: session.server.load_users(session))),
+        b"USERS": CommandSpec(2, 2, "admin slow dangerous", lambda session, _: Local([*sorted(session.server.gate.users)])),
+        b"WHOAMI": CommandSpec(2, 2, "slow", lambda session, _: Local(session.user.name)),
     }),
-    b"CLUSTER": Command(2, _ANY, "", _unknown_subcommand, subcommands={
-        b"INFO": Command(2, 2, "slow", _cluster(cluster.info)),
-        b"KEYSLOT": Command(3, 3, "slow", lambda _, words: Local(cluster.slot_of(words[2]))),
-        b"MYID": Command(2, 2, "slow", _cluster(cluster.my_id)),
-        b"NODES": Command(2, 2, "slow", _cluster(cluster.nodes)),
-        b"SHARDS": Command(2, 2, "slow", _cluster(cluster.shards)),
-        b"SLOTS": Command(2, 2, "slow", _cluster(cluster.slots)),
+    b"CLUSTER": CommandSpec(2, _ANY, "", _unknown_subcommand, subcommands={
+        b"INFO": CommandSpec(2, 2, "slow", _cluster(cluster.info)),
+        b"KEYSLOT": CommandSpec(3, 3, "slow", lambda _, args: Local(cluster.slot_of(args[2]))),
+        b"MYID": CommandSpec(2, 2, "slow", _cluster(cluster.my_id)),
+        b"NODES": CommandSpec(2, 2, "slow", _cluster(cluster.nodes)),
+        b"SHARDS": CommandSpec(2, 2, "slow", _cluster(cluster.shards)),
+        b"SLOTS": CommandSpec(2, 2, "slow", _cluster(cluster.slots)),
     }),
-    b"COMMAND": Command(1, _ANY, "slow connection", lambda *_: Local([*map(describe, COMMANDS)]), subcommands={
-        b"COUNT": Command(2, 2, "slow connection", lambda *_: Local(len(COMMANDS))),
-        b"DOCS": Command(2, _ANY, "slow connection", lambda *_: Local(Map([]))),
-        b"INFO": Command(2, _ANY, "slow connection", _command_info),
-        b"LIST": Command(2, _ANY, "slow connection", lambda *_: Local([name.lower() for name in COMMANDS])),
+    b"COMMAND": CommandSpec(1, _ANY, "slow connection", lambda *_: Local([*map(describe, COMMANDS)]), subcommands={
+        b"COUNT": CommandSpec(2, 2, "slow connection", lambda *_: Local(len(COMMANDS))),
+        b"DOCS": CommandSpec(2, _ANY, "slow connection", lambda *_: Local(Map([]))),
+        b"INFO": CommandSpec(2, _ANY, "slow connection", _command_info),
+        b"LIST": CommandSpec(2, _ANY, "slow connection", lambda *_: Local([name.lower() for name in COMMANDS])),
     }),
-    b"CONFIG": Command(2, 100, "", _unknown_subcommand, after_multi="refused", subcommands={
-        b"GET": Command(3, 100, "admin slow dangerous", _config_get),
-        b"SET": Command(4, 4, "admin slow dangerous", _config_set),
+    b"CONFIG": CommandSpec(2, 100, "", _unknown_subcommand, after_multi="refused", subcommands={
+        b"GET": CommandSpec(3, 100, "admin slow dangerous", _config_get),
+        b"SET": CommandSpec(4, 4, "admin slow dangerous", _config_set),
     }),
-    b"INFO": Command(1, _ANY, "slow dangerous", _info),
+    b"INFO": CommandSpec(1, _ANY, "slow dangerous", _info),
 }
 # fmt: on
 

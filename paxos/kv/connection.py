@@ -43,7 +43,7 @@ _WRITE_BYTES: Final = 256 * 1024
 _FEW_BYTES: Final = 4096
 
 
-class Clients(PortClients["Connection"]):
+class Clients(PortClients["KvConnection"]):
     """All connections of a server."""
 
     def __init__(self, node: object, most: int) -> None:
@@ -51,16 +51,16 @@ class Clients(PortClients["Connection"]):
         self.ids = itertools.count(1)
         self._past_commands = 0  # of the connections that have ended
 
-    def keep_count(self, connection: Connection) -> None:
+    def keep_count(self, connection: KvConnection) -> None:
         """Keeps the number of commands of a connection that ends. You may repeat the call after its end."""
         if connection in self.connections:
             self._past_commands += connection.commands
 
     def count_commands(self) -> int:
-        """Returns the number of commands that all clients have sent since the start."""
+        """Returns the number of commands that all clients have sent since startup."""
         return self._past_commands + sum([connection.commands for connection in self.connections])
 
-    async def work(self, connection: Connection, work: Work) -> None:
+    async def work(self, connection: KvConnection, work: Work) -> None:
         """Runs an action of this node. Its result becomes the reply to the connection."""
         reply: Reply
         try:
@@ -73,7 +73,7 @@ class Clients(PortClients["Connection"]):
         connection.complete([reply])
 
 
-class Connection(PortConnection, asyncio.Protocol):
+class KvConnection(PortConnection, asyncio.Protocol):
     """The connection to one client.
 
     New commands wait in ``_queue``. The commands that the node is working on are in ``_batch``. Replies wait in
@@ -100,7 +100,7 @@ class Connection(PortConnection, asyncio.Protocol):
         self._ready: deque[object] = deque()
         self._protocol = 2  # RESP version of the next reply to send; session.protocol is that of the newest command
         self._writable = True
-        self._idle = False  # True: `_send_and_start` has nothing to do, also not after the batch
+        self._idle = False  # True: `_send_and_start` has nothing to do, even after the batch
         self._batch_limit = min(BATCH_BYTES, server.max_value)
         self.commands = 0  # number of commands that the client has sent
 
@@ -174,9 +174,9 @@ class Connection(PortConnection, asyncio.Protocol):
             commands = []
             queue.append(Local(ErrorReply(f"ERR {error}"), close=True))
             self._closing = True
-        for words in commands:
+        for args in commands:
             self.commands += 1
-            entry = dispatch(session, words) if session.user is account.user else self._enter(words)
+            entry = dispatch(session, args) if session.user is account.user else self._enter(args)
             if account.share.left_behind and type(entry) in (bytes, Transaction):
                 entry = Local(error_reply(full)) if (full := account.left_too_much(small=True)) else entry
             if type(entry) is bytes:
@@ -205,11 +205,11 @@ class Connection(PortConnection, asyncio.Protocol):
         if self._tunnel is not None and self._tunnel.ended and not (self._reader.more or account.waits):
             self.finish()
 
-    def _enter(self, words: list[bytes]) -> Entry:
+    def _enter(self, args: list[bytes]) -> Entry:
         """Like ``dispatch``, for a connection that is not counted for its user yet."""
-        if words[0].upper() not in (b"AUTH", b"HELLO") and (full := self.account.enter(self.session.user)):
+        if args[0].upper() not in (b"AUTH", b"HELLO") and (full := self.account.enter(self.session.user)):
             return Local(ErrorReply(f"ERR max number of clients reached: {full}"), close=True)
-        return dispatch(self.session, words)
+        return dispatch(self.session, args)
 
     def complete(self, outcomes: Sequence[object]) -> None:
         """Receives the outcomes of the values in the batch, in order. If the batch consists of an action, ``outcomes``

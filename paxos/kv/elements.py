@@ -55,7 +55,7 @@ class Elements:
         return found
 
     def pop(self, count: int, left: bool) -> list[bytes]:
-        """Removes ``count`` elements at one end, and returns them in the order of removal. The list must have so many."""
+        """Removes ``count`` elements at one end, and returns them in the order of removal. The list must be long enough."""
         popped: list[bytes] = []
         end = 0 if left else -1
         while missing := count - len(popped):

@@ -32,9 +32,9 @@ class Usage(NamedTuple):
     """The expired keys that this process has freed."""
 
 
-def wanted_sections(words: Collection[str]) -> Collection[str]:
-    """Returns the sections that a client wants. ``words``: the arguments of its ``INFO`` in lower case."""
-    return words if words and not {"all", "everything", "default"} & set(words) else SECTIONS
+def wanted_sections(args: Collection[str]) -> Collection[str]:
+    """Returns the sections that a client wants. ``args``: the arguments of its ``INFO`` in lower case."""
+    return args if args and not {"all", "everything", "default"} & set(args) else SECTIONS
 
 
 #: The fields of :class:`paxos.NodeStatus` that ``INFO`` shows as they are, with the prefix ``paxos_``.

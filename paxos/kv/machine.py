@@ -25,12 +25,21 @@ from paxos import InvalidValue, SnapshotReader, SnapshotWriter, StateMachine
 from paxos.kv import resp_replies
 from paxos.kv import values as v
 from paxos.kv._fast_path import apply_sets, read_gets
-from paxos.kv._order import Order, place_of
+from paxos.kv._order import Order, scan_position
 from paxos.kv.clock import Clock
 from paxos.kv.elements import Elements
 from paxos.kv.patterns import compiled
 from paxos.kv.resp_replies import OK, ErrorReply, Map, NullArray, Part, Reply, Status, Unsure, size_of, too_large
-from paxos.kv.snapshot_format import DEADLINE, ELEMENT, NO_LIMIT, State, Value, bytes_of, read_snapshot, write_snapshot
+from paxos.kv.snapshot_format import (
+    DEADLINE,
+    ELEMENT,
+    NO_LIMIT,
+    KvState,
+    Value,
+    bytes_of,
+    read_snapshot,
+    write_snapshot,
+)
 from paxos.kv.transactions import ASKED, Transaction
 
 WRONGTYPE: Final = ErrorReply("WRONGTYPE Operation against a key holding the wrong kind of value")
@@ -97,17 +106,17 @@ class KvStateMachine(StateMachine):
         self._clock = clock or Clock()
         # This count is for INFO, and begins with the process. It is no part of the state.
         self._expired = 0
-        self._take(State())
+        self._take(KvState())
 
-    def _take(self, state: State) -> None:
+    def _take(self, state: KvState) -> None:
         self._state = state
         # The first append to a string turns it into a bytearray. So n appends cost O(n) and not O(n^2).
         self._data = state.data
         self._watched = state.watched
         self._deadlines = state.deadlines
-        self._by_place, self._by_deadline = Order(), Order()
+        self._by_position, self._by_deadline = Order(), Order()
         for key in state.data:
-            self._by_place.add_key(key)
+            self._by_position.add_key(key)
         for key, deadline in state.deadlines.items():
             self._by_deadline.add(deadline, key)
         #: Returns the value of a key for a query. Without deadlines, this is the method of the dictionary.
@@ -217,7 +226,7 @@ class KvStateMachine(StateMachine):
         while True:
             changed = self._changed if self._watched else None
             value, self._used = apply_sets(
-                rest, results, self._data, self._deadlines, self._used, self._limit, self._by_place.add_key, changed
+                rest, results, self._data, self._deadlines, self._used, self._limit, self._by_position.add_key, changed
             )
             if value is None:
                 break
@@ -264,7 +273,7 @@ class KvStateMachine(StateMachine):
 
         A query may also be a transaction of such commands. It keeps its answer itself, and the reply is None.
 
-        A reply is wrapped in ``Unsure`` if it may be another one in a new instance, only because time has passed.
+        A reply is wrapped in ``Unsure`` if a new instance might give a different reply, only because time has passed.
 
         :raises ValueError: a query is not a read-only command.
         """
@@ -428,7 +437,7 @@ class KvStateMachine(StateMachine):
         state = self._state
         found: list[Reply] = []
         for key in v.decode_many(value):
-            self._stored(key)  # so that it is no change if an expired key is freed later
+            self._stored(key)  # frees an expired key now; later, that would count as a change
             name = v.watched_name(key)
             if key in self._deadlines:
                 state.watched_until[name] = self._deadlines[key]
@@ -459,14 +468,14 @@ class KvStateMachine(StateMachine):
             self._used += bytes_of(key, new) - (0 if old is None else bytes_of(key, old))
         self._data[key] = new
         if old is None:
-            self._by_place.add_key(key)
+            self._by_position.add_key(key)
         if self._watched:
             self._changed(key)
 
     def _remove(self, key: bytes) -> None:
         """Removes a stored key."""
         self._used -= bytes_of(key, self._data.pop(key))
-        self._by_place.remove(place_of(key), key)
+        self._by_position.remove(scan_position(key), key)
         self._clear_deadline(key)
         if self._watched:
             self._changed(key)
@@ -692,9 +701,9 @@ class KvStateMachine(StateMachine):
         return [key for key in self._data if key.startswith(prefix) and self._find(key) is not None]
 
     def _scan(self, value: bytes) -> Reply:
-        """Returns the next cursor and some keys. A cursor names a place, so it means the same at each node."""
-        place, count, types, pattern = v.decode_scan(value)
-        keys, following = self._by_place.page(place, count)
+        """Returns the next cursor and some keys. A cursor names a position, so it means the same at each node."""
+        position, count, types, pattern = v.decode_scan(value)
+        keys, following = self._by_position.page(position, count)
         matches = compiled(pattern).fullmatch
         found: list[Reply] = [key for key in keys if matches(key) and v.TYPES.get(_type_of(self._find(key)), 0) & types]
         return [b"%d" % (following or 0), found]
@@ -731,7 +740,7 @@ class KvStateMachine(StateMachine):
         return OK
 
     def _flushdb(self, value: bytes) -> Reply:
-        self._by_place, self._by_deadline = Order(), Order()
+        self._by_position, self._by_deadline = Order(), Order()
         self._data.clear()
         self._deadlines.clear()
         self._find = self._data.get

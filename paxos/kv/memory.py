@@ -25,7 +25,7 @@ SHARE: Final = 4
 
 
 async def lower_memory_limit(group: Group) -> None:
-    """Is one attempt of :func:`offer_memory`."""
+    """Makes one attempt of :func:`offer_memory`."""
     limit = available_memory() // SHARE
     _, now, fixed, *_ = cast("list[int]", await group.read(encode_bare(OP_MEMORY)))
     if not fixed and (limit < now or not now):

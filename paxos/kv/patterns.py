@@ -25,7 +25,7 @@ def compiled(pattern: bytes) -> re.Pattern[bytes]:
             parts[-1] += _class(token[1], token[2])
         else:
             parts[-1] += b"." if token[0] == b"?" else re.escape(token[3])
-    # The first place where a middle part fits is as good as any later one. So an atomic group may forbid to try the others.
+    # The first position where a middle part fits is as good as any later one. So an atomic group may forbid to try the others.
     middle = b"".join([b"(?>.*?%b)" % part for part in parts[1:-1] if part])
     return re.compile(parts[0] + middle + (b".*" + parts[-1] if len(parts) > 1 else b""), re.DOTALL)
 

@@ -58,7 +58,7 @@ class NullArray:
 
 @dataclass(frozen=True, slots=True)
 class Unsure:
-    """The answer to a query that the time since the last instance may have changed, for example because its key is due.
+    """An answer that may be out of date since the last instance, for example because its key is due.
 
     A stale read takes ``reply``. Any other read must be repeated in a new instance (rule 50).
     """

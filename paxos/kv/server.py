@@ -20,7 +20,7 @@ from paxos.config import DEFAULTS
 from paxos.kv.access import RedisGate
 from paxos.kv.batcher import Batcher, error_reply
 from paxos.kv.client_state import Session
-from paxos.kv.connection import Clients, Connection
+from paxos.kv.connection import Clients, KvConnection
 from paxos.kv.info import Usage, info_text
 from paxos.kv.resp_replies import OK, Reply
 from paxos.kv.values import OP_MEMORY, encode_bare
@@ -92,7 +92,7 @@ class KvServer:
         except ConfigError:
             sock.close()
             raise
-        self.clients.listen(sock, self.gate, lambda: Connection(self, self.clients))
+        self.clients.listen(sock, self.gate, lambda: KvConnection(self, self.clients))
 
     @property
     def address(self) -> tuple[str, int]:

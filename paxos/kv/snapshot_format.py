@@ -59,7 +59,7 @@ DEADLINE: Final = 144
 
 
 @dataclass(slots=True)
-class State:
+class KvState:
     """Everything that must be the same on all nodes after the same instance."""
 
     applied: int = -1
@@ -103,7 +103,7 @@ class UnsupportedSnapshot(RuntimeError):
     """Another release wrote this state, and this release cannot read it."""
 
 
-def write_snapshot(writer: SnapshotWriter, state: State) -> None:
+def write_snapshot(writer: SnapshotWriter, state: KvState) -> None:
     """Writes a state in pieces, so that no second copy of the whole state is in memory."""
     data, deadlines = state.data, state.deadlines
     out = bytearray(_HEAD.pack(MAGIC, VERSION, state.applied, len(data)))
@@ -177,7 +177,7 @@ class _Source:
         return self._at == len(self._piece) and not self._reader.read(1)
 
 
-def read_snapshot(reader: SnapshotReader) -> State:
+def read_snapshot(reader: SnapshotReader) -> KvState:
     """Reads a state that :func:`write_snapshot` wrote.
 
     :raises MalformedSnapshot: the bytes are not in the format of :func:`write_snapshot`.
@@ -249,4 +249,4 @@ def read_snapshot(reader: SnapshotReader) -> State:
             raise MalformedSnapshot(f"the key at byte {at} has the unknown kind {kind}")
     if not source.ended():
         raise MalformedSnapshot(f"there are more bytes after the last key, at byte {source.offset}")
-    return State(applied, data, limit, bool(fixed), newest, watched, addresses, time, deadlines, watched_until)
+    return KvState(applied, data, limit, bool(fixed), newest, watched, addresses, time, deadlines, watched_until)

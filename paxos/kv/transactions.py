@@ -1,4 +1,4 @@
-"""Transactions: several commands that take effect at one place of the log, with no other command in between.
+"""Transactions: several commands that take effect at one position in the log, with no other command in between.
 
 Clients make transactions with ``MULTI`` and ``EXEC``. The server also makes one from the commands of a pipeline that
 both read and write, so that each read sees the writes before it.
@@ -82,5 +82,5 @@ class Transaction:
         return [replies]
 
 
-#: The transactions that wait for their place in the log, by their tokens. Each belongs to the server that waits for it.
+#: The transactions that wait for their position in the log, by their tokens. Each belongs to the server that waits for it.
 ASKED: Final[WeakValueDictionary[bytes, Transaction]] = WeakValueDictionary()

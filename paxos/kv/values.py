@@ -20,13 +20,13 @@ and without padding. The last field takes the remaining bytes, so the most commo
     EXEC                 token 16 bytes, whole u8, w u32, n u32, w versions u64, w+n lengths u32,
                          the names of the w watched keys, the n commands
     KEYS                 prefix
-    SCAN                 place u32, count u32, types u8, pattern
+    SCAN                 position u32, count u32, types u8, pattern
     ADDRESS              node u32, HOST:PORT, or nothing in a query
     DBSIZE FLUSHDB       nothing
     MEMORY               nothing
 
 The state machine gets a read-only command as a query, in the same encoding. Such commands are never in the log. In an
-EXEC, an empty command marks the place of each read-only command; see :mod:`paxos.kv.transactions`.
+EXEC, an empty command marks the position of each read-only command; see :mod:`paxos.kv.transactions`.
 
 A changed encoding needs a new version number.
 """
@@ -151,9 +151,9 @@ def encode_timed(op: int, key: bytes, flags: int, ms: int = 0) -> bytes:
     return _TIMED_HEAD.pack(VERSION, op, flags, ms) + key
 
 
-def encode_scan(place: int, count: int, types: int, pattern: bytes) -> bytes:
+def encode_scan(position: int, count: int, types: int, pattern: bytes) -> bytes:
     """Encodes ``SCAN``. ``types`` combines values of ``TYPES``."""
-    return _SCAN_HEAD.pack(VERSION, OP_SCAN, place, count, types) + pattern
+    return _SCAN_HEAD.pack(VERSION, OP_SCAN, position, count, types) + pattern
 
 
 def encode_append(key: bytes, value: bytes) -> bytes:
@@ -232,8 +232,8 @@ def decode_scan(value: bytes) -> tuple[int, int, int, bytes]:
     """Returns the arguments that :func:`encode_scan` got."""
     if len(value) < _SCAN_HEAD.size:
         raise MalformedValue("SCAN shorter than its header")
-    _, _, place, count, types = _SCAN_HEAD.unpack_from(value)
-    return place, count, types, value[_SCAN_HEAD.size :]
+    _, _, position, count, types = _SCAN_HEAD.unpack_from(value)
+    return position, count, types, value[_SCAN_HEAD.size :]
 
 
 def decode_append(value: bytes) -> tuple[bytes, bytes]:

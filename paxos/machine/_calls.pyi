@@ -9,7 +9,7 @@ from paxos.machine.codec._values import Codec
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.errors import Malformed, Unstorable
 from paxos.machine.methods import Method
-from paxos.machine.tables._transaction import Transaction
+from paxos.machine.tables._transaction import TableTransaction
 
 _R_co = TypeVar("_R_co", covariant=True)
 
@@ -34,20 +34,20 @@ class Query(EncodedCall, Generic[_R_co]):
 
 @disjoint_base
 class MethodOrMaker:
-    """A descriptor. On an instance it is ``self._bound(machine)``. On a class it is ``self._maker(owner)``, which it keeps."""
+    """A descriptor. An instance gets ``self._bound(machine)``. A class gets ``self._maker(owner)``, which is cached."""
 
     def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
 
 def usual_maker(
     method: object, makes: type, encode: Callable[..., bytes], form: Any, count: int, general: Callable[..., object]
 ) -> Callable[..., Any]:
-    """Returns a function that makes a call from ``count`` valid arguments without keywords. ``general`` gets all others."""
+    """Returns a fast function that builds a call from ``count`` valid positional arguments. It falls back on ``general``."""
 
 def usual_reader(decode: Callable[[bytes], Any], general: Callable[[object], Any]) -> Callable[[object], Any]:
-    """Returns a function that decodes a plain result. ``general`` gets all other outcomes."""
+    """Returns a fast function that decodes a plain result. For any other outcome, it falls back on ``general``."""
 
 @final
-class Plan:
+class CallPlan:
     """How to read and run the calls with one ``head``. For ``wanted``, see :meth:`Codec.decode_arguments`."""
 
     def __init__(
@@ -83,7 +83,7 @@ class Decoder:
     """Decodes calls. Any thread may use it. A subclass defines ``new_plan(head)`` and ``refusal(plan, misfit)``."""
 
     def __init__(self, codec: Codec) -> None: ...
-    def decode(self, call: bytes) -> tuple[Plan, list[Any]]:
+    def decode(self, call: bytes) -> tuple[CallPlan, list[Any]]:
         """Returns the plan and the arguments. Raises Malformed if the call does not fit. That depends only on the schema."""
 
     def apply(
@@ -93,7 +93,7 @@ class Decoder:
         raised: Callable[..., bytes],
         unsendable: Callable[[object, Unstorable], bytes],
         emitting: Emitting,
-        transaction: Transaction | None,
+        transaction: TableTransaction | None,
         root: object,
         machine: object,
         calls: Iterable[bytes],
@@ -117,10 +117,10 @@ class Answerer:
         results: ClassCodec,
         check: Callable[[Any, object], None],
         refused: Callable[[Any, Malformed], bytes],
-        transaction: Transaction | None,
+        transaction: TableTransaction | None,
     ) -> None: ...
     def answer(self, root: object, machine: object, queries: Iterable[object]) -> list[object]:
         """Returns a copy of the result for each Query, and the encoded outcome for each query in bytes.
 
-        ``root`` is the state machine that the node has, and ``machine`` the object that serves for it.
+        ``root`` is the state machine that the node has, and ``machine`` is the object of the code in force.
         """

@@ -6,16 +6,16 @@ from cpython.object cimport PyObject, PyObject_TypeCheck, PyTypeObject
 from cpython.sequence cimport PySequence_Fast_ITEMS
 from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp
-from paxos.machine.codec._objects cimport Access, access_of
+from paxos.machine.codec._objects cimport ContentAccess, access_of
 from paxos.machine.codec._shapes cimport first_misfit
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
-from paxos.machine.tables._transaction cimport Transaction
+from paxos.machine.tables._transaction cimport TableTransaction
 
 from collections import defaultdict
 from types import GenericAlias
 
 from paxos.alarm import ends_process
-from paxos.machine.codec.errors import Malformed, Unavailable, Unstorable
+from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.errors import DamagedState
 from paxos.machine import outcomes as _outcomes
 from paxos.machine.failed_calls import fails_call, is_declared
@@ -99,7 +99,7 @@ def usual_reader(decode, general):
         if type(data) is bytes:
             try:
                 return decode(data)
-            except (Malformed, Unavailable):
+            except (Malformed, MissingResource):
                 pass
         return general(data)
 
@@ -107,7 +107,7 @@ def usual_reader(decode, general):
 
 
 @cython.final
-cdef class Plan:
+cdef class CallPlan:
     """See the stub _calls.pyi."""
 
     cdef bytes head
@@ -133,14 +133,14 @@ cdef class Decoder:
 
     cdef object decode_arguments
     cdef dict plans
-    cdef Plan last
+    cdef CallPlan last
 
     def __init__(self, codec):
         self.decode_arguments = codec.decode_arguments
         self.plans = {}
 
-    cdef Plan plan_for(self, bytes call):
-        cdef Plan plan = self.last
+    cdef CallPlan plan_for(self, bytes call):
+        cdef CallPlan plan = self.last
         cdef const char *start = call
         if plan is not None and len(call) >= len(plan.head) and memcmp(start, <const char *>plan.head, len(plan.head)) == 0:
             return plan
@@ -150,11 +150,11 @@ cdef class Decoder:
         if plan is None:
             if len(self.plans) >= CACHED:
                 self.plans.clear()
-            plan = self.plans[head] = <Plan?>self.new_plan(head)
+            plan = self.plans[head] = <CallPlan?>self.new_plan(head)
         self.last = plan
         return plan
 
-    cdef list arguments(self, Plan plan, bytes call):
+    cdef list arguments(self, CallPlan plan, bytes call):
         cdef list values = self.decode_arguments(call, len(plan.head), plan.wanted)
         misfit = first_misfit(plan.shapes, values)
         if misfit is not None:
@@ -162,10 +162,10 @@ cdef class Decoder:
         return values
 
     def decode(self, bytes call not None):
-        cdef Plan plan = self.plan_for(call)
+        cdef CallPlan plan = self.plan_for(call)
         return plan, self.arguments(plan, call)
 
-    def apply(self, encode, refused, raised, unsendable, Emitting emitting not None, Transaction transaction, root, machine,
+    def apply(self, encode, refused, raised, unsendable, Emitting emitting not None, TableTransaction transaction, root, machine,
               calls):
         emitting.allowed = True
         try:
@@ -173,10 +173,10 @@ cdef class Decoder:
         finally:
             emitting.allowed = False
 
-    cdef list outcomes(self, encode, refused, raised, unsendable, Emitting emitting, Transaction transaction, root, machine,
+    cdef list outcomes(self, encode, refused, raised, unsendable, Emitting emitting, TableTransaction transaction, root, machine,
                        calls):
         cdef list outcomes = [], values
-        cdef Plan plan, timed = None
+        cdef CallPlan plan, timed = None
         cdef CommandTimer command_timer = command_timer_used()
         cdef int64_t begun = 0 if command_timer is None else command_timer.now(command_timer.context), count = 0
         if command_timer is not None:
@@ -218,8 +218,8 @@ cdef class Decoder:
         return outcomes
 
 
-cdef object _all_or_nothing(Transaction transaction, Plan plan, list values, encode, unsendable):
-    """Runs a command of a class with a table, and returns its encoded result. `unsendable` raises TypeError there."""
+cdef object _all_or_nothing(TableTransaction transaction, CallPlan plan, list values, encode, unsendable):
+    """Runs a command in a transaction, and returns its encoded result. A TypeError from `unsendable` undoes the command."""
     machine = values[0]
     transaction.begin(machine)
     try:
@@ -237,7 +237,7 @@ cdef object _all_or_nothing(Transaction transaction, Plan plan, list values, enc
 
 cdef list sizes_of_defaultdicts(machine):
     """Returns each stored attribute that is a defaultdict, with its length. None: there is no such attribute."""
-    cdef Access access = access_of(machine)
+    cdef ContentAccess access = access_of(machine)
     cdef list sizes = None
     for _, descriptor in access.slots or ():
         try:
@@ -263,10 +263,10 @@ cdef class Answerer:
     """See the stub _calls.pyi."""
 
     cdef Decoder calls
-    cdef Transaction transaction
+    cdef TableTransaction transaction
     cdef object results, encode, check, refused
 
-    def __init__(self, Decoder calls not None, results, check, refused, Transaction transaction):
+    def __init__(self, Decoder calls not None, results, check, refused, TableTransaction transaction):
         self.transaction = transaction
         self.calls, self.results, self.encode, self.check, self.refused = calls, results, results.encode_result, check, refused
 
@@ -283,7 +283,7 @@ cdef class Answerer:
 
     cdef run(self, root, machine, bytes call, method):
         """Returns the result for a caller that has `method`. For a remote caller, returns the encoded outcome."""
-        cdef Plan plan
+        cdef CallPlan plan
         cdef list values, sizes
         try:
             plan = self.calls.plan_for(call)

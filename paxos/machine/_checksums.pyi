@@ -9,9 +9,9 @@ REMEMBERED: int
 def checksum_of(value: object) -> int:
     """Returns a checksum of 32 bits.
 
-    These types count with their content: bytes, bytearray, str, int, bool, None, float, Decimal, tuple, list, dict, set and
-    frozenset. Dicts and sets count without their order. An exception counts with the name of its class. All other objects
-    count as equal.
+    It covers the content of these types: bytes, bytearray, str, int, bool, None, float, Decimal, tuple, list, dict, set and
+    frozenset. It ignores the order of dicts and sets. For an exception, it covers the class name. All other objects
+    have the same checksum.
     """
 
 @disjoint_base

@@ -36,7 +36,7 @@ cdef enum:
     DICT = 14
 
 cdef enum:
-    ITEMS = 4096                    # so many items of one result count, because a result may be the whole state
+    ITEMS = 4096                    # the most items to hash in one result, because a result may be the whole state
     DEEPEST = 32
     SHORT_FORM = 0xC1               # a typed result that begins with this byte has its own checksum in the next four
     SHORT_BYTES = 5

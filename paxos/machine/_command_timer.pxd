@@ -22,6 +22,6 @@ cdef class CommandTimer:
     # Counts a run of equal commands that began at the time `begun`. Returns the present time.
     cdef int64_t record(self, name, int64_t calls, int64_t begun) except? -1
 
-# Makes the commands on this thread count for `command_timer`. Keep a reference to it until you have called this function with None.
+# Makes `command_timer` time the commands on this thread. Keep a reference to the timer until you call this again with None.
 cdef void command_timer_use(CommandTimer command_timer) noexcept
 cdef CommandTimer command_timer_used()

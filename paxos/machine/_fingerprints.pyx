@@ -70,14 +70,14 @@ cdef void _compress(uint64_t *state, const uint64_t *words, uint64_t hashed, bin
         state[i] ^= v[i] ^ v[i + 8]
 
 
-cdef int _put(char *place, bytes data) except -1:
+cdef int _put(char *target, bytes data) except -1:
     """Writes the hash of `data`, which has DIGEST bytes."""
     cdef uint64_t state[8]
     cdef uint64_t words[16]
     cdef size_t size = <size_t>len(data), hashed = 0, part
     if size > SHORT:
         data = blake2b(data, digest_size=DIGEST).digest()
-        memcpy(place, <const char *>data, DIGEST)
+        memcpy(target, <const char *>data, DIGEST)
         return 0
     memcpy(state, IV, sizeof(state))
     state[0] ^= 0x01010000 | DIGEST
@@ -88,7 +88,7 @@ cdef int _put(char *place, bytes data) except -1:
         hashed += part
         _compress(state, words, hashed, hashed == size)
         if hashed == size:
-            memcpy(place, state, DIGEST)
+            memcpy(target, state, DIGEST)
             return 0
 
 

@@ -1,4 +1,4 @@
-"""Random numbers that all nodes agree on (rule 37). Logs depend on each step here, so none may change."""
+"""Random numbers that all nodes agree on (rule 37). The replay of old logs depends on these algorithms, so never change them."""
 
 from __future__ import annotations
 
@@ -83,25 +83,25 @@ class AgreedRandom:
         return [population[bisect.bisect(sums, self.random() * sums[-1], 0, len(sums) - 1)] for _ in range(k)]
 
     def sample(self, population: Sequence[T], k: int) -> list[T]:
-        """Returns the items at ``k`` different places. Raises ValueError if there are fewer."""
+        """Returns the items at ``k`` different indexes. Raises ValueError if there are fewer."""
         if not isinstance(population, Sequence):
             raise TypeError(f"cannot draw from a {type(population).__name__}: give a list")
         if not 0 <= k <= len(population):
             raise ValueError(f"cannot draw {k} of {len(population)} items")
-        moved: dict[int, int] = {}  # a shuffle of the places, without a list of all of them
+        moved: dict[int, int] = {}  # a shuffle of the indexes, without a list of all of them
         drawn = []
         for first in range(k):
-            place = first + self._below(len(population) - first)
-            drawn.append(population[moved.get(place, place)])
-            moved[place] = moved.get(first, first)
+            index = first + self._below(len(population) - first)
+            drawn.append(population[moved.get(index, index)])
+            moved[index] = moved.get(first, first)
         return drawn
 
     def shuffle(self, x: MutableSequence[Any]) -> None:
         """Puts the items into a random order."""
-        for place, item in enumerate(self.sample(list(x), len(x))):
-            x[place] = item
+        for index, item in enumerate(self.sample(list(x), len(x))):
+            x[index] = item
 
 
 def rewind(numbers: AgreedRandom) -> None:
-    """Lets the numbers of the last instance begin again. This is no method, because only the node may call it."""
+    """Restarts the random numbers of the last instance. This is not a method, because only the node may call it."""
     numbers._draws = 0

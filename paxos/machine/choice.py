@@ -1,4 +1,4 @@
-"""Finds the state machine for a call that names none. A command or query goes to the state machine of its class."""
+"""Finds the state machine for a call without ``machine``. A command or query goes to the state machine of its class."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from paxos.machine.statemachine import StateMachine
 
 
 def machine_id(machine: object) -> int:
-    """Returns the argument ``machine`` as a plain number. Raises TypeError if it is none."""
+    """Returns the argument ``machine`` as a plain int. Raises TypeError if it is not an integer."""
     if not isinstance(machine, int):
         raise TypeError(f"machine={machine!r} must be the id of a state machine, or None")
     return int(machine)
@@ -29,7 +29,7 @@ def _name(owner: type) -> str:
 
 
 def _taken_by(owner: type) -> frozenset[str]:
-    """The names of the classes whose calls a class takes: its own, those of its old versions, and those of their bases."""
+    """Returns the class names under which a class accepts calls: its own, those of its old versions, and those of all bases."""
     return _names_with_bases(*classes_of(owner))
 
 
@@ -42,7 +42,7 @@ def _names_with_bases(*classes: type) -> frozenset[str]:
 
 
 class Choice:
-    """Chooses among the state machines of one group. Classes count by name, because a client sends only that."""
+    """Chooses among the state machines of one group. It compares classes by name, because a client sends only names."""
 
     __slots__ = ("_found", "_machines", "only")
 
@@ -68,7 +68,7 @@ class Choice:
         return self._found[owner]
 
     def of_client(self, names: Collection[str], any_values: bool, machine: int | None) -> int:
-        """Is :meth:`of` for a call of a client, with the result of :func:`class_names`. Also checks these names."""
+        """Like :meth:`of`, for the call of a client. It takes the result of :func:`class_names`, and also checks these names."""
         if machine is None:
             machine = self._find(names, any_values) if self.only is None else self.only
         if (there := self._machines.get(machine)) is not None:  # otherwise the group refuses the call
@@ -97,7 +97,7 @@ class Choice:
             return next(iter(self._machines))
         owners = {id_: each.commands_of for id_, each in self._machines.items() if each.commands_of is not None}
         takers = [id_ for id_, owner in owners.items() if _taken_by(owner).issuperset(names)]
-        # A subclass also takes the calls of its base. But an object of the very class is meant first.
+        # A subclass also accepts the calls of its base. But an object of exactly the named class has priority.
         takers = [id_ for id_ in takers if _name(owners[id_]) in names] or takers
         if len(takers) == 1:
             return takers[0]

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec
 from paxos.errors import InvalidValue
 from paxos.machine._calls import ANSWERING, EncodedCall, MethodOrMaker, Query
 from paxos.machine.codec.classes import type_name
-from paxos.machine.codec.errors import Malformed, Unavailable
+from paxos.machine.codec.errors import Malformed, MissingResource
 from paxos.machine.declarations import rules_of
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.statemachine import NoMachine, StateMachine, command_check, unwrapped
@@ -57,7 +57,7 @@ class Command(EncodedCall, Generic[R_co]):
         for each in with_copies(kind, bytes(data).partition(b"(")[0].decode(errors="replace")):
             try:
                 return Command(rules_of(each).commands.decode(data)[0].method, data)
-            except (Malformed, Unavailable) as error:
+            except (Malformed, MissingResource) as error:
                 errors.append(error)
         raise InvalidValue(f"{data[:40]!r} is no command of {kind.__name__}: {errors[0]}")
 
@@ -152,7 +152,7 @@ def wrong_machine(call: str, machine: StateMachine) -> TypeError:
 
 
 def value_bytes(value: object) -> bytes:
-    """Returns a value that is no command as bytes. Raises TypeError if it is no value."""
+    """Converts a raw value (not a command) to bytes. Raises TypeError if it has a wrong type."""
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if isinstance(value, str):

@@ -106,7 +106,7 @@ class GroupContext(Context):
 
 
 class _View(Context):
-    """The facts of a group, with other random numbers. A replay leaves out a state on disk, so no two may share them."""
+    """A group's context with separate random numbers. State machines cannot share those, as a replay skips a state on disk."""
 
     __slots__ = ("_group", "_machine")
 
@@ -127,7 +127,7 @@ class _WithoutNode(Context):
     __slots__ = ()
 
 
-# The contexts by the id of their state machine. A context is no part of the state, so it must not be in ``vars(machine)``:
+# The contexts by the id of their state machine. A context is not part of the state, so it must not be in ``vars(machine)``:
 # many snapshots write that dict. A slot would keep a state machine from inheriting from ``dict`` or from a compiled class.
 _contexts: dict[int, Context] = {}
 

@@ -10,7 +10,7 @@ from typing import Any, Final, get_args
 import typing_extensions
 
 from paxos.machine.codec._shapes import Shape
-from paxos.machine.codec.annotations import Annotations, Place
+from paxos.machine.codec.annotations import Annotations, AnnotationSite
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import ClassCodec, TolerantCodec
 from paxos.machine.codec.classes import describe, is_foreign, is_immutable, type_name
@@ -18,7 +18,7 @@ from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.hints import annotations_of, choices_of
 from paxos.machine.deploy.steps import check_methods
 from paxos.machine.inspection import UNVERSIONED, known_versions, of_library
-from paxos.machine.methods import Calls, Declaration, Method, Signature
+from paxos.machine.methods import CallDecoder, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables.declared import check_tables, table_shape
 
@@ -26,12 +26,12 @@ from paxos.machine.tables.declared import check_tables, table_shape
 _SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits"})
 
 
-class Rules:
+class ClassRules:
     """The commands, the queries and the annotated state of a class. Raises TypeError if the class has a mistake."""
 
     def __init__(self, owner: type) -> None:
         self.owner = owner
-        #: Whether the state is in files. The attributes are no state then.
+        #: Whether the state is in files. If so, the attributes are not part of the state.
         self.on_disk = getattr(owner, "open_files", StateMachine.open_files) is not StateMachine.open_files
         #: The names in the class body that are no state.
         self.settings = _SETTINGS | ({"versions"} if known_versions(owner) != UNVERSIONED else set())
@@ -46,17 +46,19 @@ class Rules:
         signatures = {name: Signature(owner, name, each, self.logged) for name, each in commands.items()}
         emitted = [kind for base in owner.__mro__[::-1] for kind in own_events(base)]
         #: The classes of the events, with their annotations.
-        self.events = {kind: self.logged.shape(kind, Place(f"{owner.__name__}.emits", False)) for kind in emitted}
+        self.events = {
+            kind: self.logged.shape(kind, AnnotationSite(f"{owner.__name__}.emits", False)) for kind in emitted
+        }
         # Whether a command fits must depend only on the schema. So its codec has no other classes.
         arguments = ClassCodec(self.logged.classes, self.logged.fields)
 
-        #: Also the subclasses that the state may contain.
+        #: Like ``logged``, plus the subclasses that the state may contain.
         self.stored = self.logged.copy()
         _declare_subclasses(self.stored, self.stored.in_state, owner)
         #: The classes of the rows of tables.
         self.rows = ClassCodec(self.stored.classes, self.stored.fields, owner)
 
-        #: Also the classes of queries, results and exceptions.
+        #: Like ``stored``, plus the classes of queries, results and exceptions.
         self.known = known = self.stored.copy()
         queries = {name: each for name, each in declarations.items() if each.is_query}
         signatures |= {name: Signature(owner, name, each, known) for name, each in queries.items()}
@@ -72,18 +74,18 @@ class Rules:
         # No caller sends a private command of a recipe.
         private = {name for base in filter(of_library, owner.__mro__) for name in vars(base) if name.startswith("_")}
         sent = [each.shape for name in commands.keys() - private for each in signatures[name].parameters.values()]
-        #: The classes that a caller can send back. If it left out a new field, its command would erase that field (rule 38).
+        #: The classes that a caller can send back. A caller that ignored a new field in them would erase that field (rule 38).
         self.sendable = self.logged.classes_in(sent) | self.logged.in_commands.keys()
         #: The codecs that a caller tries for an outcome or an event.
         self.readers = self.results, TolerantCodec(self.results, known.classes.keys() - self.sendable)
 
-        def calls(noun: str, found: dict[str, Declaration], codec: ClassCodec) -> Calls:
+        def calls(noun: str, found: dict[str, Declaration], codec: ClassCodec) -> CallDecoder:
             methods = {
                 name: Method(owner, name, each, signatures[name], codec, self.readers) for name, each in found.items()
             }
             for method in methods.values():
                 _check_defaults(method)
-            return Calls(noun, methods, codec)
+            return CallDecoder(noun, methods, codec)
 
         self.commands = calls("command", commands, arguments)
         self.queries = calls("query", queries, self.results)
@@ -98,10 +100,12 @@ class Rules:
             raise TypeError(f"{name} must not be derived from a built-in class. Keep the content in an attribute")
         for base in self.owner.__mro__:  # class Orders(Store[Order])
             for hint in [hint for generic in vars(base).get("__orig_bases__", ()) for hint in get_args(generic)]:
-                annotations.shape(hint, Place(name, True))
+                annotations.shape(hint, AnnotationSite(name, True))
         hints = {each: hint for each, hint in description.fields.items() if each not in self.settings}
         shapes = {each: table_shape if each in description.tables else Annotations.shape for each in hints}
-        return hints, {each: shapes[each](annotations, hints[each], Place(f"{name}.{each}", True)) for each in hints}
+        return hints, {
+            each: shapes[each](annotations, hints[each], AnnotationSite(f"{name}.{each}", True)) for each in hints
+        }
 
     def method(self, name: str) -> Method:
         """Returns a command or a query."""
@@ -109,9 +113,9 @@ class Rules:
 
 
 @cached
-def rules_of(owner: type) -> Rules:
+def rules_of(owner: type) -> ClassRules:
     """Returns the rules of a class. Annotations are read at the first call, so they may name classes that come later."""
-    return Rules(owner)
+    return ClassRules(owner)
 
 
 def own_events(owner: type) -> Iterator[type]:
@@ -164,7 +168,7 @@ def subclasses(kind: type) -> Iterator[type]:
 
 
 def unnamed_subclasses(kind: type, named: Collection[type], owner: type) -> Iterator[type]:
-    """Yields the subclasses of a class that are not ``named``. Other nodes surely have those in the same modules."""
+    """Yields the subclasses that are not ``named``, but only from the modules of ``kind`` and ``owner``, which all nodes have."""
     for each in () if is_foreign(kind) else subclasses(kind):
         # A subclass with a known name is of another release. A decorator that adds slots leaves its first class behind.
         new = type_name(each) not in map(type_name, named) and _is_current(each)
@@ -178,9 +182,9 @@ def _declare_subclasses(annotations: Annotations, bases: Collection[type], owner
     while waiting := [kind for kind in bases if kind not in done]:
         done.update(waiting)
         for kind in waiting:
-            place = annotations.in_state.get(kind, Place(f"a subclass of {kind.__name__}", False))
+            site = annotations.in_state.get(kind, AnnotationSite(f"a subclass of {kind.__name__}", False))
             for each in unnamed_subclasses(kind, annotations.classes, owner):
-                annotations.declare(each, place.within(each.__name__))
+                annotations.declare(each, site.within(each.__name__))
 
 
 def _is_current(kind: type) -> bool:
@@ -197,4 +201,4 @@ def _declare_attributes(annotations: Annotations, error: type) -> None:
             with contextlib.suppress(TypeError):  # such an attribute reaches the caller as text
                 for hint in annotations_of(annotated, kind).values():
                     for each in (annotations.copy(), annotations):  # a failure must leave nothing behind
-                        each.shape(hint, Place(kind.__name__, False))
+                        each.shape(hint, AnnotationSite(kind.__name__, False))

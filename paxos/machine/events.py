@@ -15,7 +15,7 @@ from paxos.machine.codec.classes import type_name
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.texts import brief, path_to
 from paxos.machine.commands import classes_of, with_copies
-from paxos.machine.declarations import Rules, own_events, rules_of, subclasses
+from paxos.machine.declarations import ClassRules, own_events, rules_of, subclasses
 from paxos.machine.statemachine import StateMachine
 
 #: The most bytes in the value of an event, and in its topic.
@@ -44,7 +44,7 @@ def topic_text(topic: bytes) -> str:
     return topic.decode("utf-8", "surrogatepass")
 
 
-def encoded(rules: Rules, topic: object, event: object) -> tuple[bytes, bytes]:
+def encoded(rules: ClassRules, topic: object, event: object) -> tuple[bytes, bytes]:
     """Returns the bytes of a topic and of an event. Raises Unfit."""
     if not isinstance(topic, str):
         raise Unfit(f"has the topic {brief(topic)}, which is no str")

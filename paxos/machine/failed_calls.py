@@ -7,10 +7,10 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from paxos.errors import DamagedState
-from paxos.machine.codec.errors import Unavailable
+from paxos.machine.codec.errors import MissingResource
 
-#: These exceptions tell of the machine, and not of the call. Even if all nodes have one now, a replay may not.
-_LOCAL: Final = MemoryError, RecursionError, ImportError, OSError, SystemError, DamagedState, Unavailable
+#: These exceptions come from the host, not from the call. Even if all nodes raise one now, a replay might not.
+_LOCAL: Final = MemoryError, RecursionError, ImportError, OSError, SystemError, DamagedState, MissingResource
 
 #: By the id of a state machine: the function of its group that takes the last three arguments of :func:`fails_call`.
 REPORTS: Final[WeakValueDictionary[int, Callable[[str, int | None, Exception], object]]] = WeakValueDictionary()
@@ -37,7 +37,7 @@ def goes_on(root: object, serving: Any) -> bool:
 def fails_call(root: object, serving: object, name: str, index: int | None, error: BaseException) -> bool:
     """Reports an undeclared exception of the method ``name`` to the group. Returns False if the node must stop instead.
 
-    ``index`` is the place of the call in the values for ``apply_batch``. A timer has none.
+    ``index`` is the position of the call in the values for ``apply_batch``. A timer has none.
     """
     if not goes_on(root, serving) or not isinstance(error, Exception) or _is_local(error):
         return False

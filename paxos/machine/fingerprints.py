@@ -1,4 +1,4 @@
-"""The fingerprint of a request. A key compares it, so equal requests must have the same one (rule 39).
+"""The fingerprint of a request. Calls with the same key are compared by it, so equal requests must share it (rule 39).
 
 It comes from the bytes of a call, and not from its objects. So it is the same at nodes that run different code.
 """

@@ -32,7 +32,7 @@ def hooks_of(kind: type) -> dict[str, type]:
 
 
 def check_hooks(kind: type[StateMachine], root: type) -> None:
-    """Raises TypeError if a class or a mixin uses the name of a hook without the mark. ``root`` is ``Replicated``."""
+    """Raises TypeError if a class or a mixin uses the name of a hook without ``@override``. ``root`` is ``Replicated``."""
     hooks = hooks_of(kind)
     for base in kind.__mro__:
         if base.__module__.startswith("paxos."):

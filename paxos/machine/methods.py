@@ -17,9 +17,9 @@ from msgspec import Struct
 
 from paxos.errors import Applied, InvalidValue
 from paxos.machine import outcomes
-from paxos.machine._calls import Decoder, Plan, Query, usual_maker, usual_reader
+from paxos.machine._calls import CallPlan, Decoder, Query, usual_maker, usual_reader
 from paxos.machine.codec._shapes import Misfit, Shape, first_misfit
-from paxos.machine.codec.annotations import Annotations, Place
+from paxos.machine.codec.annotations import Annotations, AnnotationSite
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import is_immutable
 from paxos.machine.codec.errors import Malformed, Undeclared, Unknown, Unstorable
@@ -90,17 +90,17 @@ class Signature:
             if each.name not in hints:
                 raise TypeError(f"{what}: annotate the parameter {each.name!r}, for example {each.name}: int")
             hint, default = hints[each.name], each.default
-            place = Place(f"the parameter {each.name} of {what}", False, in_command=not declaration.is_query)
+            site = AnnotationSite(f"the parameter {each.name} of {what}", False, in_command=not declaration.is_query)
             if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) and is_unpacked(hint):
                 raise TypeError(f"{what}: {each} is not possible here: name each parameter, and annotate it")
             if each.kind is each.VAR_POSITIONAL:
                 self.more_values, default = each.name, ()
-                shape = annotations.shape(GenericAlias(tuple, (hint, ...)), place)
+                shape = annotations.shape(GenericAlias(tuple, (hint, ...)), site)
             elif each.kind is each.VAR_KEYWORD:
                 self.more_named, default = each.name, {}
-                shape = _without_names(annotations.shape(GenericAlias(dict, (str, hint)), place), everything)
+                shape = _without_names(annotations.shape(GenericAlias(dict, (str, hint)), site), everything)
             else:
-                shape = annotations.shape(hint, place)
+                shape = annotations.shape(hint, site)
             if default is None:  # `note: str = None`
                 shape = annotations.or_none(shape)
             self.parameters[each.name] = Parameter(each.name, shape, default, each.kind >= each.VAR_POSITIONAL)
@@ -109,7 +109,7 @@ class Signature:
         result = hints["return"]
         if declaration.is_query and (get_origin(result) or result) in (Iterator, Generator):
             result = GenericAlias(list, get_args(result)[:1] or Any)  # the node sends the items
-        self.result = annotations.shape(result, Place(f"the result of {what}", False))
+        self.result = annotations.shape(result, AnnotationSite(f"the result of {what}", False))
 
 
 def _without_names(shape: Shape, parameters: Sequence[inspect.Parameter]) -> Shape:
@@ -197,7 +197,7 @@ class Method:
         return make
 
     def _order(self, count: int, names: tuple[str, ...]) -> tuple[_Form, list[int]]:
-        """Returns the form of a call with so many values and these keywords, and the index of each parameter in them."""
+        """Returns the form of a call with ``count`` positional values and the keywords ``names``, and each parameter's index."""
         bound = self._bound(range(count), {name: count + at for at, name in enumerate(names)})
         return self._form(tuple(bound)), list(bound.values())
 
@@ -216,7 +216,7 @@ class Method:
         return f"the call {error}"
 
     def _why(self, error: Unstorable, shape: Shape) -> str:
-        """The method may be that of a library, such as a recipe. Its caller cannot change the annotation."""
+        """Explains why an argument cannot be stored. The advice differs for a recipe, whose annotations users cannot change."""
         if not isinstance(error, Undeclared):
             return str(error)
         name, base = error.kind.__name__, next(each for each in self.owner.__mro__ if self.name in vars(each))
@@ -238,7 +238,7 @@ class Method:
 
     def arguments(self, data: bytes) -> dict[str, Any]:
         """Returns copies of the arguments that a valid call gives, by name."""
-        plan, values = Calls("method", {self.name: self}, self.codec).decode(data)
+        plan, values = CallDecoder("method", {self.name: self}, self.codec).decode(data)
         return dict(zip(plan.names, values, strict=True))
 
     def shown(self, data: bytes) -> str:
@@ -284,7 +284,7 @@ def label_of(owner: type | None, query: object) -> str | None:
     return f"{owner.__name__}.{name}" if any(name in vars(base) for base in owner.__mro__) else None
 
 
-class Calls(Decoder):
+class CallDecoder(Decoder):
     """Decodes the calls of the commands of a class, or of its queries. ``noun`` says which."""
 
     def __init__(self, noun: str, methods: Mapping[str, Method], codec: ClassCodec) -> None:
@@ -294,10 +294,10 @@ class Calls(Decoder):
         self.codec = codec
 
     @staticmethod
-    def refusal(plan: Plan, misfit: Misfit) -> Malformed:
+    def refusal(plan: CallPlan, misfit: Misfit) -> Malformed:
         return Malformed(_misfit_text(plan.names, misfit))
 
-    def new_plan(self, head: bytes) -> Plan:
+    def new_plan(self, head: bytes) -> CallPlan:
         name, given = parsed_head(head)
         if name not in self.methods:
             raise Unknown(f"there is no {self._noun} {name:.80}")
@@ -309,7 +309,7 @@ class Calls(Decoder):
         wanted = tuple(None if each in parameters else f"parameter {each:.80}" for each in given)
         direct = names == tuple(parameters) and not any(each.by_name for each in parameters.values())
         run = method.function if direct else self._runner(method, names)
-        return Plan(head, method, wanted, names, tuple(parameters[each].shape for each in names), run)
+        return CallPlan(head, method, wanted, names, tuple(parameters[each].shape for each in names), run)
 
     def _runner(self, method: Method, names: tuple[str, ...]) -> Callable[..., object]:
         parameters, codec = method.signature.parameters.values(), self.codec
@@ -327,11 +327,11 @@ class Calls(Decoder):
             named: dict[str, Any] = defaults | dict(zip(names, values, strict=True))
             for name, data in copied.items():
                 (named[name],) = codec.decode_arguments(data, 0, (None,))
-            placed = [named.pop(name) for name in ordered]
+            positional = [named.pop(name) for name in ordered]
             if more_values is not None:
-                placed += named.pop(more_values)
+                positional += named.pop(more_values)
             if more_named is not None:
                 named |= named.pop(more_named)
-            return method.function(machine, *placed, **named)
+            return method.function(machine, *positional, **named)
 
         return run

@@ -19,13 +19,13 @@ from paxos.machine.codec._values import SUMMED
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import slots_in, type_name
-from paxos.machine.codec.errors import Malformed, Unavailable, Unknown, Unstorable
+from paxos.machine.codec.errors import Malformed, MissingResource, Unknown, Unstorable
 from paxos.machine.codec.texts import path_to
 from paxos.machine.deploy.imported import FROZEN, is_standard, original
 from paxos.machine.tables.table import Table
 
 _VALUE, _RAISED, _REFUSED, _UNSENDABLE, _EVENT_REFUSED, _FAILED = b"v", b"e", b"r", b"u", b"n", b"f"
-_UNDONE: Final = b"t"  # is _FAILED, in a class with a table
+_UNDONE: Final = b"t"  # replaces _FAILED in a class with a table
 _HEAD: Final = 6  # bytes
 _GROUPS: Final = 8  # levels of exception groups
 _LARGEST_ERROR: Final = 1 << 20  # bytes; the exception of a query may have the whole state in it
@@ -34,7 +34,7 @@ _MAIN: Final = "__main__", "__mp_main__"
 _BUILT_IN: Final = {name: kind for name, kind in vars(builtins).items() if name.endswith("Error")}
 _ITERATOR: Final = b"i"
 _MOST_YIELDED: Final = 10_000_000  # items; a generator may have no end
-#: Results that only show other data, by their letter: the class, what is sent, and what the caller makes of that.
+#: Results that are views of other data, by their letter: the class, what the node sends, and how the caller rebuilds the view.
 _VIEWS: Final[dict[bytes, tuple[type, Callable[[Any], object], Callable[[Any], object]]]] = {
     b"k": (KeysView, list, lambda keys: dict.fromkeys(keys).keys()),
     b"w": (ValuesView, list, lambda values: dict(enumerate(values)).values()),
@@ -69,7 +69,7 @@ def event_refused(why: str) -> bytes:
 
 
 def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
-    """Returns the outcome for a result that the codec has refused. Of a view, such as ``keys()``, the content is sent."""
+    """Returns the outcome for a result that the codec has refused. A view, such as ``keys()``, is sent as its content."""
     for letter, (kind, content, _) in _VIEWS.items():
         if isinstance(result, kind):
             return _of_content(letter, content(result), codec)
@@ -77,7 +77,7 @@ def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
 
 
 def of_transaction(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
-    """Is :func:`of_command` before a commit. It raises TypeError for a result that no caller could get."""
+    """Like :func:`of_command`, but before a commit. It raises TypeError for a result that no caller could get."""
     outcome = of_command(result, error, codec)
     if outcome[_HEAD - 1 : _HEAD] == _UNSENDABLE:
         raise TypeError(outcome[_HEAD:].decode()) from None
@@ -85,7 +85,7 @@ def of_transaction(result: object, error: Unstorable, codec: ClassCodec) -> byte
 
 
 def of_query(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
-    """Is :func:`of_command`, but also runs an iterator to its end. The state would change under it later."""
+    """Like :func:`of_command`, but also exhausts an iterator now, before the state can change."""
     if not isinstance(result, Iterator):
         return of_command(result, error, codec)
     items = list(itertools.islice(result, _MOST_YIELDED + 1))
@@ -114,12 +114,12 @@ def raised(error: BaseException, codec: ClassCodec, declared: bool = True, undon
 
 
 def raised_by_query(error: BaseException, codec: ClassCodec) -> bytes:
-    """Is :func:`raised`, for the query of a client."""
+    """Like :func:`raised`, for the query of a client."""
     return _bounded(_RAISED, error, codec, _LARGEST_ERROR, 1000)
 
 
 def _bounded(letter: bytes, error: BaseException, codec: ClassCodec, largest: int, characters: int) -> bytes:
-    """Of an exception above ``largest`` bytes, only the classes and the first ``characters`` of the text are sent."""
+    """Cuts an exception of more than ``largest`` bytes down to its classes and the first ``characters`` of its text."""
     parts = _parts(error, codec, _GROUPS)
     data = codec.encode_result(parts, False)
     if len(data) > largest:
@@ -231,7 +231,7 @@ def _value(data: bytes, start: int, codecs: Sequence[ClassCodec], what: str = "i
     for index, codec in enumerate(codecs):
         try:
             return codec.decode_result(data, start)
-        except (Malformed, Unavailable) as error:
+        except (Malformed, MissingResource) as error:
             if not isinstance(error, Unknown) or index == len(codecs) - 1:
                 advice = (
                     ". Run the code of the cluster's version in this process, and call the nodes' own class, not its base class"
@@ -267,7 +267,7 @@ def _family(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseExcepti
 
 
 def _may_be(kind: type[BaseException], module: str) -> bool:
-    """Whether a loaded class may stand for the class of its name that a query has raised. No peer may end this process."""
+    """Whether a loaded class may stand for a query's exception of the same name. A peer must not make this process exit."""
     if issubclass(kind, SystemExit | KeyboardInterrupt | _NoResult):
         return False
     own = str(kind.__module__)

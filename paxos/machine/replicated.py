@@ -18,16 +18,16 @@ from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused
 from paxos.logger import logger, replay_filter
 from paxos.machine import outcomes
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
-from paxos.machine.codec._checksum import Walk
+from paxos.machine.codec._checksum import ChecksumWalk
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import describe
-from paxos.machine.codec.errors import Malformed, Unavailable, Unknown
+from paxos.machine.codec.errors import Malformed, MissingResource, Unknown
 from paxos.machine.codec.hints import annotated_names, signature_of
 from paxos.machine.codec.texts import brief
 from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach
-from paxos.machine.declarations import Rules, rules_of
+from paxos.machine.declarations import ClassRules, rules_of
 from paxos.machine.deploy.conversion import convert, new_like, reverse
 from paxos.machine.deploy.imported import note_files
 from paxos.machine.deploy.in_place import plan
@@ -38,7 +38,7 @@ from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_va
 from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration, name_in
-from paxos.machine.state import State, next_piece, state_of, write_pieces
+from paxos.machine.state import StateSpec, next_piece, state_of, write_pieces
 from paxos.machine.statemachine import (
     SnapshotReader,
     SnapshotWriter,
@@ -48,7 +48,7 @@ from paxos.machine.statemachine import (
     stores_state,
 )
 from paxos.machine.tables._rows import Rows
-from paxos.machine.tables._transaction import TRANSACTIONS, Transaction
+from paxos.machine.tables._transaction import TRANSACTIONS, TableTransaction
 from paxos.machine.tables.binding import give_tables
 from paxos.machine.tables.declared import check_tables
 from paxos.machine.tables.stored import pinned, read_tables, restore_tables, stores_in, tables_in, write_tables
@@ -89,7 +89,7 @@ class Replicated(StateMachine):
     **Hooks.** To replace a method of this class, such as ``validate`` or ``after_restore``, mark yours with
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
 
-    **State on disk.** With :meth:`open_files`, the attributes are no state, and may hold anything, such as a connection. The
+    **State on disk.** With :meth:`open_files`, the attributes are not state, and may hold anything, such as a connection. The
     class then writes its own snapshots. The live class always opens, commits and restores the files, and a frozen copy shares
     its attributes. ``open_files`` makes the first tables. ``upgrade_from`` changes them, in the transaction of its instance.
 
@@ -253,7 +253,7 @@ class Replicated(StateMachine):
         if has_marks(self):
             return ""
         machine = serving(self)
-        return f"{Walk(machine, sys.maxsize, exact=True).whole(machine) ^ checksum_of_tables(machine):016x}"
+        return f"{ChecksumWalk(machine, sys.maxsize, exact=True).whole(machine) ^ checksum_of_tables(machine):016x}"
 
 
 def checksum_of_tables(machine: StateMachine) -> int:
@@ -289,7 +289,7 @@ class _Running:
         "answerer", "apply", "class_values", "emitting", "record", "replayed", "report", "server", "state", "transaction", "used",
     )  # fmt: skip
 
-    def __init__(self, state: State, transaction: Transaction | None) -> None:
+    def __init__(self, state: StateSpec, transaction: TableTransaction | None) -> None:
         self.state, self.transaction = state, transaction
         codec = state.rules.results
         raised = partial(outcomes.raised, codec=codec, undone=transaction is not None)
@@ -387,7 +387,7 @@ def _needs_no_arguments(kind: type) -> bool:
 
 
 def expect_replay(root: StateMachine, end: int) -> None:
-    """Keeps the commands and timers of the instances below ``end`` from repeating their log lines."""
+    """Keeps the commands and timers of the instances below ``end`` from repeating their log messages."""
     if end and isinstance(root, Replicated):
         _running_of(root).replayed = end
         replay_filter.install()
@@ -437,7 +437,7 @@ def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
 
 
 def _call_without_caller(machine: Replicated, name: str, call: Callable[[], T]) -> T:
-    """Calls a method that may emit, but is no command. All nodes must call it at the same place of the log."""
+    """Calls a method that may emit, but is no command. All nodes must call it at the same position in the log."""
     emitting = _running_of(machine).emitting
     emitting.allowed, emitting.refusal = True, None
     try:
@@ -462,12 +462,12 @@ def _fail_transaction(machine: Replicated, event: object, why: Unfit) -> None:
 
 
 def _is_of_recipe(event: object) -> bool:
-    """No transaction undoes the attributes of a recipe. So its workers must hear of each change."""
+    """No transaction undoes changes to the attributes of a recipe. So the recipe's workers must be told of each change."""
     return type(event).__module__.startswith("paxos.recipes.")
 
 
 def _beginning(topic: object) -> bytes:
-    """Returns as much of a bad topic as any prefix can have."""
+    """Returns the beginning of an invalid topic, cut to the longest prefix that a subscriber can have."""
     if not isinstance(topic, str):
         return b""
     return topic_bytes(topic[:LONGEST_TOPIC])
@@ -508,7 +508,7 @@ class _Unread(StateMachine):
         self.data = b"".join(iter(partial(reader.read, 1 << 20), b""))
 
 
-def state_in(machine: StateMachine) -> State:
+def state_in(machine: StateMachine) -> StateSpec:
     """Returns the description of the state of a typed state machine."""
     assert isinstance(machine, Replicated)
     return _running_of(machine).state
@@ -565,7 +565,7 @@ def _object_for(root: Replicated, kind: type, *, new: bool) -> Replicated:
 
 
 def serve_with(root: StateMachine, kind: type | None, *, new: bool = False) -> None:
-    """Lets an object of a class serve. Unless it is ``new``, a restore must follow. None: the node lacks the code."""
+    """Makes an object of ``kind`` serve. Unless ``new`` is set, a restore must follow. ``kind=None``: the node lacks the code."""
     assert isinstance(root, Replicated)
     machine = _Unread() if kind is None else _object_for(root, kind, new=new and not stores_state(root))
     _running_of(root).server = None if machine is root else machine
@@ -578,7 +578,7 @@ def serve_new(root: StateMachine) -> None:
 
 
 def call_steps(machine: StateMachine, names: Sequence[str]) -> None:
-    """Calls conversions or reverses of a class that stores or writes its state itself. ``old`` is ``self`` there."""
+    """Calls conversions or reverses of a class that stores or writes its state itself. They get ``self`` as ``old``."""
     for name in names:
         assert isinstance(machine, Replicated)
         _call_without_caller(machine, name, partial(getattr(machine, name), machine))
@@ -599,7 +599,7 @@ def moves_in_place(root: StateMachine, kind: type) -> bool:
 
 
 def _rebuilding(machine: StateMachine) -> set[str]:
-    return {text for place, text in schema_of(state_in(machine)).items() if place.endswith(".after_restore")}
+    return {text for key, text in schema_of(state_in(machine)).items() if key.endswith(".after_restore")}
 
 
 def convert_state(root: StateMachine, kind: type, schema: Schema, steps: Steps, *, trial: bool = False) -> None:
@@ -680,15 +680,15 @@ def misfits(kind: type, values: list[bytes]) -> set[int]:
     rules = rules_of(kind)
     try:
         deque(map(rules.commands.decode, values), 0)  # usually all fit, and this needs no loop in Python
-    except (Malformed, Unavailable):
+    except (Malformed, MissingResource):
         return {at for at, value in enumerate(values) if _misfit(rules, value) is not None}
     return set()
 
 
-def _misfit(rules: Rules, value: bytes) -> Exception | None:
+def _misfit(rules: ClassRules, value: bytes) -> Exception | None:
     try:
         rules.commands.decode(value)
-    except (Malformed, Unavailable) as error:
+    except (Malformed, MissingResource) as error:
         return error
     return None
 

@@ -22,22 +22,22 @@ from paxos.machine.codec._checksum import (
     NO_DEFAULT,
     UNKNOWN_DEFAULT,
     Checksum,
+    ChecksumWalk,
     TooLarge,
-    Walk,
     attribute_tables,
     base_of,
 )
 from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.errors import Malformed, Unavailable, Unstorable
+from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.machine.replicated import Replicated, checksum_of_tables, serving, state_in
 from paxos.machine.statemachine import StateMachine, has_marks
 
 #: The largest number of bytes that name a sample.
 LARGEST: Final = 64 << 10
 
-# Work is counted in the steps of a Walk.
-_SAMPLE: Final = 1 << 15  # a sample, when it is chosen
-_LIMIT: Final = 3 * _SAMPLE  # choosing, which makes attempts that fail; and taking, when the state has grown
+# Work is counted in the steps of a ChecksumWalk.
+_SAMPLE: Final = 1 << 15  # the cost of a sample at the time when it is chosen
+_LIMIT: Final = 3 * _SAMPLE  # higher, because choosing makes failed attempts, and the state may grow before taking
 _PART, _NAME, _ITEM = 128, 48, 12  # the Python code for a _Part, for an attribute or a key, and for an index
 _SMALL: Final = 512  # a value that is hardly worth dividing
 _LARGEST_KEY: Final = 128  # a Checksum with more steps could pass its limit of depth
@@ -45,7 +45,7 @@ _ROOM: Final = 16 << 10  # bytes of a sample, roughly; the state machines of a g
 _LONGEST_KEY: Final = 512  # bytes
 _DEEPEST: Final = 64  # levels of parts
 _LARGEST_INT: Final = 1 << 22  # bytes; Python reads all of an integer to return a piece of it
-#: An index costs time in these containers. So it is at most this far from the start of a dict, or from an end of the others.
+#: Indexing these containers is slow. So an index is at most this far from the start of a dict, or from an end of the others.
 _REACH: Final = {dict: 1 << 20, OrderedDict: 1 << 12, deque: 1 << 19}
 _ORDER_REACH: Final = 1 << 17  # in a dict whose keys have names
 #: The items of these classes have no parts. The numbers are the items in one step.
@@ -64,7 +64,7 @@ class _Part(msgspec.Struct, array_like=True, omit_defaults=True):
     count: _Index = 0
     """So many items count, from the index ``start`` on. The index of an entry of a dict is its rank in the order of the dict."""
     items: dict[int, _Part] = {}
-    """Those of these items that do not count whole. The first one has the number 0. A key and its value are two items."""
+    """The items in this range that count only in part, numbered from 0. A key and its value are two items."""
 
 
 _decode: Final = msgspec.msgpack.Decoder(_Part).decode
@@ -102,7 +102,7 @@ def take(machine: StateMachine, chosen: bytes) -> int | None:
         raise ValueError(f"a sample has {len(chosen)} bytes; the limit is {LARGEST}")
     try:
         return rows ^ _Taker(root).checksum(root, _decode(chosen) if chosen else None, 0) & 0xFFFFFFFF
-    except (TooLarge, Malformed, Unavailable):
+    except (TooLarge, Malformed, MissingResource):
         return None
 
 
@@ -114,7 +114,7 @@ def has_samples(machine: StateMachine) -> bool:
 def is_small(machine: StateMachine) -> bool:
     """Whether the library writes the snapshots of a state machine, and its state is no larger than a sample."""
     root = serving(machine)
-    return _is_in_attributes(root) and Walk(root, _SAMPLE, exact=True).cost(root, _SAMPLE) is not None
+    return _is_in_attributes(root) and ChecksumWalk(root, _SAMPLE, exact=True).cost(root, _SAMPLE) is not None
 
 
 def _has_own_digest(root: StateMachine) -> bool:
@@ -135,7 +135,7 @@ def _length(value: Any, base: Any) -> int:
     return base.__len__(value) if base is not defaultdict and hasattr(base, "__len__") else 0
 
 
-def _items(walk: Walk, value: Any, base: Any, start: int, count: int) -> list[Any]:
+def _items(walk: ChecksumWalk, value: Any, base: Any, start: int, count: int) -> list[Any]:
     """Returns some neighbouring items, or pieces of a flat value. The first item follows the last one. Raises TooLarge."""
     length = _length(value, base)
     start, count = min(start, length), min(count, length)
@@ -174,7 +174,7 @@ class _Taker:
     def __init__(self, root: StateMachine) -> None:
         self._root = root
         self._codec = state_in(root).codec
-        self._walk = Walk(root, _LIMIT, exact=False)
+        self._walk = ChecksumWalk(root, _LIMIT, exact=False)
 
     def checksum(self, value: Any, part: _Part | None, depth: int) -> int:
         walk = self._walk
@@ -237,14 +237,14 @@ def _allowance(steps: int, share: int, items: int) -> int:
 
 
 class _Chooser:
-    """Chooses one sample. Its methods get the steps that taking may cost, and return those that it will cost."""
+    """Chooses one sample. Each method gets a budget of steps for taking its part, and returns the actual cost."""
 
     def __init__(self, root: StateMachine, seed: int) -> None:
         self._codec = state_in(root).codec
-        self._walk = Walk(root, _LIMIT, exact=False)
+        self._walk = ChecksumWalk(root, _LIMIT, exact=False)
         self._random = random.Random(seed)
         self._room = _ROOM
-        #: Shared steps end after some levels. So some samples give all steps to the first large value at each level.
+        #: A divided budget runs out after a few levels. So some samples give all steps to the first large value at each level.
         self._dives = self._random.randrange(4) == 0
 
     @property
@@ -265,7 +265,7 @@ class _Chooser:
         has_items = base is defaultdict or _length(value, base) > 0
         cost += self._attributes(value, part, (steps - cost) // (2 if has_items else 1), depth + 1)
         if has_items and self._goes_on:
-            # Mostly many items get a few steps each. Sometimes a few get many, or large items would be covered slowly.
+            # Usually many items get a few steps each. Sometimes a few items get many steps, to cover large items sooner.
             share = steps if self._dives else max(_SMALL, steps >> self._random.randrange(8))
             # Only an index shows the order of a dict, and reaches the keys that have no name.
             by_keys = base is defaultdict or (issubclass(base, dict) and self._random.randrange(8) > 0)
@@ -303,13 +303,13 @@ class _Chooser:
         return cost
 
     def _neighbours(self, mapping: dict[Any, Any], count: int) -> list[tuple[Any, Any]]:
-        """Returns up to ``count`` entries from a random place on. The first entry follows the last one."""
+        """Returns up to ``count`` entries from a random position on. The first entry follows the last one."""
         walk, length = self._walk, dict.__len__(mapping)
         count, left = min(count, length), walk.left
         found: list[Any] = []
         walk.left = _LIMIT
         if length > 1 << 16:
-            # Python does not tell where the entries end. An entry takes at least 20 bytes, and the first `length` places exist.
+            # Python does not tell where the entries end. An entry takes at least 20 bytes, and the first `length` slots exist.
             end = dict.__sizeof__(mapping) // 20
             for _ in range(3):
                 end = self._random.randrange(max(end, length))
@@ -319,7 +319,7 @@ class _Chooser:
         elif length:
             found = walk.entries_from(mapping, 0, self._random.randrange(length), count)
         found += walk.entries_from(mapping, 0, 0, count - len(found) // 2)
-        # Many deleted entries are slow to pass. That may end the choosing, but only after this dict has had its turn.
+        # Skipping many deleted entries is slow. It may use up the budget, but some steps remain to sample this dict.
         walk.left = max(left - (_LIMIT - walk.left), min(left, _SAMPLE) if left > _SAMPLE else 0)
         return list(zip(found[::2], found[1::2], strict=True))
 
@@ -349,7 +349,7 @@ class _Chooser:
             plain = type(key) in (str, int, bytes)
             steps += 0 if plain else 2 * _key_steps(self._codec, key)
             name = self._codec.encode_result(key, False)
-            # A copy does not find NaN, or an object that equals only itself.
+            # A lookup with a decoded copy of the key would not find NaN, or an object that equals only itself.
             if len(name) > _LONGEST_KEY or not (plain or dict.__contains__(mapping, self._codec.decode_result(name))):
                 return None, steps
         except (Unstorable, Malformed, TooLarge):

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from paxos.machine.codec._objects import attributes
-from paxos.machine.codec.annotations import MODEL_BASES, Annotations, Place
+from paxos.machine.codec.annotations import MODEL_BASES, Annotations, AnnotationSite
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import (
@@ -29,7 +29,7 @@ from paxos.machine.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Und
 from paxos.machine.codec.hints import is_type, parsed, resolved
 from paxos.machine.codec.leaves import LEAVES
 from paxos.machine.codec.texts import exact, holder_of, path_to
-from paxos.machine.declarations import Rules, rules_of, subclasses, unnamed_subclasses
+from paxos.machine.declarations import ClassRules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.machine.tables.stored import tables_in
 
@@ -52,20 +52,20 @@ _PLAIN: Final = (
 )
 
 
-class State:
+class StateSpec:
     """The state of the objects of one class. Raises TypeError if checkpoints would lose a part of it.
 
     A new object may show more than the annotations do: the ``unannotated`` attributes, and the ``shown`` classes.
     """
 
-    def __init__(self, rules: Rules, unannotated: tuple[str, ...], shown: tuple[type, ...]) -> None:
+    def __init__(self, rules: ClassRules, unannotated: tuple[str, ...], shown: tuple[type, ...]) -> None:
         self.rules, self.unannotated, self.shown = rules, unannotated, shown
         owner = rules.owner
         #: The annotations that belong to the schema, and those of all classes that may be stored.
         self.logged, self.stored = rules.logged.copy(), rules.stored.copy()
         for kind in shown:
             for each in (self.logged, self.stored):
-                each.declare(kind, Place(f"a new {owner.__name__}", True))
+                each.declare(kind, AnnotationSite(f"a new {owner.__name__}", True))
         #: A checksum of each attribute of the first new object. It tells a later conversion which values are defaults.
         self.initial: dict[str, str] | None = None
         #: The codec of the state.
@@ -160,7 +160,7 @@ def next_piece(reader: SnapshotReader, name: str) -> bytes:
 
 
 def value_checksum(value: object) -> str:
-    """Returns a text by which a schema knows a value without showing it."""
+    """Returns a checksum as text. It lets a schema recognize a value without revealing it."""
     return f"{zlib.crc32(exact(value).encode()):08x}"
 
 
@@ -168,10 +168,10 @@ def _refusal(machine: object, error: Unstorable) -> str:
     return f"{type(machine).__name__}{path_to(error.value, machine)} {error}"
 
 
-_state: Final = cached(State)
+_state: Final = cached(StateSpec)
 
 
-def state_of(machine: object, *, newest: bool) -> State:
+def state_of(machine: object, *, newest: bool) -> StateSpec:
     """Returns the state for a new object. Raises TypeError if the object or its class has a mistake.
 
     ``newest`` is False for an object of an old class, which its author can no longer change.
@@ -202,7 +202,7 @@ def state_of(machine: object, *, newest: bool) -> State:
         _check_subclasses(rules)
         _check_constructors(state)
         _check_nested(state)
-    # Only such a value does not show what the attribute will hold.
+    # None, () and mutable values do not show which types the attribute will hold later.
     open_ended = [name for name in unannotated if own[name] is None or not is_immutable(own[name]) or own[name] == ()]
     # Pydantic adds these, and the author cannot annotate them. They stay None unless the model allows further attributes.
     open_ended = [
@@ -220,26 +220,26 @@ def state_of(machine: object, *, newest: bool) -> State:
     return state
 
 
-def _check_abstract(state: State) -> None:
+def _check_abstract(state: StateSpec) -> None:
     """Raises TypeError if an annotation names a protocol or an abstract class, but none of the classes that implement it."""
-    for kind, place in sorted(state.rules.known.abstract, key=lambda each: not each[1].in_command):
-        known = state.rules.logged if place.in_command else state.stored if place.in_state else state.rules.known
+    for kind, site in sorted(state.rules.known.abstract, key=lambda each: not each[1].in_command):
+        known = state.rules.logged if site.in_command else state.stored if site.in_state else state.rules.known
         if _implementing(kind, [*_PLAIN, *known.classes]):
             continue
         if type_name(kind) in MODEL_BASES:
             raise TypeError(
-                f"{place} could not hold any {type_name(kind)}: a node makes only classes that annotations name. Write your "
+                f"{site} could not hold any {type_name(kind)}: a node makes only classes that annotations name. Write your "
                 "own classes there, as in `Mail | Sms`"
             )
         near = [*subclasses(kind), *_classes_beside(kind), *_classes_beside(state.rules.owner)]
         if names := list(dict.fromkeys(each.__name__ for each in _implementing(kind, filter(_is_data, near)))):
             raise TypeError(
-                f"{place} could not hold any {kind.__name__}: a node makes only classes that annotations name. Write "
+                f"{site} could not hold any {kind.__name__}: a node makes only classes that annotations name. Write "
                 f"`{' | '.join(names)}` in place of {kind.__name__} there"
             )
 
 
-def _check_nested(state: State) -> None:
+def _check_nested(state: StateSpec) -> None:
     """Raises TypeError if the state may hold a state machine with events or a timer. No node would serve these."""
     owner = state.rules.owner
     for kind in state.stored.in_state:
@@ -253,26 +253,26 @@ def _check_nested(state: State) -> None:
                 )
 
 
-def _check_subclasses(rules: Rules) -> None:
+def _check_subclasses(rules: ClassRules) -> None:
     """Raises TypeError if a parameter of a command has a class, but the command would refuse one of its subclasses.
 
     Arguments cannot get subclasses as the state does: the stored schema alone decides whether a node accepts a command.
     """
-    for kind, place in rules.logged.in_commands.items():
+    for kind, site in rules.logged.in_commands.items():
         # The author of a query that names a subclass has another use for it.
         unnamed = unnamed_subclasses(kind, {**rules.logged.classes, **rules.asked.classes}, rules.owner)
         # A function or pydantic makes some classes while the program runs. They must not decide whether a node opens.
         found = [each for each in _implementing(kind, unnamed) if each.__qualname__.replace(".", "").isidentifier()]
         if names := list(dict.fromkeys(each.__name__ for each in found)):
             raise TypeError(
-                f"{place} could not hold any {' or '.join(names)}: a node makes only classes that annotations name. Write "
+                f"{site} could not hold any {' or '.join(names)}: a node makes only classes that annotations name. Write "
                 f"`{' | '.join([kind.__name__, *names])}` in place of {kind.__name__} there. If neither a call nor the "
                 "state has such a subclass, you can move it to another module instead"
             )
 
 
 @cached
-def _check_constructors(state: State) -> None:
+def _check_constructors(state: StateSpec) -> None:
     """Raises TypeError if ``__init__`` of a class in the state annotates an attribute with what a checkpoint would refuse.
 
     Python drops such an annotation, and a new state machine may have no object of the class yet. Only the source shows it.
@@ -293,7 +293,7 @@ def _check_constructors(state: State) -> None:
                     hint = resolved(text, base.__module__, {}, what)
                 except TypeError:  # such a name may be local, or exist only for type checkers
                     continue
-                trial.shape(hint, Place(what, True))
+                trial.shape(hint, AnnotationSite(what, True))
                 if new := [each for each in trial.classes if each not in state.stored.classes and _is_data(each)]:
                     raise TypeError(
                         f"{what} could not hold any {new[0].__name__}: a checkpoint contains only annotated classes. Write "
@@ -338,7 +338,7 @@ def _classes_beside(kind: type) -> list[type]:
 
 
 def _is_data(kind: type) -> bool:
-    """Whether a new object declares a class by containing it. A logger, for example, would lead to half of the process."""
+    """Whether a class counts as declared if a new object contains it. A logger does not: it would pull in half the process."""
     return not is_foreign(kind) and not issubclass(kind, StateMachine)
 
 
@@ -356,7 +356,7 @@ def _first_refusal(machine: object, error: Unstorable) -> str:
 
 
 def _or_replace(kind: type, owner: type) -> str:
-    """Returns the way out for a mistake in a class of another package, such as SortedDict."""
+    """Returns the advice for a mistake in a class of another package, such as SortedDict."""
     package = kind.__module__.partition(".")[0]
     if is_foreign(kind) or kind in owner.__mro__ or package == owner.__module__.partition(".")[0]:
         return ""
@@ -368,7 +368,7 @@ def _undeclared(owner: type, annotations: Annotations) -> Iterator[type]:
     for kind in _classes_beside(owner):
         if kind in annotations.classes or not _is_data(kind):
             continue
-        is_record = any(hasattr(kind, mark) for mark in ("__match_args__", "model_fields", "__members__"))
+        is_record = any(hasattr(kind, name) for name in ("__match_args__", "model_fields", "__members__"))
         is_own = kind.__module__ == owner.__module__ and not getattr(kind, "_is_protocol", False)
         is_base = kind in owner.__mro__ or any(kind in each.__mro__ for each in annotations.classes)
         if (is_record or is_own) and not issubclass(kind, BaseException | dict) and not is_base:

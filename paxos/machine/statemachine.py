@@ -255,7 +255,7 @@ class StateMachine:
     def stored_bytes(self) -> int:
         """Returns the size of a state on disk, for :attr:`NodeStatus.room_to_grow`. This is optional.
 
-        If the size falls below half, the node replaces its large checkpoints, so that their room comes back.
+        If the size falls below half, the node replaces its large checkpoints, to free disk space.
 
         Any thread may call this method at any time, so only return a number that you have at hand.
         """
@@ -271,7 +271,7 @@ class StateMachine:
         return ()
 
     def _paxos_stop(self, proposing: bool, late: bool) -> bool:
-        """Returns whether a closing node should still take proposals, and ask again. ``proposing``: some are under way."""
+        """Returns whether a closing node should keep taking proposals and ask again. ``proposing``: proposals are in flight."""
         return False
 
     def _paxos_scrub(self, piece: int) -> Callable[[], int] | None:
@@ -406,7 +406,7 @@ def unwrapped(machine: StateMachine) -> StateMachine:
 
 
 def limits_of(machine: StateMachine) -> Sequence[tuple[str, int, int]]:
-    """Returns the name, the use and the end of each limit of a state machine."""
+    """Returns the name, the current use and the maximum for each limit of a state machine."""
     return unwrapped(machine)._paxos_limits()
 
 

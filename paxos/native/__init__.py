@@ -1,7 +1,7 @@
 """The code that runs on the native thread of a node, without the GIL. Begin with ``paxos/_core.pyx``.
 
     protocol/   Paxos as pure functions: elections, votes, leases, and changes of the members
-    log/        the write-ahead log. ``_log_writer`` writes and syncs it, and ``_recovery`` checks it at a start
+    log/        the write-ahead log. ``_log_writer`` writes and syncs it, and ``_recovery`` checks it at startup
     engine/     runs all groups of a node in rounds, and has the queues to Python
     network/    the connections between nodes, and the thread itself. The simulator replaces this folder
 

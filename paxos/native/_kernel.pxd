@@ -79,7 +79,7 @@ cdef bint tcp_waits(int fd, TcpState *state) noexcept nogil
 
 # ---- files and memory ----
 
-# Returns the flags of open() for writes that pass the page cache and are durable at once, or 0 if there are none.
+# Returns the flags of open() for writes that bypass the page cache and are durable at once, or 0 if there are none.
 cdef int direct_flags() noexcept nogil
 cdef int sync_data(int fd) noexcept nogil                   # makes the bytes and the length of a file durable
 cdef int sync_all(int fd) noexcept nogil                    # also for the names in a directory

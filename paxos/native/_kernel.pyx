@@ -151,7 +151,7 @@ cdef extern from * nogil:
 cdef enum:
     SECOND = 1000000000
     STATX_NLINK = 4
-    PARENT_EVERY = 10000            # microseconds between two looks at the parent process
+    PARENT_EVERY = 10000            # microseconds between two checks of the parent process
 
 # These are structs of Linux. Older C libraries do not declare the first, and musl comes without the second.
 cdef struct Statx:
@@ -164,7 +164,7 @@ cdef bint portable = PORTABLE
 
 
 cdef int _own(int fd) noexcept nogil:
-    """Makes a new descriptor one that does not block, and that other programs do not inherit. Closes it if this fails."""
+    """Makes a new descriptor non-blocking and close-on-exec. Closes it on failure."""
     if fd < 0 or (fcntl(fd, F_SETFD, FD_CLOEXEC) == 0 and fcntl(fd, F_SETFL, O_NONBLOCK) == 0):
         return fd
     return _discard(fd)
@@ -283,7 +283,7 @@ cdef epoll_event *_event(epoll_event *e, unsigned int events, void *owner) noexc
     return e
 
 
-cdef int _place(const Poller *p, int fd) noexcept nogil:
+cdef int _index_of(const Poller *p, int fd) noexcept nogil:
     cdef int i
     for i in range(p.count):
         if p.fds[i] == fd:
@@ -315,7 +315,7 @@ cdef int poller_change(Poller *p, int fd, unsigned int events, void *owner) noex
     cdef epoll_event e
     if not portable:
         return px_epoll_change(p.epoll, fd, _event(&e, events, owner))
-    cdef int i = _place(p, fd)
+    cdef int i = _index_of(p, fd)
     if i < 0:
         return -1
     p.wanted[i] = Ready(owner, events)
@@ -326,7 +326,7 @@ cdef void poller_remove(Poller *p, int fd) noexcept nogil:
     if not portable:
         px_epoll_remove(p.epoll, fd)
         return
-    cdef int i = _place(p, fd)
+    cdef int i = _index_of(p, fd)
     if i >= 0:
         p.count -= 1
         p.fds[i], p.wanted[i] = p.fds[p.count], p.wanted[p.count]

@@ -14,8 +14,8 @@ Each part exists once in a node. The parts that exist once in each group are in 
 **The life of a node.** Its owner is a `Node`, a `SyncNode` or the simulator.
 
     the owner                                        NodeRuntime
-    opens the node          |-- start ------------>| Group.start restores the first group, whose table names the others
-    the engine has events   |-- drain ------------>| Group.handle, for each group that has events
+    opens the node          |-- start ------------>| GroupRuntime.start restores the first group, whose table names the others
+    the engine has events   |-- drain ------------>| GroupRuntime.handle, for each group that has events
     a second has passed     |-- do_regular_work -->| ends late calls; `upkeep.py` limits the time for work that can wait
-    closes the node         |-- close ------------>| Group.close ends the calls that still wait
+    closes the node         |-- close ------------>| GroupRuntime.close ends the calls that still wait
 """

@@ -12,9 +12,9 @@ from paxos.config import Options
 from paxos.group.applying.applier import Applier
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.applying.own_thread import StoringApplier, ThreadApplier
-from paxos.group.applying.recovery import Recovery
-from paxos.group.applying.repair import Reader, Repair, state_scrubs
-from paxos.group.calls.large_values import Budget
+from paxos.group.applying.recovery import GroupRecovery
+from paxos.group.applying.repair import ReadGuard, Repair, state_scrubs
+from paxos.group.calls.large_values import LargeValueBudget
 from paxos.group.calls.proposals import Proposals
 from paxos.group.calls.reads import Reads
 from paxos.group.calls.slow import SlowCalls
@@ -26,7 +26,7 @@ from paxos.group.checks.divergence import Divergence
 from paxos.group.checks.failed_call_vote import Verdicts
 from paxos.group.checks.skip_vote import Skipping
 from paxos.group.events.publisher import Publisher
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.life_cycle.last_resort import LastResort
 from paxos.group.life_cycle.state import GroupState
 from paxos.group.members.current_members import KnownMembers
@@ -54,7 +54,7 @@ from paxos.node.checkpoints.log_budget import LogBudget
 from paxos.node.checks.comparisons import Comparisons
 from paxos.node.checks.shutdown_checksums import ShutdownChecksums
 from paxos.node.cluster.balancing import Balancer
-from paxos.node.cluster.cluster import Cluster
+from paxos.node.cluster.cluster import ClusterRuntime
 from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.dropped_files import DroppedFiles
 from paxos.node.cluster.groups import Groups, TableChanges
@@ -70,7 +70,7 @@ from paxos.node.upkeep import Upkeep
 def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms) -> NodeRuntime:
     """Returns a node that is not started yet; see :meth:`NodeRuntime.start`. Makes the state machines of the first group."""
     engine, background = platform.engine, platform.background
-    running: dict[int, Group] = {}  # only Groups changes this dictionary
+    running: dict[int, GroupRuntime] = {}  # only Groups changes this dictionary
     upkeep = Upkeep(engine, running, background)
     scheduler = CheckpointScheduler(engine, running, upkeep)
     shutdown_checksums = ShutdownChecksums(engine.group(0).files(), engine.incarnation, background)
@@ -93,14 +93,14 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     )
     files = DroppedFiles(engine, table, first.tasks, platform.directory)
     groups = Groups(engine, running, table, changes, builder, versions, files)
-    cluster = Cluster(
+    cluster = ClusterRuntime(
         groups,
         versions,
         tasks,
         tuple(sorted(kinds.versions)),
         platform.addresses,
         platform.wall_clock,
-        platform.seed_stride,
+        platform.restore_stride,
     )
     free_space = (lambda: 1 << 40) if platform.simulated else platform.free_space  # a simulated disk has no size
     archiver: Archiver | None = None  # it needs the survey, so it is made later
@@ -161,7 +161,7 @@ class _GroupBuilder:
         kinds: Kinds,
         alarms: Alarms,
         scheduler: CheckpointScheduler,
-        running: Mapping[int, Group],
+        running: Mapping[int, GroupRuntime],
         shutdown_checksums: ShutdownChecksums,
         slow: SlowCalls,
         backlog: Backlog | None,
@@ -177,22 +177,22 @@ class _GroupBuilder:
         self._sizes = StoredSizes()
         files = platform.engine.group(0).files()
         self._folders = Folders(platform.directory, lambda: files.hurried)
-        self._budget = Budget(options.tuning.max_pending_bytes, running, platform.parts)
+        self._budget = LargeValueBudget(options.tuning.max_pending_bytes, running, platform.parts)
         engine = platform.engine
         self._own = engine.node_id, engine.incarnation
         self._start = f"{engine.incarnation} {engine.restart_count}"
         # A group that returns to this node is built again. Its questions and values must not get the numbers of earlier ones.
         self._builds, self._read_tokens = itertools.count(), itertools.count(1)
 
-    def first(self, table: GroupTable) -> Group:
+    def first(self, table: GroupTable) -> GroupRuntime:
         """Returns the first group. The table of groups is one of its state machines."""
         return self._build(0, "", FIRST, self._kinds.factory(FIRST), table)
 
-    def named(self, row: GroupRow) -> Group:
+    def named(self, row: GroupRow) -> GroupRuntime:
         """Returns a group of the table. Raises each exception of the user's factory."""
         return self._build(row.id, row.name, row.kind, self._kinds.factory(row.kind), first_epoch=row.first_epoch)
 
-    def stand_in(self, row: GroupRow) -> Group:
+    def stand_in(self, row: GroupRow) -> GroupRuntime:
         """Returns a group of the table whose state machines do nothing."""
         return self._build(row.id, row.name, row.kind, self._kinds.stand_in(row.kind))
 
@@ -204,7 +204,7 @@ class _GroupBuilder:
         factory: StateMachineFactory,
         table: GroupTable | None = None,
         first_epoch: int = 0,
-    ) -> Group:
+    ) -> GroupRuntime:
         platform, options = self._platform, self._options
         engine = platform.engine.group(id_)
         alarms = self._alarms.of_group(name, id_) if name else self._alarms
@@ -233,7 +233,7 @@ class _GroupBuilder:
             applier = StoringApplier(*parts, platform.workers, guard, options.stuck_limit)
         else:
             applier = Applier(*parts)
-        readers = own if applier.marked is None else {id_: Reader(machine, applier) for id_, machine in own.items()}
+        readers = own if applier.marked is None else {id_: ReadGuard(machine, applier) for id_, machine in own.items()}
         reads = Reads(
             engine, state, readers, applier.readable, platform.background, self._read_tokens, proposals,
             proposals.call_failed, applier.unproven,
@@ -252,7 +252,7 @@ class _GroupBuilder:
             partial(self._scheduler.may_begin, id_), platform.free_space, self._sizes,
         )  # fmt: skip
         repair = None if applier.marked is None else Repair(engine, tasks, applier, checkpoints, alarms)
-        recovery = Recovery(engine, upkeep.background, applier, checkpoints, repair, directory, alarms)
+        recovery = GroupRecovery(engine, upkeep.background, applier, checkpoints, repair, directory, alarms)
         rate = platform.policy.fetch_rate
         fetcher = Fetcher(engine, peers, upkeep, tasks, applier, checkpoints, recovery, rate, alarms)
         diverged = applier.failures.diverge
@@ -263,7 +263,7 @@ class _GroupBuilder:
         last_resort = LastResort(engine, peers, state, leadership, upkeep, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
         released = partial(guard, publisher.go_on), partial(guard, checkpoints.start_postponed)
-        group = Group(
+        group = GroupRuntime(
             id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
             publisher, Verdicts(engine, peers, tasks.background, alarms, applier, proposals, reads, leadership, released),

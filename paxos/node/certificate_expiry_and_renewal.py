@@ -14,15 +14,15 @@ from paxos.errors import ConfigError
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
 from paxos.native.network._engine import Engine
-from paxos.native.network.credentials import Credentials, Expiry, Sources
+from paxos.native.network.credentials import CertificateExpiry, Credentials, Sources
 
 _DAY: Final = 86_400
 #: Seconds between two reads of the files.
 PERIOD = 2.0
 
 
-def expires_soon(expiry: Expiry, now: float) -> bool:
-    """Whether it is time for an alarm. Tools renew when a third of the lifetime is left, so they have failed then."""
+def expires_soon(expiry: CertificateExpiry, now: float) -> bool:
+    """Whether an alarm is due. Tools renew when a third of the lifetime is left, so by now the renewal has failed."""
     return expiry.expires - now < min(30 * _DAY, (expiry.expires - expiry.issued) / 5)
 
 
@@ -37,7 +37,7 @@ class Renewal(ABC):
         self._used = used
         self._node = node
         self._who = who
-        self.expiry: Expiry | None = used.judge(node)
+        self.expiry: CertificateExpiry | None = used.judge(node)
         #: The texts of the alarms that are due now. Any thread may read this, and ``expiry``.
         self.troubles: list[str] = []
         self._refusal: str | None = None  # why the last step has not taken the files
@@ -84,7 +84,7 @@ class CertificateAlarms:
 
     @property
     def expires(self) -> int:
-        """The first end of a certificate, in seconds since the epoch, or 0. Any thread may read this."""
+        """The earliest expiry of a certificate, in seconds since the epoch, or 0. Any thread may read this."""
         return min((port.expiry.expires for port in self.ports.copy() if port.expiry is not None), default=0)
 
     def check(self) -> None:

@@ -90,7 +90,7 @@ def form_cluster(
             return answers[0].cluster_id
         if not silent and not begun:
             incarnations = reduce(operator.xor, [each.incarnation for each in answers])
-            consent = consent or f"init/{signature.hex()}/{incarnations:016x}"  # never for later data directories
+            consent = consent or f"init/{signature.hex()}/{incarnations:016x}"  # valid only for these data directories
             with suppress(OSError):  # the next round shows the effect
                 send(nodes[0], consent)
         if not pause():

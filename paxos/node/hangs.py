@@ -14,7 +14,7 @@ from functools import partial
 from types import FrameType
 from typing import Final
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.tasks.background import Background
 from paxos.native.engine._node_engine import NodeEngine
 from paxos.node.cluster.groups import Groups
@@ -37,13 +37,13 @@ class Hangs:
         self._end_watch: Callable[[], object] = lambda: None
 
     def note_progress(self) -> None:
-        """Call this once in a second, on the applying thread."""
+        """Call this once a second, on the applying thread."""
         self._round += 1
         self._end_watch()
         check = partial(self._check, self._round, threading.get_ident(), [])
         self._end_watch = self._background.watch(self._limit + USUAL_PAUSE, check)
 
-    def _check(self, round_: int, thread: int, named: list[Group | None]) -> None:
+    def _check(self, round_: int, thread: int, named: list[GroupRuntime | None]) -> None:
         frame = sys._current_frames().get(thread)
         if round_ != self._round or frame is None or self._groups.first.closed:
             return
@@ -54,7 +54,7 @@ class Hangs:
                 self._sound(group, frame)
         self._background.watch(AGAIN, partial(self._check, round_, thread, named))
 
-    def _sound(self, group: Group | None, frame: FrameType) -> None:
+    def _sound(self, group: GroupRuntime | None, frame: FrameType) -> None:
         (self._groups.first if group is None else group).alarms.sound(
             "stuck",
             "%s has blocked the thread that applies values for more than %g s (stuck_limit), in %s, line %d. This node has "
@@ -65,7 +65,7 @@ class Hangs:
             "Correct the state machine. With own_thread = True, a slow apply() or snapshot() holds up only its own group",
         )  # fmt: skip
 
-    def _group_in(self, frame: FrameType) -> Group | None:
+    def _group_in(self, frame: FrameType) -> GroupRuntime | None:
         """Returns the group of the state machine whose method runs in ``frame``, or in one of its callers."""
         groups = self._groups.snapshot().values()
         owners = {id(machine): group for group in groups for machine in group.applier.by_id.values()}

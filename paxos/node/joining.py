@@ -1,4 +1,4 @@
-"""The option ``join``: before its engine opens, a node asks any member for a place and for the addresses of the others.
+"""The option ``join``: before its engine opens, a node asks any member to add it and to send the others' addresses.
 
 The member adds the node as ``add`` would, see :mod:`paxos.group.members.join_requests`.
 The node then starts like any added node (rule 63).
@@ -21,7 +21,7 @@ import msgspec
 from paxos.alarm import text_of_peer
 from paxos.config import Options, address_text, parse_address, reachable_from
 from paxos.errors import ChangeRefused, ConfigError, StorageError, WrongDirectory
-from paxos.group.members.member_table import Table, member_address
+from paxos.group.members.member_table import MembershipTable, member_address
 from paxos.group.tasks.messages import JoinAnswer, decode
 from paxos.kernel import sync_all
 from paxos.logger import logger
@@ -47,7 +47,7 @@ class _Joined(msgspec.Struct):
 
 
 class Sockets:
-    """Makes the sockets of :func:`has_place`, so that another thread can end its waits."""
+    """Makes the sockets of :func:`has_joined`, so that another thread can end its waits."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -55,7 +55,7 @@ class Sockets:
         self._cancelled = False
 
     def cancel(self) -> None:
-        """Makes :func:`has_place` raise CancelledError, unless it has its answer. May be called on any thread."""
+        """Makes :func:`has_joined` raise CancelledError, unless it has its answer. May be called on any thread."""
         with self._lock, suppress(OSError):  # the socket may have no connection
             self._cancelled = True
             if self._open is not None:
@@ -79,7 +79,7 @@ class Sockets:
 
 
 def refuse_half_moved(path: str | os.PathLike[str]) -> None:
-    """Raises StorageError if a move into ``removed/`` is not finished. Its next step would move the data of this start, too."""
+    """Raises StorageError if a move into ``removed/`` is not finished. Its next step would move the data of this run, too."""
     if os.path.exists(Path(path, "removed/moving")):
         raise StorageError(
             f"{os.fspath(path)}: the node was stopped while it moved its old data to removed/. Start it with join=, "
@@ -92,7 +92,7 @@ def joined_addresses(path: str | os.PathLike[str]) -> dict[int, tuple[str, int]]
     return {node: parse_address(address) for node, address in _read(Path(path)).addresses.items()}
 
 
-def has_place(
+def has_joined(
     path: str | os.PathLike[str],
     node: int,
     own: tuple[str, int],
@@ -101,7 +101,7 @@ def has_place(
     tell: bool,
     sockets: Sockets,
 ) -> bool:
-    """Returns whether the node may open. If it has no place yet, asks for one. ``own`` is its address in ``cluster=``.
+    """Returns whether the node may open. Asks to join if it is not a member. ``own`` is its address in ``cluster=``.
 
     False: no member has answered, and ``tell`` logs why. Raises ChangeRefused, ConfigError or StorageError.
     """
@@ -113,9 +113,11 @@ def has_place(
             _set_aside(top)
             return False  # the next call opens the new directory
         joined, copy = _read(top), copy_in(folder.files())
-        table = Table.decode(copy) if copy else Table()
+        table = MembershipTable.decode(copy) if copy else MembershipTable()
         if (row := table.find(node)) is None or not row.incarnation:
-            table = Table.decode(data) if (data := newest(folder)) else Table()  # this reads the whole log
+            table = (
+                MembershipTable.decode(data) if (data := newest(folder)) else MembershipTable()
+            )  # this reads the whole log
             row = table.find(node)
         # Only a log that has been a member makes a copy. If the row has no incarnation now, the id was added again.
         if row is not None and (row.incarnation or copy is None):
@@ -129,8 +131,8 @@ def has_place(
             )
         _check_port(own if bind is None else parse_address(bind))
         signature = signature_of(folder) or joined.signature
-        places = [options.join, *joined.addresses.values(), *(each.address for each in table.rows if each.address)]
-        answer = _ask_all(places, node, member_address(address_text(*own)), signature, options, tell, sockets)
+        contacts = [options.join, *joined.addresses.values(), *(each.address for each in table.rows if each.address)]
+        answer = _ask_all(contacts, node, member_address(address_text(*own)), signature, options, tell, sockets)
         if answer is None or answer.version < table.version:  # an older table may be from before the removal
             return False
         _write(top, _Joined(answer.signature, {n: at for n, at in answer.addresses.items() if n != node}))
@@ -158,17 +160,17 @@ def _check_port(address: tuple[str, int]) -> None:
 
 
 def _ask_all(
-    places: Iterable[str], node: int, address: str, signature: str, options: Options, tell: bool, sockets: Sockets
+    contacts: Iterable[str], node: int, address: str, signature: str, options: Options, tell: bool, sockets: Sockets
 ) -> JoinAnswer | None:
-    """Asks at each IP address of each place, until a member decides. A name may also lead to strangers."""
+    """Asks at each IP address of each contact, until a member decides. A name may also lead to strangers."""
     credentials, silent = Sources(options).read(), []
     refusals: list[Exception] = []
     hopeful = False  # whether a member may be at an address that has given no final answer
-    for place in dict.fromkeys(places):
+    for contact in dict.fromkeys(contacts):
         try:
-            found = socket.getaddrinfo(*parse_address(place), type=socket.SOCK_STREAM)
+            found = socket.getaddrinfo(*parse_address(contact), type=socket.SOCK_STREAM)
         except OSError as error:
-            silent.append(f"{place}: {error}")
+            silent.append(f"{contact}: {error}")
             continue
         for family, _, _, _, where in found:
             question = partial(_ask, sockets, family, where, node, address, signature)
@@ -176,24 +178,26 @@ def _ask_all(
                 try:
                     answer = question(credentials)
                 except EOFError as error:
-                    if credentials is None or not options.insecure or not error.args:  # silence may be a flood
+                    if (
+                        credentials is None or not options.insecure or not error.args
+                    ):  # a silent member may only be flooded
                         raise
                     answer = question(None)
             except (EOFError, ConnectionResetError) as error:
-                silent.append(f"{place}: {why_closed(error)}")
+                silent.append(f"{contact}: {why_closed(error)}")
             except OSError as error:
-                silent.append(f"{place}: {error}")
+                silent.append(f"{contact}: {error}")
                 hopeful |= not isinstance(error, ConnectionRefusedError)
             except (ConfigError, ChangeRefused) as error:
-                silent.append(f"{place}: {error}")
+                silent.append(f"{contact}: {error}")
                 # A port for clients fails in the handshake, too.
                 port = ". join= needs a port for nodes, not one of serve=, redis.bind or metrics" * (
                     "TLS has failed" in str(error)
                 )
-                refusals.append(type(error)(f"node {node} cannot join at {place}: {error}{port}"))
+                refusals.append(type(error)(f"node {node} cannot join at {contact}: {error}{port}"))
             else:
                 if answer.reason:
-                    raise ChangeRefused(f"node {node} cannot join at {place}: {text_of_peer(answer.reason)}")
+                    raise ChangeRefused(f"node {node} cannot join at {contact}: {text_of_peer(answer.reason)}")
                 return answer
     if refusals and not hopeful:
         raise refusals[0]
@@ -285,6 +289,6 @@ def _set_aside(top: Path) -> None:
     sync_directory(moving)
     sync_directory(top)
     number = 1 + max((int(name) for name in os.listdir(moving.parent) if name.isdecimal()), default=0)
-    place = moving.rename(moving.with_name(f"{number:03d}"))
+    aside = moving.rename(moving.with_name(f"{number:03d}"))
     sync_directory(moving.parent)
-    logger.warning("this node joins again with an empty log. Its old data is in %s; nothing was deleted", place)
+    logger.warning("this node joins again with an empty log. Its old data is in %s; nothing was deleted", aside)

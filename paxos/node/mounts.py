@@ -1,4 +1,4 @@
-"""Checks the volume and the place of a data directory."""
+"""Checks the volume and the location of a data directory."""
 
 from __future__ import annotations
 

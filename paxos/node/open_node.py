@@ -43,7 +43,7 @@ from paxos.node.archive.stores import RequestThreads
 from paxos.node.assemble import assemble
 from paxos.node.certificate_expiry_and_renewal import NodeCertificates
 from paxos.node.cluster.kinds import Kinds
-from paxos.node.joining import Sockets, has_place, joined_addresses, refuse_half_moved
+from paxos.node.joining import Sockets, has_joined, joined_addresses, refuse_half_moved
 from paxos.node.mounts import check_mount, has_log, misplaced, warn_of_volume
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
@@ -64,7 +64,7 @@ def may_open(
     attempts: int,
     sockets: Sockets | None = None,
 ) -> bool:
-    """Returns whether the node's name resolves, and whether a node with ``join`` has a place. If not, ask again in a second.
+    """Returns whether the node's name resolves, and whether a node with ``join`` is a member. If not, ask again in a second.
 
     This function blocks. ``attempts`` counts the earlier calls. With ``sockets``, another thread can cancel the question.
     """
@@ -77,7 +77,7 @@ def may_open(
     book = parse_cluster(node_id, cluster)
     if (danger := unprotected(book | {0: parse_address(options.join)}, bind, options)) is not None:
         raise ConfigError(danger)
-    return has_place(path, node_id, book[node_id], bind, options, attempts % 20 == 0, sockets or Sockets())
+    return has_joined(path, node_id, book[node_id], bind, options, attempts % 20 == 0, sockets or Sockets())
 
 
 def open_node(
@@ -122,11 +122,11 @@ def open_node(
         store: CheckpointStore,
         background: Background,
         applied: AppliedState,
-        place: Path,
+        location: Path,
         factory: StateMachineFactory,
     ) -> Maker:
         return Maker(
-            view, store, background, workers, applied, place, factory if options.mirror else None,
+            view, store, background, workers, applied, location, factory if options.mirror else None,
             rate=options.checkpoint_rate or None, code=code,
         )  # fmt: skip
 
@@ -162,9 +162,9 @@ def archive_beside(path: str | os.PathLike[str], url: str | os.PathLike[str]) ->
     """Returns the archive of a node with this data directory, without a request. Raises ConfigError."""
     parsed = ArchiveUrl.parse(url)
     # Path.resolve raises RuntimeError for a loop of symbolic links.
-    if parsed.is_folder and Path(os.path.realpath(parsed.place)).is_relative_to(os.path.realpath(path)):
+    if parsed.is_folder and Path(os.path.realpath(parsed.location)).is_relative_to(os.path.realpath(path)):
         raise ConfigError(
-            f"option archive: {parsed.place} would be lost with the data directory: name a place outside it"
+            f"option archive: {parsed.location} would be lost with the data directory: name a folder outside it"
         )
     return Archive.at(url, patient=False)  # a node repeats its requests itself, and raises an alarm
 

@@ -71,9 +71,9 @@ class Platform:
     """Whether an unexpected exception is raised, and not only reported as an alarm."""
     manager: type[CheckpointManager] = CheckpointManager
     scrub_pause: float = PAUSE
-    seed_stride: int = STRIDE
-    """The judge needs memory for each instance below a seed."""
+    restore_stride: int = STRIDE
+    """The judge needs memory for each instance below an initial checkpoint."""
     whole_after: int | None = None
     """Fewer bytes between two marks with the system state; see :mod:`paxos.group.system.marks`."""
     parts: tuple[int, int] | None = None
-    """Smaller sizes for large values; see :class:`paxos.group.calls.large_values.Budget`."""
+    """Smaller sizes for large values; see :class:`paxos.group.calls.large_values.LargeValueBudget`."""

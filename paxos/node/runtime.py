@@ -17,10 +17,10 @@ from paxos.errors import IF_MAJORITY_LOST, NodeClosed, error_repr
 from paxos.group.applying.applier import LEFT_BEHIND
 from paxos.group.calls.slow import SlowCalls
 from paxos.group.checkpoints.scrub import Scrub
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.life_cycle.state import node_closed
 from paxos.group.tasks.runner import Tasks
-from paxos.native.engine.engine_events import Event, ReadAnswer
+from paxos.native.engine.engine_events import EngineEvent, ReadAnswer
 from paxos.node.archive.archiver import Archiver
 from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
 from paxos.node.checkpoints.last_checkpoints import Closing
@@ -28,12 +28,12 @@ from paxos.node.checkpoints.log_budget import LogBudget
 from paxos.node.checks.comparisons import Comparisons
 from paxos.node.checks.shutdown_checksums import ShutdownChecksums
 from paxos.node.cluster.balancing import Balancer
-from paxos.node.cluster.cluster import Cluster
+from paxos.node.cluster.cluster import ClusterRuntime
 from paxos.node.cluster.groups import SLICE, Groups
 from paxos.node.cluster.lookups import Lookups
 from paxos.node.hangs import Hangs
 from paxos.node.platform import Platform
-from paxos.node.status.limits import Limits
+from paxos.node.status.limits import LimitWatcher
 from paxos.node.status.state_machine_figures import Reports
 from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep
@@ -84,7 +84,7 @@ RUNTIMES: Final = _Registry()
 class NodeRuntime:
     """The parts that exist once in a node. Use it on the applying thread only, except where a method says otherwise.
 
-    Its owner calls ``drain`` whenever the descriptor of the engine is readable, and ``do_regular_work`` once in a second.
+    Its owner calls ``drain`` whenever the descriptor of the engine is readable, and ``do_regular_work`` once a second.
     """
 
     def __init__(
@@ -92,7 +92,7 @@ class NodeRuntime:
         platform: Platform,
         tasks: Tasks,
         groups: Groups,
-        cluster: Cluster,
+        cluster: ClusterRuntime,
         survey: Survey,
         upkeep: Upkeep,
         comparisons: Comparisons,
@@ -124,10 +124,10 @@ class NodeRuntime:
         self._shutdown_checksums = shutdown_checksums
         self._closing = closing
         self._comparisons = comparisons
-        self._limits = Limits(groups, survey.room, None if platform.simulated else platform.directory)
+        self._limits = LimitWatcher(groups, survey.room, None if platform.simulated else platform.directory)
         self.reports = Reports(upkeep)
         # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
-        self._unhandled: deque[tuple[int, list[Event] | None]] = deque()
+        self._unhandled: deque[tuple[int, list[EngineEvent] | None]] = deque()
         # These have the ids of groups as keys. An idle group is in neither of them, so the regular work costs nothing for it.
         self._active: dict[int, None] = {}  # groups with events in this second, except on the fast path
         self._written: dict[int, None] = {}  # groups that have applied values on the fast path in this second
@@ -156,7 +156,7 @@ class NodeRuntime:
         engine, appliers = self.engine, self.groups.appliers
         applied: dict[int, None] = {}
         if not self._unhandled:
-            events: dict[int, list[Event]] = {}
+            events: dict[int, list[EngineEvent]] = {}
             limit = VALUES_OF_ONE if len(appliers) == 1 else VALUES_OF_MANY
             try:
                 engine.drain_groups(limit, events, appliers, applied)
@@ -198,7 +198,7 @@ class NodeRuntime:
         finally:
             self.engine.gather(False)
 
-    def _queue(self, events: dict[int, list[Event]]) -> bool:
+    def _queue(self, events: dict[int, list[EngineEvent]]) -> bool:
         """Returns whether other work is due besides these events."""
         poked, due = self.engine.poked, self.cluster.versions.starting
         while poked:
@@ -302,7 +302,7 @@ class NodeRuntime:
 
     # -- any thread
 
-    def status(self, group: Group) -> NodeStatus:
+    def status(self, group: GroupRuntime) -> NodeStatus:
         """Returns the present state and the counters of a group and of this node."""
         try:
             s = group.engine.status()

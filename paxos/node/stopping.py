@@ -52,7 +52,7 @@ class Stop:
         return not done and time.monotonic() < self._answers_until
 
 
-#: Has each real node from the end of its ``open`` on.
+#: Each real node has an entry here once its ``open`` has ended.
 STOPS: Final[WeakKeyDictionary[NodeRuntime, Stop]] = WeakKeyDictionary()
 
 

@@ -8,27 +8,27 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.tasks.background import Background
 from paxos.native.engine._node_engine import NodeEngine
 
-#: A node begins upkeep for this many ns in a second. The checks that the other nodes begin cost it up to as much again.
+#: The ns per second for the upkeep that a node begins itself. Answering the checks of other nodes may cost as much again.
 BUDGET: Final = 10_000_000
-#: After this many ns, the event loop and the next kind of work go on.
+#: After this many ns, upkeep yields to the event loop, and the next kind of work gets its turn.
 SLICE: Final = 2_000_000
-#: A step counts with at most this many ns, because the process may have been paused.
+#: A step is charged at most this many ns, because the process may have been paused.
 LONGEST_STEP: Final = 5 * BUDGET
 
 #: A kind of work. It does one step for a group, and returns whether the group needs another one, a second or more later.
-Work: TypeAlias = Callable[[Group], bool | None]
+Work: TypeAlias = Callable[[GroupRuntime], bool | None]
 
 
 class _Step(Struct, frozen=True):
-    """Equal steps are equal calls, so they do not pile up while a method of a state machine hangs."""
+    """A callback that compares by value. So repeated steps do not pile up while a method of a state machine hangs."""
 
-    do: Callable[[Work, Group, bool], None]
+    do: Callable[[Work, GroupRuntime, bool], None]
     work: Work
-    group: Group
+    group: GroupRuntime
     urgent: bool
 
     def __call__(self) -> None:
@@ -43,7 +43,7 @@ class Upkeep:
     It reads the clock of the engine, so simulations repeat. Only :meth:`charge` costs something there.
     """
 
-    def __init__(self, engine: NodeEngine, running: Mapping[int, Group], background: Background) -> None:
+    def __init__(self, engine: NodeEngine, running: Mapping[int, GroupRuntime], background: Background) -> None:
         self._engine, self._running, self._background = engine, running, background
         self._queues: defaultdict[tuple[Work, bool], OrderedDict[int, None]] = defaultdict(OrderedDict)
         self._again: defaultdict[Work, list[int]] = defaultdict(list)
@@ -60,7 +60,7 @@ class Upkeep:
         self._charged += ns
 
     def tick(self) -> None:
-        """Call this once in a second, after ``add``."""
+        """Call this once a second, after ``add``."""
         left = BUDGET
         for rank, work in enumerate(sorted(self._debts, key=self._debts.__getitem__)):
             paid = min(self._debts[work], left // (len(self._debts) - rank))
@@ -98,7 +98,7 @@ class Upkeep:
             if self._engine.now() >= until:
                 return
 
-    def _do(self, work: Work, group: Group, urgent: bool) -> None:
+    def _do(self, work: Work, group: GroupRuntime, urgent: bool) -> None:
         begun, self._charged = self._engine.now(), 0
         goes_on = work(group)
         if not urgent:

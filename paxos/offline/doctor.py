@@ -32,17 +32,17 @@ from paxos.native.log._segments import LogStore
 from paxos.native.network._join_request import ask
 from paxos.native.network.credentials import CLIENTS, Sources, read_for_clients
 from paxos.node.archive.archive_format import ClusterArchive
-from paxos.node.archive.stores import Folder
+from paxos.node.archive.stores import FolderStore
 from paxos.node.certificate_expiry_and_renewal import expires_soon
 from paxos.node.mounts import check_mount, file_system, has_log
 from paxos.node.open_node import archive_beside
 from paxos.node.status.room_to_grow import largest_states
 from paxos.offline.recovery.survivors import QUARANTINE
 
-#: Seconds of each measurement, unless it has its samples earlier. So a node on the same disk hardly notices it.
+#: The time limit of each measurement, in seconds. It is short, so a node on the same disk hardly notices it.
 SECONDS = 1.0
 _SAMPLES: Final = 500
-#: Seconds for a sync. Only a cache is faster than the first. A good SSD is far below the second.
+#: Limits for a sync, in seconds. Only a cache is faster than _TOO_FAST. A good SSD is far faster than _SLOW.
 _TOO_FAST, _SLOW = 0.0001, 0.01
 #: Seconds to wait for a connection, and for a trial write.
 _CONNECT, _WRITE = 3.0, 60.0
@@ -56,7 +56,7 @@ _VALUE: Final = bytes(100)  # as in `paxos bench`
 Level = Literal["ok", "warning", "problem"]
 
 
-class Finding(NamedTuple):
+class DoctorFinding(NamedTuple):
     """The result of a check. With a ``problem``, a node does not start or may lose data."""
 
     check: str
@@ -64,9 +64,11 @@ class Finding(NamedTuple):
     text: str
 
 
-def passed_on(check: str, text: object, level: Level = "problem") -> Finding:
+def passed_on(check: str, text: object, level: Level = "problem") -> DoctorFinding:
     """Makes one sentence of an error or a warning that a node would give."""
-    return Finding(check, level, re.sub(r"\. ([A-Z](?=[a-z ]))?", lambda end: f"; {(end[1] or '').lower()}", str(text)))
+    return DoctorFinding(
+        check, level, re.sub(r"\. ([A-Z](?=[a-z ]))?", lambda end: f"; {(end[1] or '').lower()}", str(text))
+    )
 
 
 def _ms(seconds: float) -> str:
@@ -80,14 +82,14 @@ class Doctor:
         self._data = data.absolute()
         self._options = options
         #: The directory itself, or the one in which a node would make it.
-        self._place = next(path for path in (self._data, *self._data.parents) if os.path.lexists(path))
+        self._nearest_path = next(path for path in (self._data, *self._data.parents) if os.path.lexists(path))
         self._may_write = True  # False after a finding that forbids measurements
         self._round_trip: float | None = None  # seconds to a majority
         #: Seconds of a sync and of a write, as medians. None: not measured.
         self.sync: float | None = None
         self.write: float | None = None
 
-    def volume(self) -> Iterator[Finding]:
+    def volume(self) -> Iterator[DoctorFinding]:
         """Checks the file system and its room. Call this before the measurements."""
         try:
             if (mount := self._options.require_mount) is not None:
@@ -95,9 +97,9 @@ class Doctor:
                     check_mount(mount, self._data)
                 except StorageError:  # its text speaks of a node that has lost its data
                     raise ConfigError(f"nothing is mounted at {mount}: mount the volume") from None
-            if not (os.path.isdir(self._place) and os.access(self._place, os.W_OK | os.X_OK)):
+            if not (os.path.isdir(self._nearest_path) and os.access(self._nearest_path, os.W_OK | os.X_OK)):
                 raise ConfigError(
-                    f"this user cannot make files in {self._place}: run this command as the user of the node, and let "
+                    f"this user cannot make files in {self._nearest_path}: run this command as the user of the node, and let "
                     f"that user own the directory {self._data}"
                 )
             shared_folders(self._data, self._options.share)
@@ -105,15 +107,15 @@ class Doctor:
             self._may_write = False
             yield passed_on("file system", error)
             return
-        found = file_system(self._place)
+        found = file_system(self._nearest_path)
         if found.loss:
             yield passed_on("file system", f"{self._data} {found.loss}")
         elif found.remote:
             text = f"{self._data} is on {found.kind}, whose syncs and locks depend on another program: use a local disk"
-            yield Finding("file system", "warning", text)
+            yield DoctorFinding("file system", "warning", text)
         else:
-            yield Finding("file system", "ok", f"{self._data} is on {found.kind}")
-        free = shutil.disk_usage(self._place).free
+            yield DoctorFinding("file system", "ok", f"{self._data} is on {found.kind}")
+        free = shutil.disk_usage(self._nearest_path).free
         wanted = 2 * self._options.log_budget + 4 * self._options.tuning.segment_bytes  # see docs/how-to/deploy.md
         for path in self._data.glob("log/*"):
             with contextlib.suppress(FileNotFoundError):  # a running node deletes segments
@@ -121,13 +123,17 @@ class Doctor:
         text = f"{free / 2**30:.1f} GiB are free, and the log may need {max(wanted, 0) / 2**30:.1f} GiB of them"
         if free < _LEAST_ROOM:
             self._may_write = False
-            yield Finding("room", "problem", f"only {free >> 20} MiB are free, too few to measure the disk: make room")
+            yield DoctorFinding(
+                "room", "problem", f"only {free >> 20} MiB are free, too few to measure the disk: make room"
+            )
         elif free < wanted:
-            yield Finding("room", "warning", f"{text}: use a larger volume, or lower the option log_budget")
+            yield DoctorFinding("room", "warning", f"{text}: use a larger volume, or lower the option log_budget")
         else:
-            yield Finding("room", "ok", f"{text}; checkpoints come on top")
+            yield DoctorFinding("room", "ok", f"{text}; checkpoints come on top")
         most = largest_states(free + self._bytes_in_use(), CheckpointPolicy.of(self._options))
-        yield Finding("databases", "ok", f"they can grow to a total of about {most >> 20:,} MiB; {WHY_LITTLE_ROOM}")
+        yield DoctorFinding(
+            "databases", "ok", f"they can grow to a total of about {most >> 20:,} MiB; {WHY_LITTLE_ROOM}"
+        )
 
     def _bytes_in_use(self) -> int:
         """Returns the bytes of the log, the states and the checkpoints that are there already."""
@@ -140,7 +146,7 @@ class Doctor:
                     sizes[found.st_ino] = found.st_blocks * 512
         return sum(sizes.values())
 
-    def disk(self) -> Iterator[Finding]:
+    def disk(self) -> Iterator[DoctorFinding]:
         """Measures a sync, with the code that writes the log."""
         if not self._may_write:
             return
@@ -156,7 +162,7 @@ class Doctor:
                 mode = log.mode
         except (PaxosError, OSError) as error:
             self._may_write = False
-            yield passed_on("sync", f"a trial log in {self._place} has failed, so check this disk: {error}")
+            yield passed_on("sync", f"a trial log in {self._nearest_path} has failed, so check this disk: {error}")
             return
         self.sync = statistics.median(times)
         text = f"a sync with {mode} takes {_ms(self.sync)}, the slowest of {len(times)} took {_ms(max(times))}"
@@ -167,11 +173,11 @@ class Doctor:
         elif max(times) > self._options.election_timeout:
             advice = "such a pause can cause an election: look for other load on this disk"
         else:
-            yield Finding("sync", "ok", text)
+            yield DoctorFinding("sync", "ok", text)
             return
-        yield Finding("sync", "warning", f"{text}; {advice}")
+        yield DoctorFinding("sync", "warning", f"{text}; {advice}")
 
-    def archive(self) -> Iterator[Finding]:
+    def archive(self) -> Iterator[DoctorFinding]:
         """Checks the archive. A bucket gets no trial object, because its rules may forbid the deletion."""
         if self._options.archive is None:
             return
@@ -179,38 +185,42 @@ class Doctor:
             store = (archive := archive_beside(self._data, self._options.archive)).store
             for newest in archive.clusters()[-1:]:
                 ClusterArchive(archive, newest).identities()  # fails with a wrong key
-            if isinstance(store, Folder):  # a node makes the folder, but not its parents
-                place = store.place if os.path.lexists(store.place) else os.path.dirname(store.place)
-                with tempfile.TemporaryDirectory(prefix="paxos-doctor-", dir=place) as trial:
-                    Folder(Path(trial)).put("trial", _VALUE)
+            if isinstance(store, FolderStore):  # a node makes the folder, but not its parents
+                location = store.location if os.path.lexists(store.location) else os.path.dirname(store.location)
+                with tempfile.TemporaryDirectory(prefix="paxos-doctor-", dir=location) as trial:
+                    FolderStore(Path(trial)).put("trial", _VALUE)
         except PaxosError as error:
             yield passed_on("archive", f"a node cannot use the archive: {error}")
         except OSError as error:
-            text = f"this user cannot make files in {store.place} ({error.strerror})"
-            yield Finding("archive", "problem", f"{text}: make that folder, and let the user of the node own it")
+            text = f"this user cannot make files in {store.location} ({error.strerror})"
+            yield DoctorFinding("archive", "problem", f"{text}: make that folder, and let the user of the node own it")
         else:
-            able = "can be written" if isinstance(store, Folder) else "can be listed; no write was tried"
-            yield Finding("archive", "ok", f"{store.place} {able}")
+            able = "can be written" if isinstance(store, FolderStore) else "can be listed; no write was tried"
+            yield DoctorFinding("archive", "ok", f"{store.location} {able}")
 
-    def clock(self) -> Iterator[Finding]:
+    def clock(self) -> Iterator[DoctorFinding]:
         """Asks the kernel whether a service keeps the clock right."""
         right = clock_is_synchronized()
         shown = f"the clock shows {time.strftime('%Y-%m-%d %H:%M:%S UTC', time.gmtime())}"
         if right is None:
-            yield Finding("clock", "warning", f"{shown}, but its state is hidden here: check that NTP runs on the host")
+            yield DoctorFinding(
+                "clock", "warning", f"{shown}, but its state is hidden here: check that NTP runs on the host"
+            )
         elif not right:
-            yield Finding("clock", "warning", f"{shown}, but nothing keeps it right: run chrony or systemd-timesyncd")
+            yield DoctorFinding(
+                "clock", "warning", f"{shown}, but nothing keeps it right: run chrony or systemd-timesyncd"
+            )
         else:
-            yield Finding("clock", "ok", f"{shown}, and is synchronized")
+            yield DoctorFinding("clock", "ok", f"{shown}, and is synchronized")
 
-    def certificates(self, node: int, clients: Sequence[tuple[Path, Path | None]]) -> Iterator[Finding]:
+    def certificates(self, node: int, clients: Sequence[tuple[Path, Path | None]]) -> Iterator[DoctorFinding]:
         """Judges the credentials for other nodes, and ``tls`` and ``client_ca`` of each port for clients, as a node does."""
         ports = [("other nodes", node, Sources(self._options).read)]
         ports += [("clients", CLIENTS, partial(read_for_clients, *files)) for files in clients]
         folders = filter(None, [self._options.tls, *(folder for folder, _ in clients)])
         for path in dict.fromkeys([self._options.secret, *(Path(folder, KEY) for folder in folders)]):
             if isinstance(path, str | os.PathLike) and os.path.isfile(path) and os.stat(path).st_mode & stat.S_IROTH:
-                yield Finding(
+                yield DoctorFinding(
                     "certificates", "warning", f"the mode of {path} lets every user read it: chmod o-r {path}"
                 )
         for who, id_, read in ports:
@@ -222,13 +232,13 @@ class Doctor:
                 yield passed_on("certificates", error)
                 continue
             if expiry is None:
-                yield Finding("certificates", "ok", "the secret is usable")
+                yield DoctorFinding("certificates", "ok", "the secret is usable")
             elif expires_soon(expiry, time.time()):
-                yield Finding("certificates", "warning", f"{expiry}, and then {who} cannot connect: renew it now")
+                yield DoctorFinding("certificates", "warning", f"{expiry}, and then {who} cannot connect: renew it now")
             else:
-                yield Finding("certificates", "ok", f"{expiry}, and {who} can use it until then")
+                yield DoctorFinding("certificates", "ok", f"{expiry}, and {who} can use it until then")
 
-    def addresses(self, node: int, cluster: Mapping[int, str], bind: str | None) -> Iterator[Finding]:
+    def addresses(self, node: int, cluster: Mapping[int, str], bind: str | None) -> Iterator[DoctorFinding]:
         """Checks the own address, measures the round trips to the other nodes, and makes the handshake with them."""
         book = parse_cluster(node, cluster)
         join = self._options.join
@@ -237,22 +247,22 @@ class Doctor:
             others = {"the member": parse_address(join)}
         if unprotected(dict(enumerate([book[node], *others.values()])), bind, self._options) is not None:
             text = "without TLS, anybody could act as a member: set tls or secret, which `paxos certs` makes"
-            yield Finding("addresses", "problem", text)
+            yield DoctorFinding("addresses", "problem", text)
         host, port = book[node] if bind is None else parse_address(bind)
         own = address_text(host, port)
         try:
             listening, taken = _own_address(host, port)
         except OSError as error:
             text = f"this machine cannot listen on {own} ({error.strerror or error})"
-            yield Finding("addresses", "problem", f"{text}: correct node_id or cluster, or set bind")
+            yield DoctorFinding("addresses", "problem", f"{text}: correct node_id or cluster, or set bind")
         else:
             if taken and self._runs_at(node, (listening, port)):
-                yield Finding("addresses", "ok", f"node {node} is running, and listens on {own}")
+                yield DoctorFinding("addresses", "ok", f"node {node} is running, and listens on {own}")
             elif taken:
                 text = f"a program listens on {own} already: use another port, unless that program is node {node}"
-                yield Finding("addresses", "warning", text)
+                yield DoctorFinding("addresses", "warning", text)
             else:
-                yield Finding("addresses", "ok", f"node {node} can listen on {own}")
+                yield DoctorFinding("addresses", "ok", f"node {node} can listen on {own}")
             for text in doubts(node, book, listening, join is not None):
                 yield passed_on("addresses", text, "warning")
         trips = [0.0]
@@ -264,24 +274,28 @@ class Doctor:
                 seconds, listens = call.result()
             except socket.gaierror as error:
                 text = f"the name of {who} does not resolve ({error.strerror}): correct it, unless it is not made yet"
-                yield Finding("addresses", "warning", text)
+                yield DoctorFinding("addresses", "warning", text)
             except OSError as error:
                 text = f"{who} cannot be reached ({error.strerror or error}): check the address and the firewalls"
-                yield Finding("addresses", "warning", text)
+                yield DoctorFinding("addresses", "warning", text)
             else:
                 trips.append(seconds)
                 text = f"{who} {'takes' if listens else 'refuses'} a connection after {_ms(seconds)}"
                 if seconds > _FAR:
-                    yield Finding("addresses", "warning", f"{text}, which is long: give your calls longer timeouts")
+                    yield DoctorFinding(
+                        "addresses", "warning", f"{text}, which is long: give your calls longer timeouts"
+                    )
                 elif listens:
-                    yield Finding("addresses", "ok", text)
+                    yield DoctorFinding("addresses", "ok", text)
                 elif join is not None:
-                    yield Finding("addresses", "warning", f"{text}: name a member that runs, or check the firewalls")
+                    yield DoctorFinding(
+                        "addresses", "warning", f"{text}: name a member that runs, or check the firewalls"
+                    )
                 else:
-                    yield Finding("addresses", "ok", f"{text}; if that node runs already, check the firewalls")
+                    yield DoctorFinding("addresses", "ok", f"{text}; if that node runs already, check the firewalls")
                 if listens:
                     yield from self._handshake(node, name, address)
-        needed = (len(others) + 1) // 2  # with this node, so many others are a majority
+        needed = (len(others) + 1) // 2  # with this node, this many others make a majority
         if len(trips) > needed:
             self._round_trip = sorted(trips)[needed]
 
@@ -289,7 +303,7 @@ class Doctor:
         """Whether this node answers there. If it has no log yet, the same id belongs to a node of another cluster."""
         return has_log(self._data) and any(one.level == "ok" for one in self._handshake(node, f"node {node}", address))
 
-    def _handshake(self, node: int, name: str, address: tuple[str, int]) -> Iterator[Finding]:
+    def _handshake(self, node: int, name: str, address: tuple[str, int]) -> Iterator[DoctorFinding]:
         """Checks TLS, the release and the id. The HELLO is for nobody, so it cannot displace a running node ``node``."""
         who = f"{name} at {address_text(*address)}"
         try:
@@ -305,22 +319,22 @@ class Doctor:
         except (EOFError, OSError) as error:
             if isinstance(error, EOFError) and error.args:
                 level: Level = "warning" if credentials and self._options.insecure else "problem"
-                yield Finding("handshake", level, f"{who}: {error}; give all nodes the same tls or secret")
+                yield DoctorFinding("handshake", level, f"{who}: {error}; give all nodes the same tls or secret")
             else:
                 text = f"{who} makes no handshake ({str(error) or 'closed'}): check that a node runs there"
-                yield Finding("handshake", "warning", text)
+                yield DoctorFinding("handshake", "warning", text)
         else:
             if said.startswith("this is node " if name == "the member" else f"this is {name}:"):
-                yield Finding("handshake", "ok", f"{who} answers {'with' if credentials else 'without'} TLS")
+                yield DoctorFinding("handshake", "ok", f"{who} answers {'with' if credentials else 'without'} TLS")
             else:
                 yield passed_on("handshake", f"{who} says: {said}")
 
-    def latency(self, trial: Mapping[int, str], apart: bool) -> Iterator[Finding]:
+    def latency(self, trial: Mapping[int, str], apart: bool) -> Iterator[DoctorFinding]:
         """Predicts a write. ``trial`` has free addresses for the nodes that share this machine; ``apart``: there are more."""
         if not self._may_write:
             return
         if apart and self._round_trip is None:
-            yield Finding(
+            yield DoctorFinding(
                 "latency", "warning", "no majority answers, so a write cannot be predicted: mend the addresses"
             )
             return
@@ -334,7 +348,7 @@ class Doctor:
         if apart and self._round_trip is not None:
             self.write += self._round_trip
             where = "if the other machines are like this one"
-        yield Finding("latency", "ok", f"a small write at the leader will take about {_ms(self.write)}, {where}")
+        yield DoctorFinding("latency", "ok", f"a small write at the leader will take about {_ms(self.write)}, {where}")
 
     async def _try_writes(self, folder: str, trial: Mapping[int, str]) -> float:
         times: list[float] = []
@@ -354,7 +368,7 @@ class Doctor:
         return statistics.median(times)
 
     def _scratch(self) -> tempfile.TemporaryDirectory[str]:
-        return tempfile.TemporaryDirectory(prefix="paxos-doctor-", dir=self._place)
+        return tempfile.TemporaryDirectory(prefix="paxos-doctor-", dir=self._nearest_path)
 
 
 class _Nothing(StateMachine):

@@ -25,7 +25,7 @@ from paxos.group.system.records import (
 )
 from paxos.group.system.skip_list import ValueId
 from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.errors import Malformed, Unavailable
+from paxos.machine.codec.errors import Malformed, MissingResource
 from paxos.machine.commands import Command
 from paxos.machine.methods import parsed_head
 from paxos.machine.statemachine import RESERVED, StateMachine, StateMachineFactory
@@ -38,7 +38,7 @@ Describe = Callable[[StateMachine, bytes], tuple[str, dict[str, object]] | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class HistoryEntry:
     """One command. ``instance``, ``index`` and ``checksum`` name it as ``paxos admin skip`` does."""
 
     instance: int
@@ -63,7 +63,7 @@ def history(
     factory: StateMachineFactory | None,
     describe: Describe,
     gap: Callable[[int, int, int], object],
-) -> Iterator[Entry]:
+) -> Iterator[HistoryEntry]:
     """Yields the commands from one moment up to another.
 
     ``gap(first, last, wall)`` gets the instances that are gone, and the time of the next one in ns, or 0.
@@ -93,7 +93,7 @@ def history(
             id_ = ValueId(instance, index, value_checksum(logged))
             if source.skips.decided(id_) is not None:
                 notes.append("skipped" if source.skips.undecided(instance) != id_ else "to be skipped")
-            yield Entry(*id_, time, machine, *decoder.decode(machine, value, notes), value, notes)
+            yield HistoryEntry(*id_, time, machine, *decoder.decode(machine, value, notes), value, notes)
     if first < min(end, source.end):
         gap(first, min(end, source.end) - 1, 0)
 
@@ -196,7 +196,7 @@ class _Decoder:
         try:
             name, names = parsed_head(head)
             arguments = self._untyped.decode_arguments(value, len(head), (None,) * len(names))
-        except (Malformed, Unavailable):
+        except (Malformed, MissingResource):
             if machine is None:
                 notes.append("its arguments need --app")
             return name, None

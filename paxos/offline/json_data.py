@@ -85,8 +85,8 @@ def _key(key: object) -> str:
     return shown if isinstance(shown, str) else json.dumps(shown, ensure_ascii=False)
 
 
-#: A place in a value: the place above it, and the last step. None is the whole value.
-_Place: TypeAlias = "tuple[_Place, object] | None"
+#: A path in a value: the path of its parent, and the last step. None is the whole value.
+_Path: TypeAlias = "tuple[_Path, object] | None"
 
 
 def to_json(value: object, depth: int = DEEPEST, rows: int | None = None) -> object:
@@ -96,10 +96,10 @@ def to_json(value: object, depth: int = DEEPEST, rows: int | None = None) -> obj
     other may have more paths than any machine can print. Of each table, only the first ``rows`` are decoded and shown.
     """
     top = [value]
-    seen: dict[int, tuple[object, _Place]] = {}  # it holds the objects, so that their ids stay theirs
-    waiting: deque[tuple[Any, Any, _Place, int]] = deque([(top, 0, None, depth)])
+    seen: dict[int, tuple[object, _Path]] = {}  # keeps the objects alive, so that their ids are not reused
+    waiting: deque[tuple[Any, Any, _Path, int]] = deque([(top, 0, None, depth)])
     while waiting:
-        parent, step, place, left = waiting.popleft()
+        parent, step, path, left = waiting.popleft()
         if isinstance(part := parent[step], Table) and part:
             first = dict(islice(part.items(), rows if left > 0 else 0))
             rest = _counted(len(part) - len(first))
@@ -108,12 +108,12 @@ def to_json(value: object, depth: int = DEEPEST, rows: int | None = None) -> obj
         if not isinstance(level, dict | list) or not level:
             continue
         if id(part) in seen and (len(level) > _REPEATED or any(_has_parts(each) for _, each in _items(level))):
-            parent[step] = f"<same as {_place_text(seen[id(part)][1])}>"
+            parent[step] = f"<same as {_path_text(seen[id(part)][1])}>"
         elif left <= 0:
             parent[step] = _counted(len(level))
         else:
-            seen.setdefault(id(part), (part, place))
-            waiting.extend((level, at, (place, at), left - 1) for at, each in _items(level) if not _is_plain(each))
+            seen.setdefault(id(part), (part, path))
+            waiting.extend((level, at, (path, at), left - 1) for at, each in _items(level) if not _is_plain(each))
     return top[0]
 
 
@@ -133,8 +133,8 @@ def _has_parts(value: object) -> bool:
     return isinstance(_level(value), dict | list)
 
 
-def _place_text(place: _Place) -> str:
-    return "." if place is None else f"{'' if place[0] is None else _place_text(place[0])}.{place[1]}"
+def _path_text(path: _Path) -> str:
+    return "." if path is None else f"{'' if path[0] is None else _path_text(path[0])}.{path[1]}"
 
 
 def part_of(value: object, path: Sequence[str]) -> object:

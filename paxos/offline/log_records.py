@@ -85,16 +85,16 @@ class Value:
     def values(self) -> Iterator[tuple[int, int, bytes]]:
         """Yields the values that users have proposed, each as (node on which it was proposed, id of its state machine,
         bytes)."""
-        return ((origin, machine, self.data[span]) for origin, machine, span in self._places())
+        return ((origin, machine, self.data[span]) for origin, machine, span in self._spans())
 
     def overwritten(self, change: Callable[[int, bytes], bytes]) -> Value:
         """Returns a copy that has ``change(machine, value)`` in place of each proposed value. Both must have the same length."""
         data = bytearray(self.data)
-        for _, machine, span in self._places():
+        for _, machine, span in self._spans():
             memoryview(data)[span] = change(machine, self.data[span])
         return Value(self.number, self.count, bytes(data))
 
-    def _places(self) -> Iterator[tuple[int, int, slice]]:
+    def _spans(self) -> Iterator[tuple[int, int, slice]]:
         at = 0
         while self.kind == "batch" and at < len(self.data):
             size, count, origin, _, _, machine, _ = _CHUNK.unpack_from(self.data, at)
@@ -232,7 +232,7 @@ def role_text(role: int) -> str:
 
 
 def _rows(data: bytes, count: int) -> list[dict[str, Any]]:
-    """Decodes a table of members with ``count`` places. Empty places are left out."""
+    """Decodes a table of members with ``count`` rows. Empty rows are left out."""
     rows, at = [], 0
     for member_index in range(count):
         node, role, high, low, since, instead, size = ROW.unpack_from(data, at)

@@ -15,14 +15,14 @@ from paxos.offline.replay import GroupSource
 #: An instance, or a time with a zone. The state before a time ends before the first instance whose timestamp has reached it.
 #: That timestamp does not count if a later one is below the time again: the clocks were ahead, and ``reset_time`` has followed.
 Moment = int | datetime
-#: But it always counts if it is within so many ns, because the user has probably copied it from the history.
+#: A timestamp within this many ns of the given time always counts, because the user has probably copied it from the history.
 SHOWN: Final = 10**6
 
 _1970: Final = datetime.fromtimestamp(0, UTC)
 
 
 class TooEarly(StorageError):
-    """A place does not reach back to a moment."""
+    """A node, a backup or an archive does not reach back to a moment."""
 
 
 def wall_at(time: datetime) -> int:
@@ -45,9 +45,9 @@ def has_reached(moment: Moment, instance: int, wall: int) -> bool:
     return instance >= moment if isinstance(moment, int) else wall >= wall_at(moment)
 
 
-def require_past(moment: Moment | None, place: object = "") -> None:
+def require_past(moment: Moment | None, location: object = "") -> None:
     """Raises ConfigError for a time in the future. The state before it would still have the mistake to undo."""
-    is_real = isinstance(place, str | PathLike)  # a simulated archive has another clock
+    is_real = isinstance(location, str | PathLike)  # a simulated archive has another clock
     if is_real and isinstance(moment, datetime) and wall_at(moment) > (now := wall_at(datetime.now(UTC))):
         raise ConfigError(
             f"{moment.isoformat()} is in the future: this machine has the time {time_text(now)}. Check the date and the zone, "

@@ -19,7 +19,7 @@ from paxos.group.system.records import BATCHES, CALLS, SYSTEM, Check, JoinParts,
 from paxos.group.system.results import OtherResults
 from paxos.machine.deploy.nondeterminism import refusal_of
 from paxos.machine.statemachine import RESERVED, StateMachineFactory
-from paxos.offline.replay import GroupSource, Replica, machines_of, raised_at, replica, scratch_files
+from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, raised_at, replica, scratch_files
 
 __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
 
@@ -55,7 +55,7 @@ class Rehearsal:
     replayed: int = 0
     """The number of instances with values for the state machines."""
     compared: int = 0
-    """The number of those whose results have the recorded checksum."""
+    """The number of instances whose results have the recorded checksum."""
     samples: int = 0
     """The number of samples of the state that have the recorded checksum."""
     other_revisions: list[int] = field(default_factory=list)
@@ -71,7 +71,7 @@ class Rehearsal:
 class _Replay:
     """One replay from a checkpoint to the end of the log. It notes what it has compared."""
 
-    def __init__(self, copy: Replica, report: Rehearsal, start: Manifest | None) -> None:
+    def __init__(self, copy: OfflineReplica, report: Rehearsal, start: Manifest | None) -> None:
         self._copy, self._report = copy, report
         self._checkpoint = None if start is None else start.instance
         self._open: list[int] = []  # the instances with values that no checksum has covered yet
@@ -129,11 +129,11 @@ class _Replay:
 class _Sample:
     """A sample of a state. Nodes stop if their samples differ (rule 19)."""
 
-    def __init__(self, copy: Replica) -> None:
+    def __init__(self, copy: OfflineReplica) -> None:
         self._chosen: Samples = copy.state.results.choose(copy.next)
         self._checksum = copy.state.checksums(copy.next, self._chosen).state
 
-    def expect_in(self, copy: Replica, otherwise: str) -> None:
+    def expect_in(self, copy: OfflineReplica, otherwise: str) -> None:
         found = copy.state.checksums(copy.next, self._chosen).state
         if None not in (found, self._checksum) and found != self._checksum:
             raise StateMachineFailed(otherwise)
@@ -147,7 +147,7 @@ def _replay(
     start: Manifest | None,
     end: int | None,
     report: Rehearsal,
-) -> Iterator[Replica]:
+) -> Iterator[OfflineReplica]:
     with replica(factory, source.row, source.schemas, source.skips, revision) as copy:
         if start is not None:
             copy.restore(source.store, start)
@@ -174,7 +174,7 @@ def _replay(
 
 def replayed(
     source: GroupSource, factory: StateMachineFactory, revision: int, end: int | None, report: Rehearsal
-) -> AbstractContextManager[Replica]:
+) -> AbstractContextManager[OfflineReplica]:
     """Yields the state after the instances below ``end``, or after all. ``report`` gets what was compared.
 
     ``revision`` is the option results_revision. Raises OtherResults, and the errors of :func:`replica`.
@@ -228,7 +228,7 @@ def _go_on(
         store = CheckpointStore(files)
         saved: list[tuple[Manifest, _Sample]] = []  # before the conversion, and after it
 
-        def save(copy: Replica) -> None:
+        def save(copy: OfflineReplica) -> None:
             if copy.next and has_checkpoints(copy.machines):
                 saved.append((copy.checkpoint(store), _Sample(copy)))
 

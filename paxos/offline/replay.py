@@ -26,7 +26,7 @@ from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.answers import Runs
-from paxos.group.system.deploy.schemas import Schemas, with_leave
+from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import SKIPS, SYSTEM, Check, Tombstone, decode
@@ -73,7 +73,7 @@ def _users_code(kind: type[PaxosError], failure: str, advice: str = "") -> Itera
 
 
 def raised_at(error: BaseException) -> str:
-    """Returns an exception of the user's code, with its last place in that code. The tools print no traceback."""
+    """Returns an exception of the user's code, with its last location in that code. The tools print no traceback."""
     for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
         package = str(frame.f_globals.get("__name__")).partition(".")[0]
         if package != "paxos" and package not in sys.stdlib_module_names:
@@ -81,7 +81,7 @@ def raised_at(error: BaseException) -> str:
     return error_repr(error)
 
 
-class Replica:
+class OfflineReplica:
     """A copy of the state of one group, outside of any node. :func:`replica` makes it. Not thread-safe."""
 
     def __init__(self, state: Machines) -> None:
@@ -157,12 +157,12 @@ def replica(
     schemas: Schemas,
     skips: SkipList | None = None,
     revision: int | None = None,
-) -> Iterator[Replica]:
+) -> Iterator[OfflineReplica]:
     """Yields new state machines for the group in ``row``, or for the first group. A state on disk gets a temporary folder.
 
     With ``revision``, ``apply`` compares the results with the checksums in the log, and raises OtherResults.
 
-    :raises ConfigError: the factory is not valid, or its state machines store their state in a place of their own.
+    :raises ConfigError: the factory is not valid, or its state machines store their state in a location of their own.
     :raises SchemaDiffers: the state machines do not fit ``schemas``.
     """
     machines = machines_of(factory)
@@ -179,13 +179,13 @@ def replica(
                 with _users_code(StateMachineFailed, f"{type(machine).__name__} cannot open its files"):
                     machine.open_files(folder)
                 opened.callback(machine.close_files)
-        yield Replica(state)
+        yield OfflineReplica(state)
 
 
 def machines_of(factory: StateMachineFactory) -> Mapping[int, StateMachine]:
     """Returns new state machines that no file belongs to. Raises ConfigError."""
     for make in factory.values() if isinstance(factory, Mapping) else [factory]:
-        _refuse_own_storage(make)  # already its __init__ may open the files of a node
+        _refuse_own_storage(make)  # even its __init__ may open the files of a node
     with _users_code(
         ConfigError, "the state machine cannot be made", ". Name a function without arguments that makes it"
     ):
@@ -240,7 +240,7 @@ class GroupSource(ABC):
     store: CheckpointStore
     skips: SkipList
     checkpoints: list[Manifest]
-    """Those from which a replay can begin, newest first."""
+    """The checkpoints from which a replay can begin, newest first."""
     first: int
     """The oldest instance whose values are there."""
     end: int
@@ -250,7 +250,7 @@ class GroupSource(ABC):
     kinds: Mapping[str, str] = {}
     """Only for the first group: the kinds of all named groups, by name."""
     held: Container[str] = ()
-    """Those of these names whose groups may be at the same place."""
+    """Those of these names whose groups may be at the same location."""
     progress: Progress
 
     @property
@@ -259,7 +259,7 @@ class GroupSource(ABC):
         return "" if self.row is None else self.row.kind
 
     def earliest(self) -> tuple[int, int] | None:
-        """Returns the instance and the wall time in ns from which on this place has each state. None: it has no state."""
+        """Returns the instance and the wall time in ns from which on this location has each state. None: it has no state."""
         return earliest_state(self.store, self.checkpoints, self.first)
 
     def limit(self, start: int, end: int) -> None:
@@ -322,7 +322,7 @@ class StoredGroup(GroupSource):
                 cluster.apply_cluster_records(instance, runs)
             self._rows: dict[str, GroupRow] = rows_by_name(cluster)
             self.schemas, ids = (
-                with_leave(cluster.agreed.versions.schemas, files, self.signature),
+                with_accepted_code(cluster.agreed.versions.schemas, files, self.signature),
                 set(node.groups()),
             )
             self.kinds = {name: row.kind for name, row in self._rows.items()}

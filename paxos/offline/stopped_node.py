@@ -18,7 +18,7 @@ from paxos.group.system.records import Check
 from paxos.native.engine._replay import Replay
 from paxos.native.log._data_dir import DataDir, StoppedDataDir
 from paxos.native.log._python_files import Files
-from paxos.native.log._recovery import Recovered, recover
+from paxos.native.log._recovery import RecoveredLog, recover
 from paxos.native.protocol._codec import checksum
 from paxos.node.checks.shutdown_checksums import stored_checksums
 from paxos.offline.log_records import Record, formation_fields, incarnation_text, membership_fields
@@ -114,7 +114,7 @@ class System:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class LocatedRecord:
     """A record that contains the value of an instance, and the position of this record in the log."""
 
     record: Record
@@ -137,7 +137,7 @@ class StoppedNode:
         self.folder = directory if isinstance(directory, DataDir) else StoppedDataDir(os.fspath(directory), log)
         self.path = self.folder.path
         self._views: dict[int, Buffer] = {}
-        self._found: Recovered | None = None
+        self._found: RecoveredLog | None = None
         self._numbers: dict[int, array[int]] | None = None  # for each group: the numbers of its records
         self._dropped: list[tuple[int, int]] = []
         self._form: dict[str, Record] = {}  # the newest FORMATION and FORMED records
@@ -193,7 +193,7 @@ class StoppedNode:
         """The checksums that the node has stored for its last instances, by group. The directory must have ``checkpoints/``."""
         return stored_checksums(self.folder.files(), self.system().incarnation)
 
-    def read(self, progress: Progress = silent) -> Recovered:
+    def read(self, progress: Progress = silent) -> RecoveredLog:
         """Reads the whole log, and recovers it in memory as the node does when it starts. Returns the result."""
         if self._found is None:
             numbers = self.numbers()
@@ -226,7 +226,7 @@ class StoppedNode:
     def _written_for(self, number: int, offset: int) -> int | None:
         """Returns the segment that the head of a write in this block names. None: no write begins in the block."""
         position, durable = _WRITE.unpack_from(self.bytes_of(number), offset)[8:10]
-        segment, own = self.place(position)
+        segment, own = self.locate(position)
         return segment if position == durable and own == offset else None
 
     @property
@@ -289,7 +289,7 @@ class StoppedNode:
 
     # -- records
 
-    def place(self, position: int) -> tuple[int, int]:
+    def locate(self, position: int) -> tuple[int, int]:
         """Converts the position of a record to (segment, offset)."""
         return divmod(position, self.read().segment_size)
 
@@ -331,18 +331,18 @@ class StoppedNode:
                 progress("reading the records", done, len(numbers))
             yield number, Record(*found.record(number))
 
-    def values(self, instance: int, group: int = 0) -> list[Place]:
+    def values(self, instance: int, group: int = 0) -> list[LocatedRecord]:
         """Returns all records with a value of this instance. The first of these records has the value that the node
         would use after its next start."""
-        places = []
+        hits = []
         for record in self.records():
             if record.instance == instance and record.group == group and record.type in ("accept", "learn"):
-                places.append(Place(record, *self.place(record.position)))
+                hits.append(LocatedRecord(record, *self.locate(record.position)))
         # A learned value is chosen, so it comes first. Accepted values follow, with the highest ballot first. If two
         # ballots are equal, the later record comes first.
-        places.reverse()
-        places.sort(key=lambda place: (place.record.type == "learn", place.record.ballot or (0, 0, "")), reverse=True)
-        return places
+        hits.reverse()
+        hits.sort(key=lambda hit: (hit.record.type == "learn", hit.record.ballot or (0, 0, "")), reverse=True)
+        return hits
 
     # -- computing the node's state from the records
 

@@ -165,7 +165,7 @@ class _LogCheck:
             self._report_damaged_log(node.name_of(number), offset, log.why)
             self._check_other_segments(number)
         elif (record := self._contradiction()) is not None:
-            number, offset = node.place(record.position)
+            number, offset = node.locate(record.position)
             what = f"the record here ({record.type}, instance {record.instance}) contradicts the records before it"
             self._report_damaged_log(node.name_of(number), offset, what)
         elif node.outcome == "torn":
@@ -256,7 +256,7 @@ class _CheckpointsCheck:
         self.report = report
         self.progress = progress
         self.group = group
-        self.place = f"checkpoints/g{group}-" if group else "checkpoints/"
+        self.prefix = f"checkpoints/g{group}-" if group else "checkpoints/"
         self.refuses = f"Group {group} does not run on this node" if group else "The node refuses to start"
         self.first_instance, self.members = report.first_instance, report.members
         self.good = report.checkpoints
@@ -274,7 +274,7 @@ class _CheckpointsCheck:
         if self.group and self.report.node is not None and self.node.has_dropped(self.group):
             for name in sorted(files.names()):
                 what = f"{self._size(files, name)} bytes of a group that was dropped"
-                self.report.find(f"{self.place}{name}", None, "left over", what, "Removed after the next start.")
+                self.report.find(f"{self.prefix}{name}", None, "left over", what, "Removed after the next start.")
             return
         self._check_unapplied(files)
         store = CheckpointStore(files)
@@ -284,12 +284,12 @@ class _CheckpointsCheck:
         for instance, text in store.damaged:
             self._note_damage(instance, text)
             name = file_name(instance, MANIFEST)
-            self.report.check(f"{self.place}{name}", self._size(files, name), "damage", "a checkpoint")
+            self.report.check(f"{self.prefix}{name}", self._size(files, name), "damage", "a checkpoint")
         for manifest in there:
             good = True
             name = file_name(manifest.instance, MANIFEST)
             what = f"a checkpoint of {manifest.stored} bytes"
-            self.report.check(f"{self.place}{name}", self._size(files, name), "good", what)
+            self.report.check(f"{self.prefix}{name}", self._size(files, name), "good", what)
             for index, entry in enumerate(manifest.entries):
                 name = file_name(manifest.instance, DATA, index)
                 whole = self._check_data_file(files, manifest, index, done, total)
@@ -297,7 +297,7 @@ class _CheckpointsCheck:
                 done += entry.stored
                 what = f"{entry.path or 'the stream'} of state machine {entry.machine}"
                 state = "good" if whole else "damage"
-                self.report.check(f"{self.place}{name}", self._size(files, name), state, what)
+                self.report.check(f"{self.prefix}{name}", self._size(files, name), state, what)
             if good:
                 self.good.append(manifest.instance)
                 self.report.all_checkpoints += 1
@@ -316,7 +316,7 @@ class _CheckpointsCheck:
                 if name.startswith(FILE):
                     what = "values that no checkpoint has"
                     state = "damage" if name in damaged else "good"
-                    self.report.check(f"{self.place}{name}", self._size(files, name), state, what)
+                    self.report.check(f"{self.prefix}{name}", self._size(files, name), state, what)
 
     @staticmethod
     def _size(files: Files, name: str) -> int:
@@ -351,7 +351,7 @@ class _CheckpointsCheck:
         for manifest in there:
             if signature is not None and manifest.signature.hex() != signature:
                 self.report.find(
-                    f"{self.place}{file_name(manifest.instance, MANIFEST)}", 40, "damage",
+                    f"{self.prefix}{file_name(manifest.instance, MANIFEST)}", 40, "damage",
                     f"the checkpoint is of cluster {manifest.signature.hex()}, but the log is of cluster {signature}",
                     f"{self.refuses}.", "Move this checkpoint to the directory that it belongs to.",
                 )  # fmt: skip
@@ -360,7 +360,7 @@ class _CheckpointsCheck:
         """Reports the damaged checkpoints. The effect of the damage depends on the undamaged checkpoints."""
         report = self.report
         reach = [instance for instance in self.good if instance >= self.first_instance]
-        for instance, places in sorted(self.bad.items(), reverse=True):
+        for instance, problems in sorted(self.bad.items(), reverse=True):
             if reach and reach[0] > instance:
                 meaning = f"The node uses the newer checkpoint of instance {reach[0]}."
                 way_out = "Check the disk."
@@ -375,8 +375,8 @@ class _CheckpointsCheck:
             else:
                 meaning = "The node fetches a checkpoint from the other nodes."
                 way_out = "Check the disk, then start the node while a majority of the others runs."
-            for name, offset, why in places:
-                report.find(f"{self.place}{name}", offset, "damage", why, meaning, way_out)
+            for name, offset, why in problems:
+                report.find(f"{self.prefix}{name}", offset, "damage", why, meaning, way_out)
 
     def _report_missing(self) -> None:
         """Reports a missing checkpoint. A log that begins above instance 0 needs a checkpoint of the earlier
@@ -402,7 +402,7 @@ class _CheckpointsCheck:
         for name in sorted(files.names()):
             if name.startswith(SUSPECT):
                 self.report.find(
-                    f"{self.place}{name}", None, "set aside", f"{self._size(files, name)} bytes of a damaged checkpoint",
+                    f"{self.prefix}{name}", None, "set aside", f"{self._size(files, name)} bytes of a damaged checkpoint",
                     "The node removes it when a verified checkpoint replaces it.", "Keep it: it may be the last copy.",
                 )  # fmt: skip
 
@@ -410,7 +410,7 @@ class _CheckpointsCheck:
         transfers = {manifest.instance for manifest in store.resumable()}
         for instance, names in sorted(found(files).items()):
             for name, text in sorted(names.items(), key=lambda item: item[1]):
-                path, size = f"{self.place}{text}", self._size(files, text)
+                path, size = f"{self.prefix}{text}", self._size(files, text)
                 if instance in transfers:
                     self.report.check(path, size, "good", "part of an interrupted transfer, which will continue")
                 elif name.kind not in (MANIFEST, DATA) or (instance not in good and instance not in self.bad):
@@ -445,11 +445,11 @@ def _check_other_files(node: StoppedNode, report: Report) -> None:
         (SET_ASIDE, "stored state", "its group works, and has all its data"),
     ):
         top = Path(node.path, name)
-        for place in sorted(top.iterdir()) if top.is_dir() else ():
-            note = place / "why.txt"
+        for aside in sorted(top.iterdir()) if top.is_dir() else ():
+            note = aside / "why.txt"
             why = note.read_text(encoding="utf-8", errors="replace").strip() if note.is_file() else "no note says why"
-            size = sum(file.stat().st_size for file in place.rglob("*") if file.is_file())
+            size = sum(file.stat().st_size for file in aside.rglob("*") if file.is_file())
             report.find(
-                f"{name}/{place.name}", None, "set aside", f"a {what} that was set aside ({size} bytes): {why}",
+                f"{name}/{aside.name}", None, "set aside", f"a {what} that was set aside ({size} bytes): {why}",
                 "The node ignores it.", f"Keep it until {keep}.",
             )  # fmt: skip

@@ -1,5 +1,10 @@
 """Ready-made parts for services: a dict, counters, locks, queues, an outbox, and a job for one node."""
 
+# counter, dictionary, lock, queue, outbox, leader   one recipe each
+# jobs, workers                                      the state and the calls that queues and outboxes share
+# base, handle                                       the base classes of the state machines, and of their callers
+# loop_or_thread                                     how a recipe waits, with asyncio or with threads
+
 from __future__ import annotations
 
 from paxos.recipes.counter import AsyncCounter, Counter, SyncCounter

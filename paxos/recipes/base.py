@@ -33,7 +33,7 @@ class Recipe(Replicated):
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         _check_names(cls)
-        # These go on while the timer of the whole class pauses after an exception; see group/system/timers.py.
+        # Recipe timers keep running while the class's timer pauses after an exception; see group/system/timers.py.
         cls._paxos_timers = tuple(_recipes(cls, "wake_at"))  # type: ignore[attr-defined]
         if len(cls.__bases__) > 1 or {"wake_at", "wake"} & vars(cls).keys():
             _share_timer(cls)
@@ -60,15 +60,15 @@ class Recipe(Replicated):
             recipe.after_restore(self)
 
     def _item_bytes(self, value: object) -> float:
-        """Returns about the bytes that a value takes in an event or in an answer."""
+        """Returns the approximate size of a value in an event or in an answer, in bytes."""
         try:
             return len(type(self)._carry(value).data)
-        except InvalidValue:  # a command of a subclass has made a value that no argument may be
+        except InvalidValue:  # a command of a subclass has made a value that is not valid as an argument
             return math.inf
 
     @query
     def _carry(self, value: Any) -> None:
-        """Does nothing. A call of it has the bytes of a value."""
+        """Does nothing. :meth:`_item_bytes` encodes a call of this query to measure a value."""
 
     def _paxos_check(self) -> None:
         """Also raises ConfigError if a subclass replaces the data of a recipe."""

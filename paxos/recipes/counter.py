@@ -79,7 +79,7 @@ class AsyncCounter(_CounterHandle):
 
 
 class SyncCounter(_CounterHandle):
-    """Is :class:`AsyncCounter` for threads. Several threads may use it at once."""
+    """Like :class:`AsyncCounter`, but for threads. Several threads may use it at once."""
 
     add = blocking(AsyncCounter.add)
     total = blocking(AsyncCounter.total)

@@ -33,7 +33,7 @@ V = TypeVar("V", default=Any)
 
 #: The most bytes of a value in an event. Larger values would push the other events of the group out too soon.
 LARGEST_IN_EVENT: Final = 16 << 10
-#: One query looks at this many keys at most. It also ends with the value that passes this many bytes.
+#: One query reads at most this many keys. It also stops once its values exceed this many bytes.
 PAGE_KEYS: Final = 100
 PAGE_BYTES: Final = 256 << 10
 #: The most keys that one call of ``wake`` removes.
@@ -53,7 +53,7 @@ class Change(Generic[V]):
     kind: Literal["present", "set", "deleted", "expired"]
     """The kind of the change. ``"present"``: the key had this value when the watch began."""
     cursor: str
-    """The place after this change, for ``after`` of ``watch``. It is ASCII text, and it works at any node."""
+    """The position after this change, for ``after`` of ``watch``. It is ASCII text, and it works at any node."""
 
 
 @dataclass(frozen=True)
@@ -132,7 +132,7 @@ class Dict(Recipe, Generic[V]):
 
     @command
     def compare_and_set(self, key: Key, expected: Any, value: Any, ttl: Seconds | None = None) -> bool:
-        """Is :meth:`set` if the present value equals ``expected``. Returns whether it did. ``None`` stands for no value."""
+        """Does :meth:`set` if the present value equals ``expected``, and returns whether it did. ``None`` means no value."""
         try:
             same: bool = self.get(key) == expected
         except ArithmeticError:  # Decimal("sNaN") refuses to be compared
@@ -160,7 +160,7 @@ class Dict(Recipe, Generic[V]):
             most -= 1
 
     def _is_due(self, key: str) -> bool:
-        """Whether the time of a key is over. Such a key counts as gone, also before ``wake`` has come to it."""
+        """Whether a key has expired. An expired key counts as gone, even before ``wake`` removes it."""
         return self._deadlines.get(key, math.inf) <= self.paxos.steady
 
     def _lives(self, key: str) -> bool:
@@ -188,7 +188,7 @@ class Dict(Recipe, Generic[V]):
 
     @query
     def get(self, key: Key, newest: int | None = None) -> Any:
-        """Returns the value of a key, or None. A value does not count if a change after the number ``newest`` has stored it."""
+        """Returns the value of a key, or None. It ignores a value that was stored after the change with the number ``newest``."""
         number, value = self._entries.get(key, (0, None))
         return None if self._is_due(key) or (newest is not None and number > newest) else value
 
@@ -261,7 +261,7 @@ class AsyncDict(_DictHandle, Generic[V]):
         ttl: float | None = None,
         idempotency_key: str | None = None,
     ) -> bool:
-        """Is :meth:`set` if the present value equals ``expected``. Returns whether it did. ``None`` stands for no value.
+        """Does :meth:`set` if the present value equals ``expected``, and returns whether it did. ``None`` means no value.
 
         ``idempotency_key`` is the ``key`` of :meth:`paxos.Group.execute`. After :exc:`paxos.OutcomeUnknown`, repeat this call
         with the same one to learn what the first call has done.
@@ -301,7 +301,7 @@ class AsyncDict(_DictHandle, Generic[V]):
 
 
 class SyncDict(_DictHandle, Generic[V]):
-    """Is :class:`AsyncDict` for threads. Several threads may use it at once."""
+    """Like :class:`AsyncDict`, but for threads. Several threads may use it at once."""
 
     set = blocking(AsyncDict.set)
     delete = blocking(AsyncDict.delete)
@@ -311,21 +311,21 @@ class SyncDict(_DictHandle, Generic[V]):
     # `blocking` would lose the type of the values.
 
     def get(self, key: str) -> V | None:
-        """Is :meth:`AsyncDict.get` for threads."""
+        """Like :meth:`AsyncDict.get`, but for threads."""
         return finish(AsyncDict.get(cast("AsyncDict[V]", self), key))
 
     def items(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> list[tuple[str, V]]:
-        """Is :meth:`AsyncDict.items` for threads."""
+        """Like :meth:`AsyncDict.items`, but for threads."""
         return finish(AsyncDict.items(cast("AsyncDict[V]", self), prefix, after=after, limit=limit))
 
     def watch(self, prefix: str = "", *, after: str | None = None) -> SyncWatch[V]:
-        """Is :meth:`AsyncDict.watch` for threads."""
+        """Like :meth:`AsyncDict.watch`, but for threads."""
         return SyncWatch(self._kind, self._group, self._machine, self._timeout, prefix, after)
 
 
 @dataclass(frozen=True)
 class _Listing:
-    """A place among the present values of a watch.
+    """A position among the present values of a watch.
 
     The first page fixes ``start`` and ``newest``. Later pages leave out what has changed since then, because the events after
     ``start`` bring it. So no change comes twice, and no key goes back to an older value.
@@ -380,7 +380,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
 
     @property
     def cursor(self) -> str | None:
-        """The place before the next change, for ``after`` of ``watch``. None: the watch has not begun.
+        """The position before the next change, for ``after`` of ``watch``. None: the watch has not begun.
 
         It also advances while only other keys change. So a watch of quiet keys can continue after a long time.
         """
@@ -474,10 +474,10 @@ class AsyncWatch(_AnyWatch[V]):
 
 
 class SyncWatch(_AnyWatch[V]):
-    """Is :class:`AsyncWatch` for threads: ``for change in watch``. One thread at a time may wait, but any may close it."""
+    """Like :class:`AsyncWatch`, but for threads: ``for change in watch``. One thread at a time may wait, but any may close it."""
 
     def get(self, timeout: float | None = None) -> Change[V] | None:
-        """Is :meth:`AsyncWatch.get` for threads."""
+        """Like :meth:`AsyncWatch.get`, but for threads."""
         return finish(self._next(timeout))
 
     def __iter__(self) -> Self:

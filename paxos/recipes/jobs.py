@@ -1,6 +1,6 @@
 """The state of queues and outboxes: jobs that are delivered at least once (rule 53).
 
-A worker names each request for a job with a random *ticket*. The ticket gets a job, or it waits in the line of its queue. A new
+A worker names each request for a job with a random *ticket*. The ticket gets a job, or it joins its queue's wait list. A new
 job *calls* one ticket with an event, and its worker asks again. Nothing is reserved for a called worker, because it may be dead.
 If the job stays, more and more tickets are called.
 """
@@ -22,17 +22,17 @@ from paxos.recipes.base import Recipe
 
 T = TypeVar("T", default=Any)
 
-#: The topic that calls a ticket is this text, and the ticket.
+#: The prefix of the topic that calls a ticket. The ticket follows it.
 CALLS: Final = "queues/"
-#: Seconds that called workers have for a job, before twice as many are called.
+#: Called workers have this many seconds to take a job. After that, twice as many workers are called.
 ANSWER: Final = 0.2
 #: The most timers that one ``wake`` handles, and the most tickets that it calls.
 AT_ONCE: Final = 32
-#: Seconds after which a ticket is forgotten. A living worker then asks again, so only dead ones leave the line.
-TICKET_LIFE: Final = 3600.0
+#: Seconds after which a ticket is forgotten. A living worker then asks again, so only dead ones stop waiting.
+TICKET_LIFETIME: Final = 3600.0
 #: The most characters of an error that a job keeps.
 LONGEST_ERROR: Final = 1000
-#: A list of dead letters ends with the item that passes this many bytes.
+#: A list of dead letters stops once its items exceed this many bytes.
 LETTER_BYTES: Final = 1 << 20
 
 Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
@@ -40,7 +40,7 @@ Ticket: TypeAlias = Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
 Delay: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=365 * 86400)]
 Visibility: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
 _Timer: TypeAlias = tuple[int, Any]
-_JOB, _TICKET, _LINE, _RESUME = range(4)  # the kinds of timers
+_JOB, _TICKET, _WAIT_LIST, _RESUME = range(4)  # the kinds of timers
 
 
 @dataclass(frozen=True)
@@ -103,7 +103,7 @@ class _JobQueue:
     # An OrderedDict finds its first key at once, however many keys were deleted.
     ready: OrderedDict[int, None] = field(default_factory=OrderedDict)
     dead: OrderedDict[int, None] = field(default_factory=OrderedDict)
-    line: OrderedDict[str, None] = field(default_factory=OrderedDict)
+    line: OrderedDict[str, None] = field(default_factory=OrderedDict)  # the wait list
     delayed: int = 0
     taken: int = 0
     calls: int = 1  # how many tickets the last round has called
@@ -115,8 +115,8 @@ class _JobStore:
     jobs: dict[int, _StoredJob]
     queues: dict[str, _JobQueue]
     holders: dict[str, int]  # the job of each ticket that has one
-    waiters: dict[str, str]  # the queue of each ticket in a line
-    timers: dict[_Timer, float]  # a ticket with a timer waits in a line, or it is void
+    waiters: dict[str, str]  # the queue of each waiting ticket
+    timers: dict[_Timer, float]  # a ticket with a timer is waiting, or it is void
     newest: int
     by_time: Transient[SortedList]
 
@@ -174,10 +174,10 @@ class JobMachine(Recipe, Generic[T]):
     ) -> Job[T] | None:
         """Returns the next job of a queue, and hides it for ``visibility`` seconds. It has at most ``attempts`` attempts.
 
-        Returns None if there is no job, or if the group is paused. With ``wait``, the ticket then joins the line.
+        Returns None if there is no job, or if the group is paused. With ``wait``, the ticket then joins the wait list.
         """
         store, now = self._jobs, self.paxos.steady
-        self._leave_line(ticket)
+        self._stop_waiting(ticket)
         if ticket in store.holders or (_TICKET, ticket) in store.timers:
             return None
         if self.paxos.paused:
@@ -196,18 +196,18 @@ class JobMachine(Recipe, Generic[T]):
             found = Job(id_, job.item, job.attempts, job.added, ticket)
         elif wait:
             queue.line[ticket], store.waiters[ticket] = None, name
-            store.plan((_TICKET, ticket), now + TICKET_LIFE)
+            store.plan((_TICKET, ticket), now + TICKET_LIFETIME)
         self._tidy(name)
         return found
 
     @command
     def void_ticket(self, name: Name, ticket: Ticket, unsure: bool) -> None:
-        """Takes a request back. Its job is the next one again, and has used no attempt.
+        """Withdraws a request. Its job returns to the front of the queue, and the attempt does not count.
 
         ``unsure`` says that a ``take_job`` with this ticket may still come. That command then does nothing.
         """
         store = self._jobs
-        waited = self._leave_line(ticket)
+        waited = self._stop_waiting(ticket)
         if (id_ := store.holders.get(ticket)) is not None:
             self._detach(id_).attempts -= 1
             self._offer(id_, 0)
@@ -215,7 +215,7 @@ class JobMachine(Recipe, Generic[T]):
         elif not waited and name in store.queues and store.queues[name].ready:
             self._call(name, 1)  # the ticket may have been called for this job
         if unsure:
-            store.plan((_TICKET, ticket), self.paxos.steady + TICKET_LIFE)
+            store.plan((_TICKET, ticket), self.paxos.steady + TICKET_LIFETIME)
 
     @command
     def extend_job(self, ticket: Ticket, visibility: Visibility) -> bool:
@@ -270,7 +270,7 @@ class JobMachine(Recipe, Generic[T]):
     def dead_jobs(
         self, name: Name, limit: Annotated[int, msgspec.Meta(ge=1, le=1000)], items: bool = True
     ) -> list[DeadLetter[T]]:
-        """Returns the first dead letters of a queue, in the order in which they have died. Without ``items``, each has None."""
+        """Returns the first dead letters of a queue, in the order of their death. Without ``items``, each ``item`` is None."""
         store = self._jobs
         ids = itertools.islice(store.queues[name].dead, limit) if name in store.queues else ()
         letters: list[DeadLetter[Any]] = []
@@ -295,7 +295,7 @@ class JobMachine(Recipe, Generic[T]):
 
     @query
     def ticket_waits(self, ticket: Ticket) -> bool:
-        """Returns whether a ticket is in a line, and so has not been called."""
+        """Returns whether a ticket is on a wait list, and so has not been called."""
         return ticket in self._jobs.waiters
 
     # -- the moves of a job
@@ -323,7 +323,7 @@ class JobMachine(Recipe, Generic[T]):
         """Is called when a queue without ready jobs gets one."""
 
     def _detach(self, id_: int) -> _StoredJob:
-        """Takes a job out of its present place."""
+        """Takes a job out of its present state: taken, delayed, ready or dead."""
         store, job = self._jobs, self._jobs.jobs[id_]
         queue = store.queues[job.queue]
         if job.ticket is not None:
@@ -345,16 +345,16 @@ class JobMachine(Recipe, Generic[T]):
         else:
             self._offer(id_, delay)
 
-    # -- the line
+    # -- the wait list
 
     def _call(self, name: str, count: int) -> None:
-        line = self._jobs.queues[name].line
-        for ticket in [*itertools.islice(line, count)]:
-            self._leave_line(ticket)
+        waiting = self._jobs.queues[name].line
+        for ticket in [*itertools.islice(waiting, count)]:
+            self._stop_waiting(ticket)
             self.emit(CALLS + ticket, JobReady())
         self._tidy(name)
 
-    def _leave_line(self, ticket: str) -> bool:
+    def _stop_waiting(self, ticket: str) -> bool:
         store = self._jobs
         if (name := store.waiters.pop(ticket, None)) is not None:
             del store.queues[name].line[ticket]
@@ -363,15 +363,15 @@ class JobMachine(Recipe, Generic[T]):
         return name is not None
 
     def _tidy(self, name: str) -> None:
-        """Keeps the timer of a line running while both jobs and tickets wait. Forgets an empty queue."""
+        """Keeps the timer of a wait list running while both jobs and tickets wait. Forgets an empty queue."""
         store, queue = self._jobs, self._jobs.queues[name]
         if not (queue.ready and queue.line):
             queue.calls = 1
-            store.plan((_LINE, name), None)
+            store.plan((_WAIT_LIST, name), None)
             if not (queue.ready or queue.line or queue.taken or queue.delayed or queue.dead):
                 del store.queues[name]
-        elif (_LINE, name) not in store.timers:
-            store.plan((_LINE, name), self.paxos.steady + (ANSWER if queue.calls < AT_ONCE else ANSWER / AT_ONCE))
+        elif (_WAIT_LIST, name) not in store.timers:
+            store.plan((_WAIT_LIST, name), self.paxos.steady + (ANSWER if queue.calls < AT_ONCE else ANSWER / AT_ONCE))
 
     # -- timers
 
@@ -386,7 +386,7 @@ class JobMachine(Recipe, Generic[T]):
         while most > 0 and store.timers and store.by_time[0][0] <= self.paxos.steady:
             kind, key = timer = store.by_time[0][1]
             most -= 1
-            if kind == _LINE:
+            if kind == _WAIT_LIST:
                 store.plan(timer, None)
                 store.queues[key].calls = calls = min(2 * store.queues[key].calls, AT_ONCE)
                 self._call(key, calls)
@@ -395,7 +395,7 @@ class JobMachine(Recipe, Generic[T]):
                 store.plan(timer, None)
                 self._became_ready()
             elif kind == _TICKET:
-                if self._leave_line(key):
+                if self._stop_waiting(key):
                     self.emit(CALLS + key, JobReady())
                 store.plan(timer, None)
             elif store.jobs[key].ticket is not None:

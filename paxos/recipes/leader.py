@@ -33,7 +33,7 @@ def run_on_leader(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0
     use the same ``lease``, the job ends within half of ``lease`` after it was stopped, and neither the process nor its
     event loop stands still in between. If you cannot be sure of that, let the job send its fencing token with each request.
 
-    Returns what the job returns without being stopped, or None after the node was closed. If the job raises an exception, so
+    Returns the job's result if the job ends by itself, or None after the node was closed. If the job raises an exception, so
     does this function. Then the job does not run on any other node until there is another leader.
 
     :param job: with asyncio, ``async def job(token)``, which is stopped by cancelling it. With threads, ``def job(token, stop)``,
@@ -116,7 +116,7 @@ class _Term:
         forget = node.on_leader_change(lambda now: self._stop() if now != self._leader else None)
         try:
             runner.spawn(self._keep_confirming(), "paxos-leader")
-            # Twice, because the reads of a node overlap only after it has measured one.
+            # Confirm twice, because a node overlaps its reads only after it has timed one read.
             if not (await self._confirm() and await self._confirm()):
                 await runner.sleep(self._lease / 8)
                 return None
@@ -152,7 +152,7 @@ class _Term:
                 self._stopped = False
 
     async def _confirm(self) -> bool:
-        """Moves the end of the term. Returns False if a majority did not answer, or if there is a later leader."""
+        """Extends the term. Returns False if a majority did not answer, or if there is a later leader."""
         runner, node = self._runner, self._node
         asked = runner.now()
         try:
@@ -168,7 +168,7 @@ class _Term:
         return True
 
     async def _keep_confirming(self) -> None:
-        """The confirmations overlap. Between far nodes, two in a row would take longer than the first one counts."""
+        """Sends overlapping confirmations. Between distant nodes, one confirmation would expire before the next had returned."""
         while not await self._over.wait_for(self._lease / 8) and not self._stopped:
             self._runner.spawn(self._confirm_or_stop(), "paxos-leader")
 

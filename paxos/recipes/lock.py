@@ -47,19 +47,19 @@ ClaimId: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=32)]
 
 #: The holder of a lock relies on this share of the lease. The rest is for the clean-up of the holder, and for clocks that differ.
 SURE: Final = 0.75
-#: A waiter that is asked must answer within so many seconds, or within its lease if that is shorter.
+#: A waiter that is asked must answer within this many seconds, or within its lease if that is shorter.
 ANSWER: Final = 2.0
-#: A waiter need not confirm its grant if it has sent a command within so many seconds, and within a quarter of its lease.
+#: A waiter need not confirm its grant if it has sent a command within this many seconds, and within a quarter of its lease.
 RECENT: Final = 5.0
-#: If a holder has kept the lock for less than so many seconds, the next one probably does so, too.
+#: If a holder has kept the lock for less than this many seconds, the next holder will probably be quick, too.
 BRIEF: Final = 0.1
-#: For so many seconds, a caller tries to withdraw a claim, and the lock refuses a claim that was withdrawn.
+#: For this many seconds, a caller tries to withdraw a claim, and the lock refuses a claim that was withdrawn.
 WITHDRAWAL: Final = 600.0
-#: A caller that is cancelled waits at most so many seconds for its withdrawal. Then the withdrawal goes on without it.
+#: A caller that is cancelled waits at most this many seconds for its withdrawal. Then the withdrawal goes on without it.
 FAREWELL: Final = 0.25
-#: A command gets at least so many seconds, even if ``wait`` is over earlier. A first one may need six round trips.
+#: A command gets at least this many seconds, even if ``wait`` is over earlier. A first one may need six round trips.
 ROUND_TRIP: Final = 4.0
-#: ``wake`` ends or asks at most so many claims.
+#: ``wake`` ends or asks at most this many claims.
 PIECE: Final = 50
 
 
@@ -96,7 +96,7 @@ class _Entry:
 
 @dataclass(slots=True)
 class _Line:
-    """A lock that is held."""
+    """A lock that is held, with its queue of waiters."""
 
     holder: bytes
     token: int = 0  # 0 is lower than the tokens of any epoch
@@ -137,25 +137,25 @@ class Lock(Recipe):
     def acquire(self, name: Name, claim: ClaimId, lease: Seconds, wait: bool = False, number: int = 0) -> int | None:
         """Takes a lock for ``lease`` seconds from now. Returns its fencing token, or None if another claim holds the lock.
 
-        With ``wait``, the claim then waits in line. You may repeat the call: the claim keeps its token, or its place.
+        With ``wait``, the claim then joins the queue. You may repeat the call: the claim keeps its token, or its place.
         ``number`` tells these calls apart. The event about the grant of the claim names the last one.
         """
         if claim in self._withdrawn:
             return None
-        if (line := self._lines.get(name)) is None:
-            line = self._lines[name] = _Line(claim)
-        if claim == line.holder and self._is_outdated(line.token):
-            self._give(line, claim)
+        if (lock := self._lines.get(name)) is None:
+            lock = self._lines[name] = _Line(claim)
+        if claim == lock.holder and self._is_outdated(lock.token):
+            self._give(lock, claim)
         if (entry := self._entries.get((name, claim))) is None:
-            if claim != line.holder:
+            if claim != lock.holder:
                 if not wait:
                     return None
-                line.waiters[claim] = line.roll[claim] = None
+                lock.waiters[claim] = lock.roll[claim] = None
             entry = self._entries[name, claim] = _Entry(lease, self.paxos.steady)
         entry.heard, entry.number, entry.asked, entry.called = self.paxos.steady, number, False, False
-        holds = claim == line.holder
+        holds = claim == lock.holder
         self._end_at(name, claim, self.paxos.steady + entry.lease if holds else None)
-        return line.token if holds else None
+        return lock.token if holds else None
 
     @command
     def renew(self, name: Name, token: int) -> bool:
@@ -173,7 +173,7 @@ class Lock(Recipe):
         With ``for_good``, an ``acquire`` of this claim that is still on its way does nothing.
         """
         if for_good:
-            for _ in range(2):  # each new one removes old ones, so they need no timer
+            for _ in range(2):  # each new withdrawal removes old ones, so they need no timer
                 if next(iter(self._withdrawn.values()), math.inf) < self.paxos.steady:
                     self._withdrawn.popitem(last=False)
             self._withdrawn.setdefault(claim, self.paxos.steady + WITHDRAWAL)
@@ -195,10 +195,10 @@ class Lock(Recipe):
         entry = self._entries.get((name, claim))
         if entry is None or entry.asked:
             return Grant(None)
-        line = self._lines[name]
-        if claim != line.holder:
+        lock = self._lines[name]
+        if claim != lock.holder:
             return None
-        return Grant(None) if self._is_outdated(line.token) else Grant(line.token, entry.number)
+        return Grant(None) if self._is_outdated(lock.token) else Grant(lock.token, entry.number)
 
     def wake_at(self) -> float | None:
         if self._roll_calls:
@@ -216,12 +216,12 @@ class Lock(Recipe):
                 self._call_next()
 
     def _is_outdated(self, token: int) -> bool:
-        """Returns whether a token is of an earlier epoch. The history that a restore has lost may have higher ones (rule 43)."""
+        """Returns whether a token is from an earlier epoch. Higher tokens may have been issued before the restore (rule 43)."""
         return token < self.paxos.next_number(0)
 
-    def _give(self, line: _Line, claim: bytes) -> None:
+    def _give(self, lock: _Line, claim: bytes) -> None:
         self._token = self.paxos.next_number(self._token)
-        line.holder, line.token, line.since = claim, self._token, self.paxos.steady
+        lock.holder, lock.token, lock.since = claim, self._token, self.paxos.steady
 
     def _end_at(self, name: str, claim: bytes, until: float | None) -> None:
         entry = self._entries[name, claim]
@@ -234,30 +234,30 @@ class Lock(Recipe):
     def _remove(self, name: str, claim: bytes) -> int | None:
         self._end_at(name, claim, None)
         del self._entries[name, claim]
-        line = self._lines[name]
-        if claim != line.holder:
-            del line.waiters[claim], line.roll[claim]
+        lock = self._lines[name]
+        if claim != lock.holder:
+            del lock.waiters[claim], lock.roll[claim]
             return None
-        token = line.token
-        if line.waiters:
-            self._hand_over(name, line)
+        token = lock.token
+        if lock.waiters:
+            self._hand_over(name, lock)
         else:
             del self._lines[name]
         return token
 
-    def _hand_over(self, name: str, line: _Line) -> None:
-        claim, _ = line.waiters.popitem(last=False)
-        del line.roll[claim]
-        if line.waiters and self.paxos.steady - line.since < BRIEF:
+    def _hand_over(self, name: str, lock: _Line) -> None:
+        claim, _ = lock.waiters.popitem(last=False)
+        del lock.roll[claim]
+        if lock.waiters and self.paxos.steady - lock.since < BRIEF:
             # The waiter after this one confirms now. So its command shares an instance with the next release.
-            after = next(iter(line.waiters))
+            after = next(iter(lock.waiters))
             if not (self._entries[name, after].asked or self._is_recent(self._entries[name, after])):
                 self.emit(_topic(after), Grant(None))
-        self._give(line, claim)
+        self._give(lock, claim)
         entry = self._entries[name, claim]
         if not entry.asked and self._is_recent(entry):
             self._end_at(name, claim, entry.heard + entry.lease)
-            self.emit(_topic(claim), Grant(line.token, entry.number))
+            self.emit(_topic(claim), Grant(lock.token, entry.number))
         else:
             self._ask(name, claim)
 
@@ -272,7 +272,7 @@ class Lock(Recipe):
             self.emit(_topic(claim), Grant(None))
 
     def _call_next(self) -> None:
-        """Asks one waiter of a roll call. The locks take turns, so that a long line delays no other one."""
+        """Asks one waiter of a roll call. The locks take turns, so that a long queue delays no other one."""
         name, left = self._roll_calls.popitem(last=False)
         if self.waiting(name):
             roll = self._lines[name].roll
@@ -363,7 +363,7 @@ class _Claim(Handle):
         self._now = asyncio.get_running_loop().time if isinstance(terms.group, Group) else self._runner.now
         self.user = user
         #: Names the call of the function that has the block, if that is known.
-        self.place: object = None
+        self.frame_key: object = None
         self.token = 0
         #: The time until which the lock is certainly held.
         self.sure = -math.inf
@@ -404,7 +404,7 @@ class _Claim(Handle):
         return self.token
 
     def _may_exist(self, error: BaseException) -> bool:
-        """A try leaves no claim in the state, and neither does a call that does not fit the group."""
+        """Whether the state may still have this claim. A refusal with ``wait=0`` leaves no claim, nor does an invalid call."""
         if isinstance(error, LockBusy):
             return self._terms.wait > 0
         return not isinstance(error, TypeError | ConfigError)
@@ -425,11 +425,11 @@ class _Claim(Handle):
                     if events is not None:
                         event = await self._next_event(events, max(until - now(), 0))
                         grant = None if event is None else event.value
-                except EventsLost:  # `acquire` tells the present state, and joins the line again after a restore
+                except EventsLost:  # `acquire` tells the present state, and joins the queue again after a restore
                     events, grant = None, Grant(None)
                 if grant is None:
                     raise self._busy()
-                # The event may be old. The claim may even have lost that grant, and joined the line again.
+                # The event may be old. The claim may even have lost that grant, and joined the queue again.
                 if grant.token is not None and grant.number == self._number and self._is_fresh():
                     token = grant.token
                     break
@@ -481,7 +481,7 @@ class _Claim(Handle):
             asked, self._timeout = now(), lease / 4
             try:
                 renewed = await self._execute(Lock.renew(self._terms.name, self.token))
-            except PaxosError as error:  # if no attempt succeeds, `sure` passes
+            except PaxosError as error:  # if no attempt succeeds, the claim expires at the time `sure`
                 self._trouble = error
                 continue
             if not self.holds():
@@ -547,7 +547,7 @@ _ENTERING: Final = frozenset({"__enter__", "__aenter__", "enter_context", "enter
 _ASYNC: Final = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 
-def _place(frame: FrameType) -> object:
+def _frame_key(frame: FrameType) -> object:
     """Names a frame without a reference to it, which would keep an abandoned lock alive."""
     return id(frame), frame.f_code
 
@@ -561,7 +561,7 @@ class _AnyLock:
 
     async def _enter(self, user: object, frame: FrameType | None) -> _Claim:
         terms = self._terms
-        # The thread alone does not tell: one of a pool may have begun a block for another request, which has its own context.
+        # Check the context, not only the thread: a pool thread may have entered a block for another request.
         around = [other for each in _entered.get() if (other := each()) is not None and not other.has_ended()]
         if terms.wait == math.inf and any(each.stands_in_way(terms, user) for each in around):
             raise RuntimeError(
@@ -572,7 +572,7 @@ class _AnyLock:
         while frame is not None and frame.f_code.co_name in _ENTERING:
             frame = frame.f_back
         if frame is not None and (isinstance(terms.group, SyncGroup) or frame.f_code.co_flags & _ASYNC):
-            claim.place = _place(frame)  # otherwise a task does nothing but enter the block
+            claim.frame_key = _frame_key(frame)  # otherwise a task does nothing but enter the block
         del frame
         await claim.take(self)
         self._claims.append(claim)
@@ -582,22 +582,22 @@ class _AnyLock:
     def _own(self, *, leaves: bool = False) -> _Claim | None:
         """Returns the claim of the innermost block around the caller.
 
-        The task or thread does not tell it, because generators share them, and because a block may have helpers. A stranger
+        The task or thread cannot identify a block: generators share them, and a block may have helpers. A caller in no block
         gets the oldest claim, so it never relies on a later holder. If it ``leaves``, a block without a function goes first.
         """
         claims = self._claims[:]
         if len(claims) < 2:
             return claims[0] if claims else None
-        places = {each.place: each for each in claims}
+        by_frame = {each.frame_key: each for each in claims}
         frame: FrameType | None = sys._getframe(1)
         while frame is not None:
-            if (claim := places.get(_place(frame))) is not None:
+            if (claim := by_frame.get(_frame_key(frame))) is not None:
                 return claim
             frame = frame.f_back
         for entered in reversed(_entered.get()):
             if (claim := entered()) in claims:
                 return claim
-        return claims[0] if not leaves else next((each for each in claims if each.place is None), claims[0])
+        return claims[0] if not leaves else next((each for each in claims if each.frame_key is None), claims[0])
 
     def _take_own(self) -> _Claim:
         if (claim := self._own(leaves=True)) is None:
@@ -667,7 +667,7 @@ class AsyncLock(_AnyLock):
 
 
 def _in_generator(frame: FrameType | None) -> bool:
-    """Returns whether a coroutine runs in an asynchronous generator. That of a context manager does not count."""
+    """Returns whether a coroutine runs in an asynchronous generator, other than the generator of a context manager."""
     while frame is not None and frame.f_code.co_flags & _ASYNC:
         is_generator, frame = frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR, frame.f_back
         if is_generator and (frame is None or frame.f_code.co_name != "__aenter__"):

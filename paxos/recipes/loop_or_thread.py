@@ -1,4 +1,4 @@
-"""How a recipe waits: in an event loop, or on a thread. Nothing else differs between its classes for the two.
+"""How a recipe waits: in an event loop, or on a thread. This is the only difference between its async and sync classes.
 
 A recipe is written once, as coroutines that await only a :class:`Runner`. The runner for threads blocks in place of
 suspending. So :func:`finish` can run such a coroutine to its end on the thread of the caller, without an event loop.

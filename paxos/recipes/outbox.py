@@ -48,13 +48,13 @@ _NAME: Final = "\0outbox"  # of its queue; the class may also be a Queue
 _IDS: Final = uuid.UUID("5c0b1f0e-7d0a-4c55-9a43-6f7574626f78")
 #: Seconds that a call of a group may take.
 _TIMEOUT: Final = 5.0
-#: No look for effects begins while so many visits run. Visits that are older than ``_SLOW`` seconds do not count, so slow
+#: No search for effects begins while this many visits run. Visits that are older than ``_SLOW`` seconds do not count, so slow
 #: groups hold up nobody for long.
 _VISITS: Final = 32
 _SLOW: Final = 0.1
-#: A finished effect waits up to so many seconds, until this share of the effects under way in its group has finished.
+#: A finished effect waits up to this many seconds, until this share of the effects under way in its group has finished.
 _GATHER, _SHARE = 0.05, 1 / 4
-#: The most effects that one look takes.
+#: The most effects that one search takes.
 _MOST_TAKEN: Final = 256
 #: The first and the longest pause after an error of a group, in seconds.
 _PAUSES: Final = 0.1, 5.0
@@ -121,7 +121,7 @@ class Outbox(JobMachine[T]):
 
 
 def effect_id(group: str, job: Job[Any]) -> str:
-    """Returns the id of an effect. Two clusters count alike, so the time belongs to it. A restore keeps all three parts."""
+    """Returns the id of an effect. It includes the time, because two clusters use the same numbers. A restore keeps the id."""
     return str(uuid.uuid5(_IDS, f"{job.id} {round(job.added * 1e6)} {group}"))
 
 
@@ -181,7 +181,7 @@ def _check_handler(handler: object, with_asyncio: bool) -> None:
 
 @dataclass(eq=False)
 class _Tenant:
-    """A group. One visit at a time looks for effects there, and only that visit uses the first attributes."""
+    """A group. One visit at a time searches it for effects. Only that visit sets the attributes above ``gone``."""
 
     name: str
     group: AnyGroup
@@ -191,7 +191,7 @@ class _Tenant:
     gone: bool = False
     looking: bool = False
     wanted: bool = False
-    """Whether it needs another look."""
+    """Whether the group needs another search for effects."""
     running: set[str] = field(default_factory=set)
     """The tickets of its effects."""
 
@@ -216,7 +216,7 @@ class _Delivery:
         self._stopped = False
         self._due: deque[_Tenant] = deque()
         self._visits: dict[object, asyncio.Task[Any] | None] = {}
-        self._young: dict[object, float] = {}  # the visits that count, with the times at which they no longer do
+        self._young: dict[object, float] = {}  # the visits that count towards _VISITS, and until when
         self._finished: dict[Worker, tuple[_Tenant, list[Job[Any]]]] = {}  # the effects that wait for their deletion
         self._timers: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = itertools.count()
@@ -329,7 +329,7 @@ class _Delivery:
         self._looked(tenant, True)
 
     def _succeeded(self, tenant: _Tenant, worker: Worker, job: Job[Any]) -> None:
-        """Collects finished effects. They are deleted in one write, and the next look fills their places in one write."""
+        """Collects finished effects. They are deleted in one write, and the next look fills their slots in one write."""
         _, jobs = self._finished.setdefault(worker, (tenant, []))
         jobs.append(job)
         if (enough := len(jobs) >= _SHARE * len(tenant.running)) or len(jobs) == 1:
@@ -362,7 +362,7 @@ class _Delivery:
             self._post(partial(self._ended, work))
 
     async def _look(self, tenant: _Tenant) -> None:
-        """Takes effects. If there are none, makes sure of another look at the right time."""
+        """Takes effects. If there are none, arranges another search at the right time."""
         try:
             ready = 0 if tenant.gone else await self._count_ready(tenant)
             worker = await self._worker_of(tenant) if ready else None
@@ -394,7 +394,7 @@ class _Delivery:
         return None if not jobs and (await self._runner.result(tenant.group.status())).paused else jobs
 
     async def _count_ready(self, tenant: _Tenant) -> int:
-        """Returns how many effects are ready. If none is, the subscription of the group gets an event when one is."""
+        """Returns how many effects are ready. If none is, the group's subscription gets an event when an effect becomes ready."""
         result = self._runner.result
         if tenant.events is None:
             try:
@@ -451,7 +451,7 @@ class _Delivery:
 
     async def _acknowledge(self, worker: Worker, tenant: _Tenant, jobs: list[Job[Any]]) -> None:
         try:
-            with contextlib.suppress(PaxosError):  # the worker tries on, and at worst the effects run again
+            with contextlib.suppress(PaxosError):  # the worker keeps trying, and at worst the effects run again
                 await worker.ack(*jobs)
         finally:
             self._post(partial(self._release, tenant, [job.ticket for job in jobs]))

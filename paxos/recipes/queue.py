@@ -131,7 +131,7 @@ class AsyncQueue(_QueueHandle, AsyncJobs[T]):
 
 
 class SyncQueue(_QueueHandle, SyncJobs[T]):
-    """Is :class:`AsyncQueue` for threads: ``with queue.job() as job:``, or ``for job in queue:``."""
+    """Like :class:`AsyncQueue`, but for threads: ``with queue.job() as job:``, or ``for job in queue:``."""
 
     put = blocking(AsyncQueue.put)
     ack = blocking(AsyncQueue.ack)

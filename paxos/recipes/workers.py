@@ -97,7 +97,7 @@ class AsyncJobs(Jobs, Generic[T]):
 
 
 class SyncJobs(Jobs, Generic[T]):
-    """Is :class:`AsyncJobs` for threads."""
+    """Like :class:`AsyncJobs`, but for threads."""
 
     counts = blocking(AsyncJobs.counts)
     retry = blocking(AsyncJobs.retry)
@@ -235,7 +235,7 @@ class Worker(Jobs):
             raise
 
     async def _insist(self, *calls: Command[Any]) -> None:
-        """Executes commands in the background, as long as they can matter."""
+        """Retries commands in the background, for as long as they can still have an effect."""
         until = self._runner.now() + self.rules.visibility + min(self._timeout, 600)
         while True:
             try:
@@ -249,7 +249,7 @@ class Worker(Jobs):
             return
 
     async def _settle(self, jobs: Sequence[Job[Any]], *calls: Command[bool]) -> bool:
-        """Ends attempts. Their blocks, if they have some, then do nothing at their ends."""
+        """Ends the attempts at these jobs. A ``with`` block around one of the jobs then does nothing on exit."""
         for job in jobs:
             if (ended := _renewed.pop(job.ticket, None)) is not None:
                 ended.set()
@@ -302,7 +302,7 @@ class Worker(Jobs):
                 await self.ack(job)
         elif (ended := _renewed.pop(job.ticket, None)) is not None:
             ended.set()
-            # A worker that is only being stopped says nothing about the job, so the next worker need not wait.
+            # Stopping a worker does not mean that the job is bad, so the next worker need not wait.
             delay = 0 if stopped else self.rules.pause_after(job.attempt)
             nack = self._kind.nack_job(job.ticket, delay, _short(_described(error)))
             if not isinstance(error, GeneratorExit):

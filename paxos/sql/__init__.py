@@ -1,5 +1,10 @@
 """A replicated SQLite database for the module ``sqlite3``."""
 
+# connection, orm, dialect, redirection   the entry points for sqlite3, ORMs and unchanged programs
+# _vfs, file                              the file system layer below SQLite, in the caller's process
+# session, write_lock, protocol           how a connection takes the write lock, and sends its changed pages
+# database, page_store, _tree             the state machine on each node, and its file of pages
+
 from __future__ import annotations
 
 from paxos.sql.connection import Connection, connect, uri

@@ -73,7 +73,7 @@ cdef struct Vfs:        # sqlite3_vfs, version 2
     int (*sleep)(Vfs *vfs, int microseconds) noexcept nogil
     void *time_and_errors[3]
 
-cdef struct Api:        # from sqlite3_api_routines; ROUTINES in _vfs.pyx has their places
+cdef struct Api:        # from sqlite3_api_routines; ROUTINES in _vfs.pyx has their indexes
     char *(*mprintf)(const char *format, ...) noexcept nogil
     void *(*mutex_alloc)(int kind) noexcept nogil
     void (*mutex_leave)(void *mutex) noexcept nogil

@@ -9,20 +9,20 @@ cdef enum:
     DAMAGED = 1
     FAILED = 2              # errno has the reason
 
-cdef struct Link:
+cdef struct TreeLink:
     uint64_t hash           # the same on all nodes
-    uint64_t place          # the slot; for an inner block, the upper half is a hash of its places. 0: there is nothing
+    uint64_t location       # the slot; for an inner block, the upper half hashes its children's locations. 0: there is nothing
 
 cdef struct Root:
-    Link link
+    TreeLink link
     int64_t size
 
 cdef struct Block:
     uint64_t hashes[FAN]
-    uint64_t places[FAN]
+    uint64_t locations[FAN]
 
 cdef struct Cached:
-    Link link
+    TreeLink link
     Block block
 
 cdef struct Head:
@@ -44,9 +44,9 @@ cdef class Trees:
     cdef int check(self, int code) except -1
     cdef int through_file(self, bint writes, uint32_t slot, char *data, int size) noexcept with gil
     cdef int transfer(self, bint writes, uint32_t slot, void *data, int size) noexcept nogil
-    cdef int verified(self, Link link, int level, int64_t first, void *into) noexcept nogil
-    cdef int block(self, Link link, int level, int64_t first, Block **found) noexcept nogil
-    cdef int find(self, Root root, int64_t number, int level, Link *link) noexcept nogil
+    cdef int verified(self, TreeLink link, int level, int64_t first, void *into) noexcept nogil
+    cdef int block(self, TreeLink link, int level, int64_t first, Block **found) noexcept nogil
+    cdef int find(self, Root root, int64_t number, int level, TreeLink *link) noexcept nogil
     cdef int page(self, Root root, int64_t number, char *into) noexcept nogil
     cdef int read_head(self, Head *head) noexcept nogil
     cdef int pin_head(self, Head *head) noexcept nogil

@@ -5,7 +5,7 @@ from typing_extensions import disjoint_base
 
 from paxos.sql.store_file import StoreFile
 
-#: A tree: its hash, its place in the file, and the number of its pages. Only the place differs between nodes.
+#: A tree: its hash, its location in the file, and the number of its pages. Only the location differs between nodes.
 _Root: TypeAlias = tuple[int, int, int]
 
 @disjoint_base
@@ -19,11 +19,11 @@ class Trees:
     def use(self, file: StoreFile | None) -> None:
         """Goes on with another descriptor, or with none. Empties the cache."""
     def read(self, root: _Root, first: int, count: int) -> bytes:
-        """Returns so many pages, or those up to the end."""
+        """Returns the requested pages, or fewer at the end of the tree."""
     def path(self, root: _Root, number: int) -> list[int]:
         """Returns the slots from the root down to a page."""
     def beyond(self, root: _Root, first: int, limit: int) -> list[int]:
-        """Returns the pages that must be written again, so that the 256 from ``first`` on use no slot from ``limit`` on."""
+        """Returns which of the 256 pages from ``first`` on must be rewritten so that they use only slots below ``limit``."""
     def release(self) -> None:
         """Ends the pin of :meth:`look`."""
     def pins(self, before: int = ...) -> list[int]:
@@ -38,7 +38,7 @@ class Slots(Trees):
 
     @property
     def generation(self) -> int:
-        """That of the published head."""
+        """The generation of the published head."""
     @property
     def used(self) -> int:
         """The slots of the heads and of the held trees."""
@@ -51,9 +51,9 @@ class Slots(Trees):
     def adopt(self, generation: int, end: int, roots: Sequence[_Root]) -> None:
         """Holds the trees of a durable head. Readers of earlier generations may still need all other slots."""
     def put(self, root: _Root, numbers: Sequence[int], pages: bytes, size: int) -> _Root:
-        """Returns a tree with up to 256 other pages. Raises ValueError unless they ascend and leave no hole."""
+        """Returns a tree with up to 256 pages replaced or added. Raises ValueError unless they ascend and leave no hole."""
     def patch(self, root: _Root, entries: bytes, differences: bytes, last: int, size: int | None) -> _Root | None:
-        """Is ``put`` for the changes of a writer, which must come after page ``last``. None: they do not fit."""
+        """Like ``put``, but for the changes of a writer, which must come after page ``last``. None: they do not fit."""
     def publish(
         self, serving: bool, position: int, base: bytes, root: _Root, dropped: list[_Root], durable: list[int]
     ) -> bytes:

@@ -57,7 +57,7 @@ cdef extern from *:
 cdef enum:
     HEADS = 3               # the first slots
     CACHED = 61             # inner blocks
-    FEW = 32                # dropped slots that are not worth asking for the pins
+    FEW = 32                # this few dropped slots are not worth a search for pins
     MISFIT = 3
     # The bounds for the pins of other processes (rule 59).
     MOST_PINS = 1000
@@ -73,7 +73,7 @@ cdef struct Batch:
     int count, done
     int64_t size            # of the new tree
 
-cdef struct Life:
+cdef struct Lifetime:
     int64_t born            # the first generation that may have the slot
     uint32_t holders        # the roots and the blocks that link to it
 
@@ -116,28 +116,28 @@ cdef int height(int64_t size) noexcept nogil:
     return 1 + (size > span(1)) + (size > span(2)) + (size > span(3))
 
 
-cdef inline Link child(const Block *block, int64_t at) noexcept nogil:
-    cdef Link link
-    link.hash, link.place = block.hashes[at], block.places[at]
+cdef inline TreeLink child(const Block *block, int64_t at) noexcept nogil:
+    cdef TreeLink link
+    link.hash, link.location = block.hashes[at], block.locations[at]
     return link
 
 
-cdef Link link_to(const void *data, int level, int64_t first, uint32_t slot) noexcept nogil:
-    cdef Link link
-    link.hash, link.place = xxh64(data, PAGE // 2 if level else PAGE, 8 * first + level), slot
+cdef TreeLink link_to(const void *data, int level, int64_t first, uint32_t slot) noexcept nogil:
+    cdef TreeLink link
+    link.hash, link.location = xxh64(data, PAGE // 2 if level else PAGE, 8 * first + level), slot
     if level:
-        link.place |= xxh64((<const Block *>data).places, PAGE // 2, 0) & ~<uint64_t>UINT32_MAX
+        link.location |= xxh64((<const Block *>data).locations, PAGE // 2, 0) & ~<uint64_t>UINT32_MAX
     return link
 
 
 cdef Root root_of(tuple fields) except *:
     cdef Root root
-    root.link.hash, root.link.place, root.size = fields
+    root.link.hash, root.link.location, root.size = fields
     return root
 
 
 cdef tuple fields_of(Root root):
-    return root.link.hash, root.link.place, root.size
+    return root.link.hash, root.link.location, root.size
 
 
 cdef int64_t end_after(const Batch *batch, int64_t end, int64_t last) noexcept nogil:
@@ -209,30 +209,30 @@ cdef class Trees:
             done += max(more, 0)
         return 0
 
-    cdef int verified(self, Link link, int level, int64_t first, void *into) noexcept nogil:
+    cdef int verified(self, TreeLink link, int level, int64_t first, void *into) noexcept nogil:
         """Each page and each inner block comes through here (rules 55 and 59)."""
-        cdef int code = self.transfer(False, <uint32_t>link.place, into, PAGE)
+        cdef int code = self.transfer(False, <uint32_t>link.location, into, PAGE)
         self.wrong = first
         if code:
             return code
-        cdef Link found = link_to(into, level, first, <uint32_t>link.place)
-        return DAMAGED if found.hash != link.hash or found.place != link.place else 0
+        cdef TreeLink found = link_to(into, level, first, <uint32_t>link.location)
+        return DAMAGED if found.hash != link.hash or found.location != link.location else 0
 
-    cdef int block(self, Link link, int level, int64_t first, Block **found) noexcept nogil:
+    cdef int block(self, TreeLink link, int level, int64_t first, Block **found) noexcept nogil:
         """The next call may overwrite the block."""
         cdef int code = 0
         if self.cache == NULL:
             self.cache = <Cached *>calloc(CACHED, sizeof(Cached))
             if self.cache == NULL:
                 return FAILED
-        cdef Cached *cached = self.cache + <uint32_t>link.place % CACHED
-        if cached.link.hash != link.hash or cached.link.place != link.place:
+        cdef Cached *cached = self.cache + <uint32_t>link.location % CACHED
+        if cached.link.hash != link.hash or cached.link.location != link.location:
             code = self.verified(link, level, first, &cached.block)
-            cached.link.hash, cached.link.place = link.hash, 0 if code else link.place
+            cached.link.hash, cached.link.location = link.hash, 0 if code else link.location
         found[0] = &cached.block
         return code
 
-    cdef int find(self, Root root, int64_t number, int level, Link *link) noexcept nogil:
+    cdef int find(self, Root root, int64_t number, int level, TreeLink *link) noexcept nogil:
         cdef Block *block
         cdef int above, code
         link[0] = root.link
@@ -244,7 +244,7 @@ cdef class Trees:
         return 0
 
     cdef int page(self, Root root, int64_t number, char *into) noexcept nogil:
-        cdef Link link
+        cdef TreeLink link
         return self.find(root, number, 0, &link) or self.verified(link, 0, number, into)
 
     def read(self, root, uint32_t first, int64_t count):
@@ -261,11 +261,11 @@ cdef class Trees:
         return pages
 
     def path(self, root, uint32_t number):
-        cdef Link link
+        cdef TreeLink link
         slots = []
         for level in range(height(root[2]), -1, -1):
             self.check(self.find(root_of(root), number, level, &link))
-            slots.append(<uint32_t>link.place)
+            slots.append(<uint32_t>link.location)
         return slots
 
     def beyond(self, root, first, limit):
@@ -290,7 +290,7 @@ cdef class Trees:
             generation = head.generation
             if lock_range(self.descriptor, F_RDLCK, generation, 1) != 0:
                 return FAILED
-            # The node frees slots only after it has published a later head. So if there is none, it will see the pin.
+            # The node frees slots only after it publishes a later head. So if the head is unchanged, the node will see our pin.
             code = self.read_head(head)
             if not code and head.generation == generation:
                 return 0
@@ -328,13 +328,13 @@ cdef class Trees:
         """The kernel walks its list of all locks on the file, which a reader can make long."""
         begun = thread_time()
         lock = find_lock(self.descriptor, first, end - first)
-        if self.direct:         # a simulation must not depend on a clock. Nor may one pause of the machine end a reader
+        if self.direct:         # a simulation must not depend on a clock. The cap keeps one pause from evicting a reader
             self.searched += min(int((thread_time() - begun) * 1e6), SEARCH // 4)
         return lock
 
 
 cdef int holder(const int64_t *generations, int count, int64_t born, int64_t died) noexcept nogil:
-    """Returns the index of the newest of these ascending generations that has a slot, or -1."""
+    """Returns the index of the newest generation from `born` on and before `died`, or -1. `generations` is sorted."""
     cdef int middle, below = 0
     while below < count:
         middle = (below + count) // 2
@@ -351,27 +351,27 @@ cdef class Slots(Trees):
     cdef int64_t largest    # no generation that a reader still holds has more slots
     # These three have `room` entries.
     cdef char *taken        # by slot: whether it is held or dropped
-    cdef Life *lives
+    cdef Lifetime *lifetimes
     cdef Dropped *dropped
     cdef int64_t room, dropped_count, collect_at
     cdef int64_t lowest     # no slot below it is free
 
     def __dealloc__(self):
         free(self.taken)
-        free(self.lives)
+        free(self.lifetimes)
         free(self.dropped)
 
     cdef int extend(self, int64_t end) noexcept nogil:
         global errno
         cdef int64_t room = end + end // 4
         if end > self.room:
-            if room > UINT32_MAX or not (resize(&self.taken, room) and resize(&self.lives, room * sizeof(Life))
+            if room > UINT32_MAX or not (resize(&self.taken, room) and resize(&self.lifetimes, room * sizeof(Lifetime))
                                          and resize(&self.dropped, room * sizeof(Dropped))):
                 errno = ENOMEM
                 return FAILED
             self.room = room
         memset(self.taken + self.end, True, end - self.end)
-        memset(self.lives + self.end, 0, (end - self.end) * sizeof(Life))
+        memset(self.lifetimes + self.end, 0, (end - self.end) * sizeof(Lifetime))
         self.end = end
         return 0
 
@@ -380,7 +380,7 @@ cdef class Slots(Trees):
         cdef int64_t slot
         cdef int code = self.read_head(&head)
         self.generation = generation
-        if code != DAMAGED:     # a loss of power may have torn it, and has left no reader
+        if code != DAMAGED:     # a loss of power may have torn the head, but then no reader has survived
             self.check(code)
             self.generation = max(self.generation, head.generation)
         self.check(self.extend(max(end, HEADS)))
@@ -388,45 +388,45 @@ cdef class Slots(Trees):
         for root in roots:
             self.count_tree(root_of(root), 1)
         for slot in range(HEADS, self.end):
-            if not self.lives[slot].holders:
-                self.lives[slot].born = -1  # see `collect`
+            if not self.lifetimes[slot].holders:
+                self.lifetimes[slot].born = -1  # see `collect`
                 self.drop(slot)
 
     cdef void drop(self, int64_t slot) noexcept nogil:
         self.dropped[self.dropped_count].slot, self.dropped[self.dropped_count].died = slot, self.generation + 1
         self.dropped_count += 1
 
-    cdef int count(self, Link link, int level, int64_t first, int step) noexcept nogil:
+    cdef int count(self, TreeLink link, int level, int64_t first, int step) noexcept nogil:
         """Adds or removes a holder. A block holds its children as long as it has a holder itself."""
-        cdef uint32_t slot = <uint32_t>link.place
+        cdef uint32_t slot = <uint32_t>link.location
         if not slot:
             return 0
         if slot >= self.end:
             self.wrong = first
             return DAMAGED
-        self.lives[slot].holders = <uint32_t>(<int64_t>self.lives[slot].holders + step)
-        if self.lives[slot].holders != (step > 0):
+        self.lifetimes[slot].holders = <uint32_t>(<int64_t>self.lifetimes[slot].holders + step)
+        if self.lifetimes[slot].holders != (step > 0):
             return 0
         self.used += step
         if step < 0:
             self.drop(slot)
         return self.count_children(link, level, first, step) if level else 0
 
-    cdef int count_children(self, Link link, int level, int64_t first, int step) noexcept nogil:
+    cdef int count_children(self, TreeLink link, int level, int64_t first, int step) noexcept nogil:
         cdef Block *cached
         cdef int at, code = self.block(link, level, first, &cached)
         if code:
             return code
         cdef Block block = cached[0]
         for at in range(FAN):
-            if code or not block.places[at]:
+            if code or not block.locations[at]:
                 break
             code = self.count(child(&block, at), level - 1, first + at * span(level - 1), step)
         return code
 
     cdef int count_tree(self, Root root, int step) except -1:
         cdef int code
-        if height(root.size) <= 2:  # to get the GIL back may take longer than this
+        if height(root.size) <= 2:  # for a small tree, getting the GIL back may take longer than the work
             return self.check(self.count(root.link, height(root.size), 0, step))
         with nogil:
             code = self.count(root.link, height(root.size), 0, step)
@@ -440,21 +440,21 @@ cdef class Slots(Trees):
     def first_free(self):
         return self.next_free()
 
-    cdef int store(self, const void *data, int level, int64_t first, Link *link) noexcept nogil:
+    cdef int store(self, const void *data, int level, int64_t first, TreeLink *link) noexcept nogil:
         cdef int64_t slot = self.next_free()
         if slot == self.end and self.extend(slot + 1):
             return FAILED
-        self.taken[slot], self.lives[slot].born = True, self.generation + 1
+        self.taken[slot], self.lifetimes[slot].born = True, self.generation + 1
         link[0] = link_to(data, level, first, <uint32_t>slot)
         if level and self.cache != NULL:
             self.cache[slot % CACHED].link, self.cache[slot % CACHED].block = link[0], (<const Block *>data)[0]
         return self.transfer(True, <uint32_t>slot, <void *>data, PAGE)
 
-    cdef int rewrite(self, Root old, Batch *batch, int level, int64_t first, Link *link) noexcept nogil:
-        """Replaces `link` by one to a copy of its block, with the pages and the size of the batch."""
+    cdef int rewrite(self, Root old, Batch *batch, int level, int64_t first, TreeLink *link) noexcept nogil:
+        """Points `link` to a copy of its block. The copy has the pages and the size of the batch."""
         cdef Block block
         cdef Block *cached
-        cdef Link below
+        cdef TreeLink below
         cdef int64_t start, end
         cdef int at, code
         if not level:
@@ -462,8 +462,8 @@ cdef class Slots(Trees):
             return self.store(batch.pages + (batch.done - 1) * PAGE, 0, first, link)
         memset(&block, 0, sizeof(block))
         if level > height(old.size):    # a batch is too small to add two levels
-            block.hashes[0], block.places[0] = link.hash, link.place
-        elif link.place:
+            block.hashes[0], block.locations[0] = link.hash, link.location
+        elif link.location:
             code = self.block(link[0], level, first, &cached)
             if code:
                 return code
@@ -472,18 +472,18 @@ cdef class Slots(Trees):
             start = first + at * span(level - 1)
             end = start + span(level - 1)
             if start >= batch.size:
-                block.hashes[at] = block.places[at] = 0
+                block.hashes[at] = block.locations[at] = 0
             elif (batch.done < batch.count and batch.entries[batch.done].number < end) or batch.size < min(end, old.size):
                 below = child(&block, at)
                 code = self.rewrite(old, batch, level - 1, start, &below)
                 if code:
                     return code
-                block.hashes[at], block.places[at] = below.hash, below.place
+                block.hashes[at], block.locations[at] = below.hash, below.location
         return self.store(&block, level, first, link)
 
     cdef int build(self, Root old, Batch *batch, Root *new) noexcept nogil:
         cdef int level = height(batch.size)
-        new.link.hash, new.link.place, new.size, batch.done = 0, 0, batch.size, 0
+        new.link.hash, new.link.location, new.size, batch.done = 0, 0, batch.size, 0
         if not batch.size:
             return 0
         return (self.find(old, 0, level, &new.link) or self.rewrite(old, batch, level, 0, &new.link)
@@ -504,7 +504,7 @@ cdef class Slots(Trees):
         return fields_of(new)
 
     cdef int add_old_pages(self, Root old, const Batch *batch, char *page) noexcept nogil:
-        """Makes new pages of differences. Only a verified page can show that the writer is at fault (rule 55)."""
+        """Turns differences into new pages. It verifies the old pages, so a wrong checksum is the writer's fault (rule 55)."""
         cdef char before[PAGE]
         cdef int at, code
         for at in range(batch.count):
@@ -557,12 +557,12 @@ cdef class Slots(Trees):
 
     cdef bint is_needed(self, Dropped each, list own, list durable) except -1:
         """Whether the node itself needs a dropped slot."""
-        cdef int64_t generation, born = self.lives[each.slot].born
+        cdef int64_t generation, born = self.lifetimes[each.slot].born
         for generation in own:
             if born <= generation < each.died:
                 return True
         for generation in durable:
-            if 0 <= born <= generation < each.died:     # -1: the start has not found the slot below the durable head
+            if 0 <= born <= generation < each.died:     # -1: the starting node has not found the slot below the durable head
                 return True
         return False
 
@@ -576,7 +576,7 @@ cdef class Slots(Trees):
             pins[pin], held[pin] = found[pin], 0
         for at in range(self.dropped_count if count else 0):
             each = self.dropped[at]
-            pin = holder(pins, count, self.lives[each.slot].born, each.died)
+            pin = holder(pins, count, self.lifetimes[each.slot].born, each.died)
             if pin >= 0 and not self.is_needed(each, own, durable):
                 held[pin] += 1
         while oldest and held[oldest - 1] <= allowed:   # the pins before `oldest` are ignored
@@ -584,7 +584,7 @@ cdef class Slots(Trees):
             allowed -= held[oldest]
         for at in range(self.dropped_count):
             each = self.dropped[at]
-            if holder(pins, count, self.lives[each.slot].born, each.died) >= oldest or self.is_needed(each, own, durable):
+            if holder(pins, count, self.lifetimes[each.slot].born, each.died) >= oldest or self.is_needed(each, own, durable):
                 self.dropped[left] = each
                 left += 1
             else:

@@ -24,7 +24,7 @@ class Summary:
 class Pages:
     """One state of the store, and the changes of one connection. Codes are the result codes of SQLite.
 
-    SQLite calls the methods of the subclass ``File``. Their exceptions go to ``File.failed``. ``False`` means "busy".
+    SQLite calls the methods of the subclass ``DatabaseFile``. Their exceptions go to its ``failed``. ``False`` means "busy".
     """
 
     #: Until this time of ``time.monotonic``, a read may begin without ``start_reading``, if one of the next four allows it.
@@ -66,7 +66,7 @@ class Pages:
     def watch_statements(self) -> None:
         """Sets the authorizer that fills ``summary``. Use it only for the main file of an open connection."""
     def enforce_foreign_keys(self, enforced: bool) -> None:
-        """Is ``PRAGMA foreign_keys``, but also works in a transaction. Use it only while the connection is open."""
+        """Like ``PRAGMA foreign_keys``, but also works in a transaction. Use it only while the connection is open."""
     def attach(self, store: Trees) -> None: ...
     def leased(self) -> int:
         """Returns the chosen watermark if the node holds the lease now, else 0."""
@@ -88,7 +88,7 @@ class Pages:
     def committed(self, base: bytes) -> None: ...
 
 @disjoint_base
-class Gate:
+class ConnectionGate:
     """Lets only one thread or greenlet at a time into a connection.
 
     SQLite holds its mutex while the layer waits for the GIL, and sqlite3 holds the GIL while it waits for that mutex. A second
@@ -106,11 +106,11 @@ def finalize(cursor: sqlite3.Cursor) -> None:
     If its reset commits its own statement, the next call raises the error of that commit.
     """
 
-def guarded(method: _F, gate_of: Callable[[Any], Gate]) -> _F:
+def guarded(method: _F, gate_of: Callable[[Any], ConnectionGate]) -> _F:
     """Wraps a method of sqlite3: it passes the gate, and raises the exception of the layer in place of "disk I/O error"."""
 
 def by_statement(query: Callable[..., Any], other: Callable[..., Any]) -> Any:
-    """Returns a method ``execute`` that calls ``query`` for a statement that begins like SELECT. So that runs no Python."""
+    """Returns an ``execute`` method that sends statements that begin like SELECT to ``query``, without running Python code."""
 
 def describe(code: int) -> str: ...
 def register(file_class: type[Pages]) -> bool:

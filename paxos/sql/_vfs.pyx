@@ -44,8 +44,8 @@ cdef extern from *:
     #include <pthread.h>
     static void **paxos_routines;
     static __thread int paxos_depth, paxos_joint;
-    #define paxos_acquire(place) __atomic_load_n(place, __ATOMIC_ACQUIRE)
-    #define paxos_release(place, value) __atomic_store_n(place, value, __ATOMIC_RELEASE)
+    #define paxos_acquire(address) __atomic_load_n(address, __ATOMIC_ACQUIRE)
+    #define paxos_release(address, value) __atomic_store_n(address, value, __ATOMIC_RELEASE)
 
     /* SQLite calls this when it loads this module as an extension, or opens a connection while it is an automatic one. */
     __attribute__((visibility("default"))) int sqlite3_extension_init(void *db, char **error, void **routines) {
@@ -56,8 +56,8 @@ cdef extern from *:
     void **routines "paxos_routines"
     int depth "paxos_depth"     # of the calls from SQLite into Python on this thread
     bint joint "paxos_joint"    # this thread has made a super-journal after its last lock
-    void *acquire "paxos_acquire"(void **place) nogil
-    void release "paxos_release"(void **place, void *value) nogil
+    void *acquire "paxos_acquire"(void **address) nogil
+    void release "paxos_release"(void **address, void *value) nogil
     int sqlite3_extension_init(void *db, char **error, void **routines)
     int pthread_atfork(void (*before)() noexcept nogil, void (*parent)() noexcept nogil, void (*child)() noexcept nogil)
     int Py_AddPendingCall(int (*function)(void *) except -1, void *argument)
@@ -74,7 +74,7 @@ cdef enum:
     BLOCK = 256             # entries in a block of the table of changed pages
     REMEMBERED = 1024       # statements for each connection; sqlite3 caches 128 by default
 
-#: The places of the members of ``Api`` in ``sqlite3_api_routines``.
+#: The indexes of the members of ``Api`` in ``sqlite3_api_routines``.
 ROUTINES = {
     "mprintf": 69, "mutex_alloc": 130, "mutex_leave": 133, "mutex_try": 134, "vfs_find": 141, "vfs_register": 142,
     "db_filename": 180, "errstr": 183, "uri_parameter": 189, "last_insert_rowid": 65, "set_last_insert_rowid": 216,
@@ -229,7 +229,7 @@ spool_methods.size, spool_methods.close = spool_size, spool_close
 
 # -- the summary of a transaction, for the history
 
-#: By action of the authorizer: the kind of statement, and the places of the table and the database among the arguments.
+#: By action of the authorizer: the kind of statement, and the indexes of the table and the database among the arguments.
 cdef dict ACTIONS = {
     1: ("CREATE INDEX ON", 1, 2), 2: ("CREATE", 0, 2), 7: ("CREATE TRIGGER ON", 1, 2), 8: ("CREATE", 0, 2), 9: ("DELETE", 0, 2),
     10: ("DROP INDEX ON", 1, 2), 11: ("DROP", 0, 2), 16: ("DROP TRIGGER ON", 1, 2), 17: ("DROP", 0, 2), 18: ("INSERT", 0, 2),
@@ -237,7 +237,7 @@ cdef dict ACTIONS = {
 }
 cdef int64_t ACTION_BITS = sum([2 ** action for action in ACTIONS])
 cdef object EXECUTE = sqlite3.Cursor.execute, MANY = sqlite3.Cursor.executemany, SCRIPT = sqlite3.Cursor.executescript
-# A virtual table may compile its own writes during such a statement. They do not belong to its later runs.
+# A virtual table may compile its own writes during these statements. Later runs of the statement must not report those writes.
 cdef object names_no_write = re.compile(r"\s*(s|begin|commit|end|release|rollback|explain)", re.IGNORECASE).match
 
 
@@ -274,7 +274,7 @@ cdef class Summary:
         self.running[name], self.compiled, self.expected = None, True, True
 
     cdef object run(self, Pages file, method, tuple arguments, dict keywords):
-        """Calls a method of sqlite3. The authorizer is silent for a cached statement, so its earlier words count."""
+        """Calls a method of sqlite3. SQLite skips the authorizer for a cached statement, so the remembered writes are used."""
         cdef bint compiled = self.compiled, expected = self.expected
         outer, key, writes = self.running, None, self.noted if method is SCRIPT else None
         sql = arguments[1] if (method is EXECUTE or method is MANY) and len(arguments) > 1 else None
@@ -315,7 +315,7 @@ cdef void on_row(void *summary, int action, char *database, char *table, int64_t
 # -- a replicated database, as one connection sees it
 
 cdef struct Entry:
-    # Places in the spool, from 1. SQLite keeps its read lock over a commit while a SELECT is open. The store may have
+    # Slots in the spool, from 1. SQLite keeps its read lock over a commit while a SELECT is open. The store may have
     # later commits of others by then. So the connection goes on with its old state of the store, and with `committed`.
     uint32_t committed, written
     bint changed            # the open transaction has written the page
@@ -359,7 +359,7 @@ cdef class Pages:
     # What SQLite has cached.
     cdef bint cache_is_old, has_read
     cdef char version[16]   # the part of the header by which SQLite decides whether it keeps its cache
-    cdef int journal_mode   # what the program has asked for. At first WAL, because each database behaves so
+    cdef int journal_mode   # what the program has asked for. At first WAL, because each database behaves as in WAL mode
 
     @property
     def base(self):
@@ -436,14 +436,14 @@ cdef class Pages:
     cdef int load(self, uint32_t number, char *into, bint changed) noexcept nogil:
         """Reads a page. Without `changed`, it is the page as it was before the open transaction."""
         cdef Entry *entry = self.entry(number)
-        cdef uint32_t place = 0 if entry == NULL else entry.written if changed and entry.changed else entry.committed
+        cdef uint32_t slot = 0 if entry == NULL else entry.written if changed and entry.changed else entry.committed
         if self.forks != forks or self.store is None:
             return IOERR
         if number >= self.old_size and (entry == NULL or not (changed and entry.changed)):
             memset(into, 0, PAGE)
             return OK
-        if place:
-            return spool_read(&self.spool, into, PAGE, <int64_t>(place - 1) * PAGE)
+        if slot:
+            return spool_read(&self.spool, into, PAGE, <int64_t>(slot - 1) * PAGE)
         return code_of(self.store.page(self.root, number, into))
 
     # -- the changes
@@ -467,11 +467,11 @@ cdef class Pages:
             if self.blocks[block] == NULL:
                 return NOMEM
         cdef Entry *entry = self.entry(number)
-        cdef int64_t place = entry.written if entry.written else self.spool.size // PAGE + 1
-        cdef int code = spool_write(&self.spool, data, PAGE, (place - 1) * PAGE)
+        cdef int64_t slot = entry.written if entry.written else self.spool.size // PAGE + 1
+        cdef int code = spool_write(&self.spool, data, PAGE, (slot - 1) * PAGE)
         if code == OK:
             self.changed, self.size = self.changed + (not entry.changed), max(self.size, number + 1)
-            entry.written, entry.changed = <uint32_t>place, True
+            entry.written, entry.changed = <uint32_t>slot, True
         return code
 
     cdef void settle(self, bint committed) noexcept nogil:
@@ -595,7 +595,7 @@ cdef class Pages:
         return words[0] if boottime() < words[1] else 0
 
     cdef int check_age(self) noexcept nogil:
-        """Returns OK if the last state is still new enough, and BUSY if the node must tell (rules 67 to 69)."""
+        """Returns OK if the last state is still new enough, and BUSY if the node must be asked (rules 67 to 69)."""
         if self.stale or self.ahead:
             return OK
         if self.watermark:
@@ -659,10 +659,10 @@ cdef class Pages:
         for number in range(self.old_size, self.size):  # SQLite does not write pages that it does not use
             if self.entry(number) == NULL or not self.entry(number).changed:
                 if self.keep(number, zeros) != OK:
-                    return IOERR    # after another code, SQLite would keep the changes in its cache
+                    return IOERR    # after any other code, SQLite would keep the changes in its cache
         self.committing, self.repeated = True, False
         code = self.call(b"commit")
-        # SQLite has taken the inner commit for done. So it can neither restore its schema nor go on with phase one.
+        # SQLite believes that the inner commit has succeeded. So it can neither restore its schema nor go on with phase one.
         self.committing, self.broken = False, self.repeated and (code != OK or early)
         if code != OK and not self.ahead:
             self.call(b"commit_failed")
@@ -678,7 +678,7 @@ cdef class Pages:
             # Without changes, the commit still checks its base (rule 54), unless SQLite would ignore the error.
             return self.store_changes(False) if self.changed or not (done or joint or self.linearizable) else OK
         if operation == FCNTL_SYNC and argument != NULL and self.changed:
-            # The transaction has a super-journal, so SQLite would ignore an error in phase two. It truncates only then.
+            # With a super-journal, SQLite would ignore an error in phase two. So commit now, before SQLite has truncated.
             self.size = min(self.size, number_at(self.version + 4))
             self.early = self.store_changes(True)
             return self.early
@@ -695,7 +695,7 @@ cdef class Pages:
         return NOTFOUND
 
     cdef int pragma(self, char **words) noexcept nogil:
-        """Some pragmas have no effect. Programs insist on their journal mode, and none of the modes promises them more."""
+        """Answers pragmas that have no effect. Programs check their journal mode, so it is echoed: no mode guarantees more."""
         cdef const char *answer
         cdef int mode
         if strcasecmp(words[1], b"journal_mode") == 0:
@@ -933,7 +933,7 @@ cdef object reason_since(int64_t before):
     return hooks.reason(before)
 
 
-cdef class Gate:
+cdef class ConnectionGate:
     cdef object lock
     cdef int calls, forks
     cdef int64_t failures   # at the last `recover`
@@ -989,7 +989,7 @@ cdef class Gate:
 
 
 def finalize(cursor):
-    cdef Gate gate = getattr(cursor.connection, "_paxos_gate", None)
+    cdef ConnectionGate gate = getattr(cursor.connection, "_paxos_gate", None)
     cdef int64_t before = failures
     if gate is None or not (gate.calls or (hooks is not None and hooks.writing)):
         return
@@ -1007,8 +1007,8 @@ def finalize(cursor):
         gate.lock.release()
 
 
-cdef recover(Gate gate, user):
-    """Follows an error of the layer, before another thread passes the gate."""
+cdef recover(ConnectionGate gate, user):
+    """Cleans up after an error of the layer, before another thread passes the gate."""
     if gate.main is None or gate.main.committing:
         return
     gate.failures = failures
@@ -1024,7 +1024,7 @@ cdef recover(Gate gate, user):
         end_readers(db, gate)
 
 
-cdef end_readers(db, Gate gate):
+cdef end_readers(db, ConnectionGate gate):
     """SQLite keeps the pages of a failed commit until its last cursor or blob has ended."""
     for blob in list(db._paxos_blobs):
         blob._blob.close()
@@ -1040,7 +1040,7 @@ cdef end_readers(db, Gate gate):
                 gate.outdated.add(cursor)
 
 
-cdef refuse_outdated(Gate gate, cursor, str method):
+cdef refuse_outdated(ConnectionGate gate, cursor, str method):
     if method.startswith(("fetch", "__next__")):
         raise sqlite3.OperationalError("a commit has failed while this cursor had rows left. Run its query again")
     gate.outdated.discard(cursor)
@@ -1051,7 +1051,7 @@ def guarded(method, gate_of):
         cdef int64_t before = failures
         if not arguments:
             raise TypeError(f"unbound method {method.__qualname__}() needs an argument")
-        cdef Gate gate = gate_of(arguments[0])
+        cdef ConnectionGate gate = gate_of(arguments[0])
         if gate.missed is not None:
             reason, gate.missed = gate.missed, None
             if method.__name__ == "close":
@@ -1099,7 +1099,7 @@ cdef void before_fork() noexcept nogil:
     while kind <= MUTEX_STATIC_VFS1:
         if api.mutex_try(api.mutex_alloc(kind)) == OK:
             kind = MUTEX_STATIC_VFS1 if kind == 7 else kind + 1     # 8 to 10 belong to the application
-        else:   # the holder may need one that this thread has
+        else:   # the thread that holds this mutex may need a mutex that we hold
             leave_mutexes(kind)
             kind = MUTEX_STATIC_MAIN
             usleep(50)
@@ -1154,7 +1154,7 @@ cdef void find_as_extension():
 
 def register(file_class):
     global hooks, layer, usual
-    cdef int place
+    cdef int index
     if hooks is not None:
         return True
     find_by_symbols()
@@ -1162,8 +1162,8 @@ def register(file_class):
         find_as_extension()
     if routines == NULL or hooks is not None:   # the search releases the GIL, so another thread may have been faster
         return hooks is not None
-    for place, routine in enumerate(ROUTINES.values()):
-        (<void **>&api)[place] = routines[<int>routine]
+    for index, routine in enumerate(ROUTINES.values()):
+        (<void **>&api)[index] = routines[<int>routine]
     hooks, usual = file_class, api.vfs_find(NULL)
     layer = usual[0]
     layer.version, layer.file_size = 2, max(usual.file_size, <int>sizeof(Spool))

@@ -9,7 +9,7 @@ from paxos.sql.errors import NotCommitted
 from paxos.sql.protocol import Change
 
 
-class Chain:
+class CommitChain:
     """The pending pages. The connection with the write lock invites one guest after the other, and then sends all."""
 
     def __init__(self, base: bytes, size: int, changes: Sequence[Change], names: set[str]) -> None:

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 from weakref import WeakSet
 
-from paxos.sql._vfs import Gate, by_statement, finalize, guarded, register
-from paxos.sql.file import OPTIONS, READS, File, opening
+from paxos.sql._vfs import ConnectionGate, by_statement, finalize, guarded, register
+from paxos.sql.file import OPTIONS, READS, DatabaseFile, opening
 from paxos.sql.protocol import LEASES
-from paxos.sql.write_thread import Definitions, Runner
+from paxos.sql.write_thread import Definitions, WriteThread
 
 T = TypeVar("T")
 Reads = Literal["linearizable", "lease", "request", "stale"]
@@ -51,7 +51,7 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
     """The name of a replicated database for ``sqlite3.connect(name, uri=True)``, or for an ORM.
 
     Call it in each process that uses the name, because it also registers the layer below SQLite. It does not connect.
-    :func:`last_error` must explain the errors of such a connection. It is refused with ``check_same_thread=False`` or under
+    For the errors of such a connection, call :func:`last_error`. It is refused with ``check_same_thread=False`` or under
     gevent, and cannot write with ``autocommit=False``. Close each cursor that has rows left, or the garbage collector may make
     a call hang. Its ``timeout`` does not extend the wait for a node. ``factory=paxos.sql.Connection`` lifts these limits.
     ``ATTACH`` takes the name, too, if the main database is a replicated one. For a library that expects a path, use ``redirect``.
@@ -62,7 +62,7 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
         ``"lease"`` promises the same if the clocks keep their rate. A leader with a lease then asks no other node.
         ``"request"`` asks only once in a block of :func:`request`, and is linearizable outside.
         With ``"stale"``, it sees the state of this node, and only asks once a second whether the node runs. It still sees
-        the commits of its own connection, and never an older state than before. Writes are serializable with all.
+        the commits of its own connection, and never an older state than before. Writes are always serializable.
         After a failed commit or "database is locked", the next read is linearizable.
     :param options: ``lock_timeout`` is the time in seconds for which a transaction may keep other processes waiting. It
         then loses the write lock. The default is 60.
@@ -83,7 +83,7 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
             valid = False
         if not valid:
             raise ValueError(f"lock_timeout must be {LEASES[0]:g} to {LEASES[1]:g} seconds, not {limit!r}")
-    if sqlite3.sqlite_version_info < (3, 26) or not register(File):
+    if sqlite3.sqlite_version_info < (3, 26) or not register(DatabaseFile):
         raise sqlite3.NotSupportedError(
             f"paxos.sql cannot use the SQLite {sqlite3.sqlite_version} of {sys.executable}. It needs 3.26 or later, with "
             "visible symbols or with Connection.load_extension. The Pythons of Debian, pyenv and conda have that"
@@ -104,7 +104,7 @@ def connect(address: str, group: str, *, reads: Reads = "linearizable", **argume
     of ``sqlite3.connect``. ``timeout`` is the time in seconds that a writer waits for the write lock. This function and
     each statement wait 20 s for a node that is down, or for ``timeout`` if that is longer.
 
-    :raises Unavailable: no node answers at the address, or the group is unknown or no database.
+    :raises Unavailable: no node answers at the address, or the group is unknown or not a database.
     :raises sqlite3.DatabaseError: with the code ``SQLITE_AUTH``: the login is wrong, or has no right to the database.
     :raises sqlite3.NotSupportedError: the SQLite of this Python cannot be reached.
     """
@@ -115,7 +115,7 @@ def connect(address: str, group: str, *, reads: Reads = "linearizable", **argume
 
 
 def mixed(factory: Any, ours: type) -> Any:
-    """The program's own class of connections or cursors, with the errors of ours."""
+    """Combines the program's own connection or cursor class with ours, so that it raises our errors."""
     if isinstance(factory, functools.partial):
         return functools.partial(mixed(factory.func, ours), *factory.args, **factory.keywords)
     of_sqlite3 = ours.__mro__[-2]
@@ -131,7 +131,7 @@ def _subclass(factory: type, ours: type) -> type:
 
 
 def _guard(gate: str, names: str) -> Callable[[type[T]], type[T]]:
-    """These methods enter SQLite."""
+    """Guards the methods that enter SQLite."""
 
     def decorate(cls: type[T]) -> type[T]:
         for name in names.split():
@@ -143,7 +143,7 @@ def _guard(gate: str, names: str) -> Callable[[type[T]], type[T]]:
 
 
 def _can_repeat(db: Connection, sql: str, parameters: Any) -> bool:
-    """Whether a statement commits by itself, and the program can see nothing of a run that does not."""
+    """Whether a statement can be repeated: it commits by itself, and a failed run has no effect that the program can see."""
     mode = getattr(db, "autocommit", -1)
     if not (mode is True or (mode == -1 and db.isolation_level is None)) or not _WRITES(sql) or db.in_transaction:
         return False
@@ -179,7 +179,7 @@ class Cursor(sqlite3.Cursor):
 
 
 class _Blob:
-    """A ``sqlite3.Blob``, which allows no subclass. It drops the error of the commit at its close."""
+    """Wraps a ``sqlite3.Blob``, which cannot be subclassed, and which drops the error of the commit when it closes."""
 
     __class__ = sqlite3.Blob  # type: ignore[assignment]  # for isinstance
     __iter__ = None
@@ -233,16 +233,18 @@ class Connection(sqlite3.Connection):
     """
 
     # A class of the program may be mixed in, so private names have a prefix.
-    _paxos_gate: Gate
+    _paxos_gate: ConnectionGate
     _paxos_blobs: WeakSet[_Blob]
-    _paxos_runners: dict[int, Runner]  # by process, because a forked child lacks the thread
+    _paxos_runners: dict[int, WriteThread]  # by process, because a forked child lacks the thread
     _paxos_definitions: Definitions
     _paxos_close = sqlite3.Connection.close
 
     def __new__(cls, *arguments: Any, **keywords: Any) -> Self:
         self = super().__new__(cls)
         # A subclass may set attributes before it calls __init__, or may only call that of sqlite3.Connection.
-        vars(self).update(_paxos_gate=Gate(), _paxos_blobs=WeakSet(), _paxos_runners={}, _paxos_definitions={})
+        vars(self).update(
+            _paxos_gate=ConnectionGate(), _paxos_blobs=WeakSet(), _paxos_runners={}, _paxos_definitions={}
+        )
         vars(self).update(_paxos_arguments=(arguments, keywords))
         return self
 
@@ -338,7 +340,7 @@ class Connection(sqlite3.Connection):
             cursor = Cursor(self)  # it has no row factory
             pragmas = [f"PRAGMA {name}={cursor.execute(f'PRAGMA {name}').fetchone()[0]}" for name in _PRAGMAS]
             settings = {"row_factory": self.row_factory, "text_factory": self.text_factory}
-            runner = Runner(
+            runner = WriteThread(
                 functools.partial(_second, *self._paxos_arguments, pragmas, settings), self._paxos_definitions
             )
             runner = self._paxos_runners.setdefault(os.getpid(), runner)
@@ -372,7 +374,7 @@ def _set_authorizer(db: Any, /, *arguments: Any, **keywords: Any) -> None:
 
 
 def _shared(name: str) -> Callable[..., None]:
-    """A method that defines something for the connection of ``run``, too."""
+    """Returns a method whose definition, such as a collation, also applies to the connection of ``run``."""
     method = _set_authorizer if name == "set_authorizer" else getattr(sqlite3.Connection, name)
 
     @functools.wraps(method)

@@ -17,16 +17,16 @@ import paxos
 from paxos.errors import DamagedState, NotAvailable, StorageError
 from paxos.kernel import boot_name
 from paxos.sql.open_stores import Seat
-from paxos.sql.page_store import AT_ONCE, Opener, Store, create
-from paxos.sql.presence import GRACE, LINGER, Watched, Watcher, local_owners
+from paxos.sql.page_store import AT_ONCE, Opener, PageStore, create
+from paxos.sql.presence import GRACE, LINGER, WatchedOwner, Watcher, local_owners
 from paxos.sql.protocol import (
     LEASES,
     MOST_PAGES,
     MOST_WAITERS,
     PAGE,
     PART_TIME,
-    Outcome,
     WriteLock,
+    WriteOutcome,
     following,
     topic,
     unpack,
@@ -47,7 +47,7 @@ class _Lease(msgspec.Struct, array_like=True):
     owner: int
     seconds: float
     until: float
-    """The steady time at which it loses its place. Infinite for a holder that has not been asked."""
+    """The steady time at which it drops out of the queue. Infinite for a holder that has not been asked."""
     limit: float
     name: str
     site: str = ""
@@ -58,7 +58,7 @@ class _Lease(msgspec.Struct, array_like=True):
     wanted_at: float = math.inf
     """When its present transaction first kept another process waiting."""
     overtaken: bool = False
-    """Whether there was a commit since it came."""
+    """Whether there has been a commit since this process joined the queue."""
 
 
 class _Upload(msgspec.Struct, array_like=True):
@@ -74,7 +74,7 @@ class _Upload(msgspec.Struct, array_like=True):
 
 
 class _State(msgspec.Struct, array_like=True):
-    """All but the pages."""
+    """The whole state except for the pages."""
 
     position: int = 0
     size: int = 0
@@ -94,9 +94,9 @@ class _State(msgspec.Struct, array_like=True):
         return self.size if self.upload is None else self.upload.end
 
 
-def _decoded(data: bytes, place: str) -> _State:
+def _decoded(data: bytes, where: str) -> _State:
     if data[:1] != bytes([_FORMAT]):
-        raise StorageError(f"{place} has the format {data[:1].hex()}; this release knows {_FORMAT}. Use a newer one")
+        raise StorageError(f"{where} has the format {data[:1].hex()}; this release knows {_FORMAT}. Use a newer one")
     return msgspec.msgpack.decode(data[1:], type=_State)
 
 
@@ -119,7 +119,7 @@ class Database(paxos.Replicated):
     _paxos_upkeep = True  # a dead writer must lose the write lock in a paused group, too
 
     # Both exist only between `open_files` and `close_files`.
-    _store: Store
+    _store: PageStore
     _seat: Seat
 
     def __init__(self) -> None:
@@ -136,8 +136,8 @@ class Database(paxos.Replicated):
         self._spent = 0  # of the budget of this instance
         self._restored = False
 
-    def _opened(self) -> Store:
-        """Returns the store, which keeps its descriptors until its seat rests."""
+    def _opened(self) -> PageStore:
+        """Returns the store, which keeps its descriptors until :meth:`Seat.rest` is called."""
         self._seat.use()
         self._store.resume()
         return self._store
@@ -155,10 +155,10 @@ class Database(paxos.Replicated):
         """
         with self._changing(owner) as state:
             sound = 0 < owner < 1 << 63 and all([LEASES[0] <= each <= LEASES[1] for each in (seconds, limit)])
-            # Each has its own limit, because a later call replaces only the site. See _LONGEST_STATE.
+            # The name and the site have separate limits, because a later call replaces only the site. See _LONGEST_STATE.
             if sound and (name + site).isprintable() and len(name.encode()) <= 90 and len(site.encode()) <= 50:
                 if not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
-                    # True passes for an int.
+                    # Convert the numbers, because the type check accepts True as an int.
                     state.line.append(_Lease(int(owner), float(seconds), math.inf, float(limit), name))
                 state.busy = False  # nobody should be refused for a transaction that has just ended
                 self._hear(owner, False, site)
@@ -189,12 +189,12 @@ class Database(paxos.Replicated):
                 lease.lingers, lease.site = lingers, site or lease.site
 
     def _renew(self, owner: int, busy: bool) -> bool:
-        """Returns whether ``owner`` has a place."""
+        """Returns whether ``owner`` holds the write lock or waits for it."""
         state = self._state
         for at, lease in enumerate(state.line):
             if lease.owner == owner:
                 wanted = len(state.line) > 1 or state.upload is not None or lease.wanted_at < math.inf
-                # A lone writer delays nobody. On a thin link, its renewals wait behind its next part.
+                # A lone writer delays nobody. On a slow network, its renewals queue behind the next part of its upload.
                 seconds = lease.seconds if len(state.line) > 1 else max(lease.seconds, PART_TIME)
                 lease.until = self.paxos.steady + seconds if wanted else math.inf
                 state.busy = state.busy if at else busy and wanted
@@ -206,12 +206,12 @@ class Database(paxos.Replicated):
         if state.line and goes(state.line[0]):
             state.busy = False
             self._abandon()
-        # The next holder keeps the end of its time. So several dead processes cost no more time than one.
+        # The next holder keeps its deadline. So several dead processes cost no more time than one.
         state.line = [lease for lease in state.line if not goes(lease)]
 
     @contextlib.contextmanager
     def _changing(self, caller: int = 0) -> Iterator[_State]:
-        """Surrounds a change of the state. Tells the owners that it concerns. The ``caller`` gets a result instead."""
+        """Wraps a change of the state, and sends an event to each affected owner. The ``caller`` gets a result instead."""
         state = self._state
         self._follow_epoch()
         before = self._views() if len(state.line) != 1 or state.line[0].owner != caller else {}  # nobody to tell
@@ -221,9 +221,9 @@ class Database(paxos.Replicated):
             state.line[0].held_at, state.line[0].serial = self.paxos.steady, state.serial
         if len(state.line) > 1:
             state.line[0].wanted_at = min(state.line[0].wanted_at, self.paxos.steady)
-            # The time begins only now. A lone writer begins its transactions without a word, so it may be in one.
+            # The holder's lease begins only now. A lone writer does not announce its transactions, so it may be in one.
             state.line[0].until = min(state.line[0].until, self.paxos.steady + state.line[0].seconds)
-        # Each event wakes two threads of its process. So events for all would make a hand-over dearer with each process.
+        # Each event wakes two threads of its process. Notifying all owners would make a hand-over slower with each process.
         if before and (after := self._views()) != before:
             write_lock = self._write_lock()
             for owner, view in before.items():
@@ -231,7 +231,7 @@ class Database(paxos.Replicated):
                     self.emit(topic(owner), write_lock)
 
     def _views(self) -> dict[int, tuple[bool, ...]]:
-        """Returns what each owner in the line must know."""
+        """Returns what each owner in the queue must know."""
         line, busy = self._state.line, self._state.busy
         views: dict[int, tuple[bool, ...]] = {lease.owner: (busy, lease.overtaken) for lease in line}
         if line:
@@ -247,7 +247,7 @@ class Database(paxos.Replicated):
     def _paxos_start(
         self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
     ) -> None:
-        def report(each: Watched, present: bool) -> Callable[[], bool]:
+        def report(each: WatchedOwner, present: bool) -> Callable[[], bool]:
             command = Database.renew(each.owner, True) if present else Database.leave(each.owner, each.serial)
             return propose(command.data)
 
@@ -267,13 +267,13 @@ class Database(paxos.Replicated):
                 self._propose(Database.leave(owner).data)
         return False
 
-    def _watched(self) -> tuple[list[str], list[Watched]]:
+    def _watched(self) -> tuple[list[str], list[WatchedOwner]]:
         state, watched = self._state, []
         for at, lease in enumerate(state.line):
             if lease.until < math.inf:
                 grace = LINGER if at or lease.lingers else GRACE
                 awaited = not at and len(state.line) > 1 and not state.busy
-                watched.append(Watched(lease.owner, lease.serial, lease.site, lease.seconds, grace, awaited))
+                watched.append(WatchedOwner(lease.owner, lease.serial, lease.site, lease.seconds, grace, awaited))
         return self._folders, watched
 
     def _watch(self) -> None:
@@ -298,7 +298,7 @@ class Database(paxos.Replicated):
         )
 
     def _follow_epoch(self) -> None:
-        """Renames the state after a restore or a recovery of the group. No transaction of the old epoch can commit then."""
+        """Gives the state a new base after a restore or a recovery. So no transaction of the old epoch can commit."""
         state, epoch = self._state, self.paxos.epoch.to_bytes(8, "little")
         if not state.base.startswith(epoch):
             state.base = epoch + state.base[8:]
@@ -317,7 +317,7 @@ class Database(paxos.Replicated):
 
     @paxos.command
     def write(self, owner: int, onto: bytes, packed: bytes, size: int | None, keep: bool) -> tuple[int, WriteLock]:
-        """Changes pages, and returns an :class:`Outcome`.
+        """Changes pages, and returns a :class:`WriteOutcome`.
 
         :param onto: the base that the writer has read. For the later parts of a large transaction: the name that
             :func:`following` gives to the parts so far.
@@ -326,7 +326,7 @@ class Database(paxos.Replicated):
         """
         with self._changing(owner) as state:
             outcome = self._write(owner, onto, packed, size)
-            if outcome is Outcome.DONE and size is not None:
+            if outcome is WriteOutcome.DONE and size is not None:
                 for lease in state.line:
                     lease.overtaken = True
                 if not keep and len(state.line) > 1:
@@ -335,25 +335,25 @@ class Database(paxos.Replicated):
             self._renew(owner, size is None)
         return int(outcome), self._write_lock()
 
-    def _write(self, owner: int, onto: bytes, packed: bytes, size: int | None) -> Outcome:
+    def _write(self, owner: int, onto: bytes, packed: bytes, size: int | None) -> WriteOutcome:
         state = self._state
         upload = state.upload if state.upload is not None and state.upload.name == onto else None
         if upload is None and onto != state.base:  # rule 54
-            return Outcome.OUTDATED
-        # Parts need a holder, because they go away when its time is over.
+            return WriteOutcome.OUTDATED
+        # Only a holder of the write lock may upload parts, because the end of its lease is what discards them.
         if state.line[0].owner != owner if state.line else size is None:
-            return Outcome.NO_WRITE_LOCK
-        # A part tells no size, so the parts before it count.
+            return WriteOutcome.NO_WRITE_LOCK
+        # Only the last part has a size. For any other part, use the size of the upload so far.
         wanted = size if size is not None else upload.end if upload is not None else 0
         if wanted > state.size and 0 < self.paxos.quota < wanted * PAGE:
             self._abandon()
-            return Outcome.OVER_QUOTA
+            return WriteOutcome.OVER_QUOTA
         if self._spent >= _BUDGET:
-            return Outcome.AGAIN
+            return WriteOutcome.AGAIN
         self._spent += MOST_PAGES
         store, last = self._opened(), None if upload is None else upload.last
         if (changes := unpack(packed)) is None or not store.patch(*changes, last, size):
-            return Outcome.MISFIT
+            return WriteOutcome.MISFIT
         name = following(onto, packed, size)
         if size is None:
             last = int.from_bytes(changes[0][-8:-4], "little") if changes[0] else last
@@ -361,7 +361,7 @@ class Database(paxos.Replicated):
         else:
             state.position, state.base, state.upload = state.position + 1, name, None
             state.root, _, state.size = store.pages
-        return Outcome.DONE
+        return WriteOutcome.DONE
 
     def _abandon(self) -> None:
         if self._state.upload is not None:
@@ -392,7 +392,7 @@ class Database(paxos.Replicated):
     @paxos.query
     def verify(self, number: int) -> None:
         """Makes the node repair itself if a page is damaged. -1 stands for the head of the store."""
-        # The descriptor of the store would hide a deleted or replaced file, and its cache an inner block.
+        # Use a new reader. The store's descriptor would hide a deleted or replaced file, and its cache a damaged inner block.
         with contextlib.closing(self._opened().reader()) as reader:
             self._store.verify_heads(reader.source)
             if 0 <= number < self._state.size:
@@ -425,7 +425,7 @@ class Database(paxos.Replicated):
         self._forget()
         self._seat = Seat(lambda: self._store.release())
         self._seat.use()
-        self._store = store = Store(paths[0], self._opener)
+        self._store = store = PageStore(paths[0], self._opener)
         # After a restore, the node opens the files again, and reads no marks.
         if store.path == self._closed_at[0] and store.durable[0] < self._closed_at[1]:
             raise store.damaged("it has lost commits while it was closed")
@@ -467,7 +467,7 @@ class Database(paxos.Replicated):
 
     def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], None]:
         encoded, reader = self._state.encoded(), self._opened().reader()
-        self._store.sync_soon()  # the node may then delete the log that a start would need
+        self._store.sync_soon()  # the node may then delete the log that a starting node would need
         self._seat.rest()
 
         def write() -> None:

@@ -14,7 +14,7 @@ from paxos.sql.connection import mixed, uri
 from paxos.sql.early_begin import ANNOUNCEMENT, EarlyConnection
 from paxos.sql.errors import Unavailable
 
-#: By the isolation level of SQLAlchemy: that of ``sqlite3``, which is the word after BEGIN.
+#: Maps each isolation level of SQLAlchemy to the level of ``sqlite3``, which is the word after BEGIN.
 _LEVELS: Final = {"SERIALIZABLE": "", "READ UNCOMMITTED": "", "IMMEDIATE": "IMMEDIATE", "AUTOCOMMIT": None}
 #: The parameters of a URL that belong to ``sqlite3.connect``.
 _OF_SQLITE3: Final = {"timeout": float, "detect_types": int, "cached_statements": int}

@@ -22,17 +22,17 @@ from paxos.errors import AccessDenied, NotAvailable, PaxosError, UnknownGroup
 from paxos.kernel import clock_name
 from paxos.remote.rpc.missing_rights import obstacle_to_socket
 from paxos.sql._tree import Trees
-from paxos.sql._vfs import Gate, Pages, describe
-from paxos.sql.commit_chain import Chain
+from paxos.sql._vfs import ConnectionGate, Pages, describe
+from paxos.sql.commit_chain import CommitChain
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable, reason
 from paxos.sql.request_block import note_commit, reached
-from paxos.sql.session import Location, Session
+from paxos.sql.session import Location, SqlSession
 from paxos.sql.store_file import StoreFile
 
 #: The options of a session.
 OPTIONS: Final = ("lock_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
 READS: Final = ("linearizable", "lease", "request", "stale")
-#: A stale reader and a waiting writer ask their node after this many seconds. The store does not show that it was killed.
+#: Stale readers and waiting writers ask their node after this many seconds, because the store does not show a killed node.
 _TRUSTED: Final = 1.0
 _AGAIN: Final = "A connection stays in its history, so make a new one"
 _FACTORY: Final = "Give factory=paxos.sql.Connection to sqlite3.connect, or use paxos.sql.connect"
@@ -46,10 +46,10 @@ class _Failure(NamedTuple):
 
 # Each thread, task and greenlet has its own values.
 _failure: Final[ContextVar[_Failure | None]] = ContextVar("paxos-sql-failure", default=None)
-_writer: Final[ContextVar[File]] = ContextVar("paxos-sql-writer")
-_opened: Final[ContextVar[File | None]] = ContextVar("paxos-sql-opened", default=None)
+_writer: Final[ContextVar[DatabaseFile]] = ContextVar("paxos-sql-writer")
+_opened: Final[ContextVar[DatabaseFile | None]] = ContextVar("paxos-sql-opened", default=None)
 #: The gate and the ``timeout`` of the :class:`Connection` that is being opened.
-opening: Final[ContextVar[tuple[Gate | None, float]]] = ContextVar("paxos-sql-opening", default=(None, 0))
+opening: Final[ContextVar[tuple[ConnectionGate | None, float]]] = ContextVar("paxos-sql-opening", default=(None, 0))
 
 
 def last_error() -> BaseException | None:
@@ -64,7 +64,7 @@ def last_error() -> BaseException | None:
     return None if failure is None else failure.error
 
 
-def last_writer() -> File:
+def last_writer() -> DatabaseFile:
     """The file for which this thread has last asked for the write lock."""
     return _writer.get()
 
@@ -99,7 +99,7 @@ _stores: Final[dict[StoreFile, int]] = {}
 
 
 def _close_inherited() -> None:
-    """The descriptors of a child would keep the pins of a dead parent."""
+    """Closes the stores in a forked child. Its descriptors would keep the parent's pins after the parent has died."""
     for store, process in _stores.copy().items():
         if process != os.getpid() and _stores.pop(store, 0):
             store.close()
@@ -108,12 +108,12 @@ def _close_inherited() -> None:
 os.register_at_fork(after_in_child=_close_inherited)
 
 #: By plain connection: its main file.
-_plain: Final[dict[int, File]] = {}
+_plain: Final[dict[int, DatabaseFile]] = {}
 
 
 @functools.cache
 def _watch_plain_connections() -> None:
-    """Only an audit hook gets the connection from ``sqlite3``. It costs time, so only a process that needs it has it."""
+    """Installs an audit hook, the only way to get a connection from ``sqlite3``. Hooks are slow, so this is done on demand."""
     sys.addaudithook(_audit)
 
 
@@ -124,14 +124,14 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
             file.admit_plain(arguments[0])
 
 
-class File(Pages):
+class DatabaseFile(Pages):
     """One replicated database in one connection."""
 
     parameters: Final = ("address", "reads", "nolock", "immutable", "cache", *OPTIONS)
     #: By connection: the file that it is writing.
-    writing: ClassVar[dict[int, File]] = {}
+    writing: ClassVar[dict[int, DatabaseFile]] = {}
     #: By connection: the file whose commit has failed, until the gate has ended the open cursors.
-    failed_commits: ClassVar[dict[int, File]] = {}
+    failed_commits: ClassVar[dict[int, DatabaseFile]] = {}
 
     def __init__(self, group: str, parameters: dict[str, str]) -> None:
         for name, harmless in (("nolock", "0"), ("immutable", "0"), ("cache", "private")):
@@ -155,7 +155,7 @@ class File(Pages):
         if "lock_timeout" in options:
             options["lock_timeout"] = float(options["lock_timeout"])
         try:
-            self._session = Session(self._address, group, timeout=opening.get()[1], **options)
+            self._session = SqlSession(self._address, group, timeout=opening.get()[1], **options)
         except PaxosError as error:
             raise _sql_error(f"cannot open the database {group!r} at {self._address}", error, self._address) from error
 
@@ -338,15 +338,17 @@ class File(Pages):
     # -- writing
 
     def run_ahead(self, statement: Callable[[], object]) -> object:
-        """Runs a write without a read before it. If no commit confirms its state, runs it again in the usual way (rule 67)."""
-        rowid, until = self.last_rowid, time.monotonic() + self._session.patience / 2
+        """Runs a write without first asking the node. Unless a commit confirms the state it saw, reruns it normally (rule 67)."""
+        rowid, until = self.last_rowid, time.monotonic() + self._session.node_timeout / 2
         try:
             self.ahead = True
             self._session.allow_chains(True)
             return statement()
         except sqlite3.Error as error:
             interrupted = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_INTERRUPT
-            has_waited = isinstance(error.__cause__, PaxosError) and time.monotonic() > until  # for its node, in vain
+            has_waited = (
+                isinstance(error.__cause__, PaxosError) and time.monotonic() > until
+            )  # the wait for the node timed out
             if not self.ahead or interrupted or has_waited or isinstance(error, Unavailable):
                 raise
             self.last_rowid = rowid
@@ -431,7 +433,7 @@ class File(Pages):
             elif self.size >= self.old_size and self._session.has_guests(self.changed):
                 ahead = True  # a guest may cause a refusal
                 self.drop_cache()
-                base = self._session.commit_chain(Chain(self.base, self.size, list(self._changes()), names))
+                base = self._session.commit_chain(CommitChain(self.base, self.size, list(self._changes()), names))
             else:
                 base = self._session.commit(self.base, self.size, self._changes(), min(self.changed, self.size), names)
             self.committed(base)
@@ -453,7 +455,7 @@ class File(Pages):
             self.failed_commits[self.owner] = self
 
     def void_block_reads(self) -> None:
-        """Makes the present blocks of :func:`request` read again, because they may have a commit that they do not know."""
+        """Makes the open :func:`request` blocks read again, because they may have committed without knowing it."""
         note_commit(self._address, self._group, None)
 
     def _changes(self) -> Iterator[tuple[int, bytes, bytes]]:
@@ -480,7 +482,7 @@ class File(Pages):
     # -- calls without a file
 
     @classmethod
-    def open(cls, group: bytes, parameters: dict[str, bytes], opened: list[File]) -> None:
+    def open(cls, group: bytes, parameters: dict[str, bytes], opened: list[DatabaseFile]) -> None:
         opened.append(cls(os.fsdecode(group), {name: os.fsdecode(value) for name, value in parameters.items()}))
         if (gate := opening.get()[0]) is not None:
             gate.main = opened[0]
@@ -490,7 +492,7 @@ class File(Pages):
 
     @staticmethod
     def wait_for_write_lock(seconds: float) -> bool:
-        """Sleeps for the busy handler of SQLite. Returns False if that waits for an attached file."""
+        """Sleeps for the busy handler of SQLite. Returns False if SQLite is waiting for an attached file."""
         file = _writer.get(None)
         if file is None or not file._refused:
             return False
@@ -501,7 +503,7 @@ class File(Pages):
             file._session.wait_for_write_lock(max(file._due - now, 0))
             if file._session.invitation():
                 file.invited = file.ahead = True
-                file._waited = file._behind = False  # the base of the chain saves the read
+                file._waited = file._behind = False  # the chain supplies the base, so no read is needed
         except BaseException as error:
             file._interruption, file.trusted_until = error, 0  # a lone write would lock without `start_reading`
         return True
@@ -525,7 +527,7 @@ class File(Pages):
             cause.__traceback__ = cause.__context__ = None
             cause = cause.__cause__
         # A call of another connection may enclose this one, and must not take the error for its own.
-        _failure.set(_Failure(error, 0 if isinstance(target, File) and target.owner in _plain else number))
+        _failure.set(_Failure(error, 0 if isinstance(target, DatabaseFile) and target.owner in _plain else number))
         return (
             isinstance(error, KeyboardInterrupt | SystemExit) and threading.current_thread() is threading.main_thread()
         )
@@ -536,6 +538,6 @@ class File(Pages):
         failure = _failure.get()
         if failure is None or failure.number <= since:
             return None
-        # Nobody raises the copy, so it gets no traceback. Its number keeps it from a call that encloses this one.
+        # Nobody raises the copy, so it gets no traceback. The number 0 hides the copy from a call that encloses this one.
         _failure.set(_Failure(copy.copy(failure.error), 0) if isinstance(failure.error, sqlite3.Error) else None)
         return failure.error

@@ -1,6 +1,6 @@
 """Keeps few stores open in a process, so that a node may have more databases than descriptors.
 
-A store that rests may lose its descriptors, and opens its files again at its next use. No use is ever refused, so the limit of
+A store between transactions may lose its descriptors, and reopens them at its next use. No use is ever refused, so the limit of
 one process cannot decide the result of a command.
 """
 
@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable
 from typing import Final
 
-#: One store may be open for so many descriptors of the process. It takes one, and so does each of its readers.
+#: The process may open one store per this many descriptors. A store takes one descriptor, and so does each of its readers.
 _SHARE: Final = 32
 _MOST: Final = 2048  # each open store also has a cache
 _IDLE: Final = 3  # calls of `Seat.age` without a use
@@ -27,9 +27,9 @@ def _most() -> int:
 
 
 class Seat:
-    """The place of one store among the open ones.
+    """The slot of one store among the open ones.
 
-    ``release`` closes the files, or returns False if they are still needed. Any thread may call it, but only during a rest.
+    ``release`` closes the files, or returns False if they are still needed. Any thread may call it, but only after :meth:`rest`.
     """
 
     def __init__(self, release: Callable[[], bool]) -> None:

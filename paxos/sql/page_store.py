@@ -22,7 +22,7 @@ from paxos.sql._tree import Slots, Trees, hash64
 from paxos.sql.protocol import PAGE
 from paxos.sql.store_file import StoreFile
 
-#: A tree: its hash, its place in the file, and the number of its pages. Only the place differs between nodes.
+#: A tree: its hash, its location in the file, and the number of its pages. Only the location differs between nodes.
 Root = tuple[int, int, int]
 Opener = Callable[[Path, int], StoreFile]
 
@@ -32,11 +32,11 @@ _FORMAT: Final = 1
 #: The format, the generation, the roots of the pages, the upload and the notes, and the bytes of the marks and the state.
 _DURABLE: Final = struct.Struct("<13Q")
 _MARK: Final = struct.Struct("<qQ")  # its instance and its length
-_DUE: Final = 4000  # a sync begins after so many pages and instances
-#: A start repeats what is not synced, and in a large store each page of that is a read from the disk. So `tend` syncs such a
-#: store much earlier: from so many slots on, and after so many pages and instances.
+_DUE: Final = 4000  # a sync begins after this many pages and instances
+#: Startup repeats what is not synced, and in a large store each page of that is a read from the disk. So `tend` syncs such a
+#: store much earlier: from this many slots on, and after this many pages and instances.
 _LARGE, _DUE_IF_LARGE = 32768, 250
-_CUT: Final = 8192  # slots. To cut gigabytes off at once would take long
+_CUT: Final = 8192  # the most slots to truncate in one step, because truncating gigabytes is slow
 _SPARE: Final = 8  # slots that are not worth a move
 _ROUNDS: Final = 3  # readers and commits may hold the last slots during one round of shrinking
 _TRIES: Final = 100  # steps for which a move waits for the end of an instance
@@ -47,7 +47,7 @@ logger = logging.getLogger("paxos.sql")
 
 
 def _sealed(path: Path, head: bytes) -> bytes:
-    """Returns the slot of a durable head. Its hash covers the name, so the head of another store is damage."""
+    """Returns the slot of a durable head. Its hash covers the store's name, so another store's head counts as damaged."""
     head = head.ljust(PAGE - 8, b"\0")
     return head + hash64(head, hash64(os.fsencode(path.stem), 0)).to_bytes(8, "little")
 
@@ -61,8 +61,8 @@ def create(directory: Path, opener: Opener) -> None:
         file.rename(path.with_suffix(".db"))
 
 
-class Reader(Trees):
-    """Has a descriptor and a cache of its own. So it sees what is in the file, and may outlast the :class:`Store`."""
+class PageReader(Trees):
+    """Has a descriptor and a cache of its own. So it sees what is in the file, and may outlast the :class:`PageStore`."""
 
     pages = upload = notes = EMPTY
 
@@ -84,7 +84,7 @@ class Reader(Trees):
         self.source.close()
 
 
-class Store:
+class PageStore:
     """The one writer of a store. Its changes count from :meth:`commit` on. Only :meth:`step` may run beside other calls."""
 
     def __init__(self, path: Path, opener: Opener = StoreFile) -> None:
@@ -95,7 +95,7 @@ class Store:
         self._marks: list[tuple[int, bytes]] = []  # those that are not in the file yet
         self._oldest = self._stored_oldest = -1
         self._unsynced = 0  # pages and instances
-        self._rounds = 0  # of shrinking that are due although the store is busy
+        self._rounds = 0  # the rounds of shrinking that are due even if the store is busy
         self._tended = 0  # the generation at the last call of `tend`
         self._work: Iterator[None] | None = None
         self._join: Callable[[], None] = lambda: None
@@ -109,7 +109,7 @@ class Store:
             raise
 
     def _durable_head(self, file: StoreFile) -> tuple[tuple[int, ...], int]:
-        """Returns the newest sound one, and its slot. A loss of power may have torn the other one."""
+        """Returns the newer intact head, and its slot. A loss of power may have torn the other head."""
         found = {slot: file.read(slot * PAGE, PAGE) for slot in (1, 2)}
         sound = [(_DURABLE.unpack_from(it), slot) for slot, it in found.items() if it == _sealed(self.path, it[:-8])]
         if not sound:
@@ -129,7 +129,7 @@ class Store:
         self._slots = Slots(self._file)
         self._slots.adopt(head[1], self._file.size() // PAGE, roots)
         first, start = divmod(self._marks_end, PAGE)
-        #: That of the last commit. A new store has none.
+        #: The state of the last commit. A new store has none.
         self.state = self._slots.read(self._notes, first, self._notes[2])[start : start + length]
         self._publish([])
 
@@ -206,10 +206,10 @@ class Store:
                 self._head = self._slots.publish(True, position, base, self._committed[0], [], self.durable)
                 self._shown = True, position, base  # only now, because a query may try again after a full disk
 
-    def reader(self, *, committed: bool = False) -> Reader:
+    def reader(self, *, committed: bool = False) -> PageReader:
         """Pins the present state. Call this between two instances, or ask for the ``committed`` one."""
         try:
-            reader = Reader(self.path, self._opener)
+            reader = PageReader(self.path, self._opener)
         except FileNotFoundError:
             raise self.damaged("it is gone") from None
         with self._lock:
@@ -273,7 +273,7 @@ class Store:
             self._join = self._file.in_background(self.step)
 
     def step(self) -> bool:
-        """Does a piece of the work in the background. Returns whether more is left. The next commit raises its error."""
+        """Does a piece of the background work, and returns whether more is left. The next commit raises any error."""
         try:
             for _ in self._work or ():
                 return True
@@ -325,7 +325,7 @@ class Store:
         idle = before == self._tended and len(_shrinking) < _AT_A_TIME
         if self._waste() <= 0:
             self._rounds = 0
-        # A busy store soon needs the slots again that it frees between two syncs.
+        # A busy store soon reuses the slots that it frees between two syncs.
         elif self._work is None and self.upload == EMPTY and (idle or self._rounds or self._waste() > 2 * _DUE):
             open_it()
             oldest = min(self._slots.own_pins.copy().values(), default=before)

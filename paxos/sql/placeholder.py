@@ -19,7 +19,7 @@ _NOTE: Final = (
     "Put other wrappers before that command, keep PYTHONPATH, and avoid -I, -E and -S. `paxos sql export` makes a real file"
 )
 _PLACEHOLDER_BYTES: Final = 512
-_WRITE_VERSION: Final = 18  # the place in the header. SQLite writes no file that has more than 2 there
+_WRITE_VERSION: Final = 18  # the offset in the header. SQLite writes no file that has more than 2 there
 
 
 def is_placeholder(path: str) -> bool:

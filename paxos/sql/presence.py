@@ -1,6 +1,6 @@
-"""Lets a node see which processes of its machine need the write lock, so that it can speak for them.
+"""Lets a node see which processes on its machine need the write lock, so that it can renew or release the lock for them.
 
-A process locks one byte of the database's folder while it writes or waits. The number of the byte is its owner. The kernel
+A process locks one byte of the database's folder while it writes or waits. The byte's offset is its owner number. The kernel
 keeps that lock while the interpreter is busy, and ends it with the process. It needs no process id and no right to write.
 Processes that see only a shared folder lock a byte there.
 """
@@ -18,17 +18,19 @@ from typing import Final, NamedTuple
 from paxos.kernel import boot_name, byte_is_locked, share_byte
 
 # All times are seconds. None of them matters for safety.
-GRACE: Final = 0.002  # a holder may be absent so long
-LINGER: Final = 0.02  # a waiter may be absent so long, and so may a holder whose commit has announced another one
+GRACE: Final = 0.002  # the longest allowed absence of a holder
+LINGER: Final = 0.02  # the same for a waiter, and for a holder that has announced another commit
 LONG: Final = 0.05  # after this time, those who wait hear that a transaction is long
-_MOST_WORK: Final = 0.02  # for one look. Only a process with a flood of locks makes it so slow
+_MOST_WORK: Final = (
+    0.02  # the limit for one check of the locks. Only a process with a flood of locks makes a check this slow
+)
 
 _BOOT: Final = boot_name()[:13]
 _descriptors: Final[dict[Presence, int]] = {}
 
 
 def _site(folder: int | str) -> str:
-    """Names a folder among those of all machines, under whatever path it is mounted."""
+    """Returns a name for a folder that is unique across machines, and does not depend on where the folder is mounted."""
     status = os.stat(folder)
     return f"{_BOOT} {status.st_dev:x} {status.st_ino:x}"
 
@@ -42,7 +44,7 @@ def local_owners(folders: Iterable[str], sites: dict[int, str]) -> dict[int, boo
 
 
 def _close_inherited() -> None:
-    """Otherwise a child would keep its dead parent present."""
+    """Closes the descriptors in a forked child. Otherwise a dead parent would still seem present."""
     while _descriptors:
         os.close(_descriptors.popitem()[1])
 
@@ -51,7 +53,7 @@ os.register_at_fork(after_in_child=_close_inherited)
 
 
 class Presence:
-    """The side of the process. If a signal breaks a method off, ``hide`` does the rest."""
+    """Shows the node that this process is present. If a signal interrupts a method, ``hide`` cleans up."""
 
     def __init__(self, owner: int) -> None:
         self._owner = owner
@@ -72,8 +74,8 @@ class Presence:
             os.close(_descriptors.pop(self))
 
 
-class Watched(NamedTuple):
-    """An owner whose time runs."""
+class WatchedOwner(NamedTuple):
+    """An owner whose lease is counting down."""
 
     owner: int
     serial: int
@@ -95,29 +97,29 @@ class _Seen:
 
 
 class Watcher:
-    """The side of the node. ``report(owner, present)`` proposes a command, and returns its ``done``."""
+    """Watches the owners for a node. ``report(owner, present)`` proposes a command, and returns the proposal's ``done``."""
 
     def __init__(
         self,
-        line: Callable[[], tuple[Iterable[str], Iterable[Watched]]],
+        queue: Callable[[], tuple[Iterable[str], Iterable[WatchedOwner]]],
         later: Callable[[float, Callable[[], None]], object],
-        report: Callable[[Watched, bool], Callable[[], bool]],
+        report: Callable[[WatchedOwner, bool], Callable[[], bool]],
     ) -> None:
-        self._line, self._later, self._report = line, later, report
+        self._queue, self._later, self._report = queue, later, report
         self._seen: dict[tuple[int, int], _Seen] = {}
         self._due = False
 
     def wake(self) -> None:
-        """Call this after an instance that leaves an owner whose time runs."""
+        """Call this after an instance if the lease of any owner is counting down."""
         if not self._due:
             self._look()
 
     def _look(self) -> None:
-        (folders, line), pause, self._due = self._line(), math.inf, False
+        (folders, queue), pause, self._due = self._queue(), math.inf, False
         before, self._seen, work = self._seen, {}, 0.0
         with contextlib.suppress(OSError):  # the owners then expire, like those of a dead node
             sites = {_site(folder): folder for folder in folders}
-            for each in line:
+            for each in queue:
                 if each.site in sites:
                     key, now = (each.owner, each.serial), monotonic()
                     seen = self._seen[key] = before.get(key) or _Seen(now, now)
@@ -133,8 +135,8 @@ class Watcher:
             self._due = True
             self._later(pause, self._look)
 
-    def _judge(self, each: Watched, seen: _Seen, now: float, present: bool) -> None:
-        # `now` is from before the look, and `absent_since` from after one. So an absence never seems longer than it was.
+    def _judge(self, each: WatchedOwner, seen: _Seen, now: float, present: bool) -> None:
+        # `now` is taken before a check, and `absent_since` after a check. So an absence never seems longer than it was.
         seen.absent_since = math.inf if present else min(seen.absent_since, monotonic())
         renewal = min(seen.renewed_at + each.seconds / 4, seen.since + LONG if each.awaited else math.inf)
         if now >= (renewal if present else seen.absent_since + each.grace) and seen.answered():

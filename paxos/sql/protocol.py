@@ -24,7 +24,7 @@ MOST_WAITERS: Final = 256
 LEASES: Final = 0.1, 86400.0
 #: Seconds for each value of a large commit.
 PART_TIME: Final = 30.0
-#: In the summary of a commit: it may have further writes.
+#: In the summary of a commit, this word means that the list of writes may be incomplete.
 UNKNOWN: Final = "unknown"
 
 _LONGEST_SUMMARY: Final = 2000  # bytes
@@ -36,7 +36,7 @@ Change = tuple[int, bytes, bytes]
 
 
 class _Zstd(threading.local):
-    """To make these objects takes longer than to use them for a small commit. Threads must not share them."""
+    """Reusable zstd objects, because creating them takes longer than a small commit uses them. Threads must not share them."""
 
     def __init__(self) -> None:
         self.compressor, self.decompressor = zstandard.ZstdCompressor(1), zstandard.ZstdDecompressor()
@@ -45,7 +45,7 @@ class _Zstd(threading.local):
 _zstd: Final = _Zstd()
 
 
-class Outcome(enum.IntEnum):
+class WriteOutcome(enum.IntEnum):
     """The result of a write. Only ``DONE`` has changed pages."""
 
     DONE = 0
@@ -69,7 +69,7 @@ class WriteLock:
     """The owner that has the write lock. 0: nobody has it."""
     queue: tuple[int, ...]
     asked: bool
-    """Whether the time of the holder runs. Its node must then renew the write lock, or give it up."""
+    """Whether the holder's lease is counting down. Its node must then renew the write lock, or give it up."""
     busy: bool
     """Whether the node of the holder has said that it is in a long transaction."""
 
@@ -84,7 +84,7 @@ def topic(owner: int) -> str:
 
 
 def pack(changes: Sequence[Change]) -> bytes:
-    """Returns changed pages as they travel."""
+    """Encodes changed pages for a write command."""
     entries, pages = differences(changes)
     return entries + _zstd.compressor.compress(pages)
 

@@ -7,10 +7,10 @@ from typing import Any
 from paxos.sql._vfs import register
 from paxos.sql.connection import Connection, mixed
 from paxos.sql.errors import Unavailable
-from paxos.sql.file import File
+from paxos.sql.file import DatabaseFile
 from paxos.sql.placeholder import is_placeholder
 
-_FACTORY, _URI = 5, 7  # their places among the arguments
+_FACTORY, _URI = 5, 7  # their positions among the arguments
 
 
 def translate(
@@ -22,7 +22,7 @@ def translate(
             f"{path} stands for a replicated database, but something has deleted or replaced this file. That has not "
             "changed the database. `paxos sql import --replace` copies a file into it. Move such a file away, and start again"
         )
-    register(File)
+    register(DatabaseFile)
     read_only = query.get("mode") == "ro" or query.get("immutable", "0").lower() not in ("0", "false", "no", "off")
     factory = arguments[_FACTORY] if len(arguments) > _FACTORY else keywords.get("factory", Connection)
     changes = (
@@ -31,9 +31,9 @@ def translate(
         (_URI, "uri", True),
     )
     given, keywords = list(arguments), keywords.copy()
-    for place, key, value in changes:
-        if place < len(given):
-            given[place] = value
+    for position, key, value in changes:
+        if position < len(given):
+            given[position] = value
         else:
             keywords[key] = value
     return tuple(given), keywords

@@ -22,11 +22,11 @@ def redirect(path: str | os.PathLike[str], address: str, group: str, *, create: 
     """Makes ``sqlite3.connect`` return a connection to a replicated database wherever it is given this path.
 
     That holds until the process ends, in all its threads, and in the Python programs that it starts. Call this function before
-    you import the modules that use the file. It leaves a small placeholder at the path, so that any other way there fails.
+    you import the modules that use the file. It leaves a small placeholder at the path, so that any other access fails.
 
     ``address``, ``group`` and the options are those of :func:`uri`. With ``create``, a missing database is made.
 
-    :raises ConfigError: the path has a file of its own, or its folder takes no placeholder. Nothing was changed.
+    :raises ConfigError: a real file is at the path, or the placeholder cannot be created. Nothing was changed.
     :raises Unavailable: no node answers at the address, or the database does not exist.
     """
     # The program may change its directory.

@@ -19,7 +19,7 @@ Reached = dict[tuple[str, str], Location]
 class _Block:
     def __init__(self) -> None:
         self.reached: Reached = {}
-        #: 0 after its end. A forked child never sees that end, so it is outside from the start.
+        #: 0 after the block has ended. A forked child would never see the end, so it counts as outside the block.
         self.process = os.getpid()
         self.lock = threading.RLock()
         #: By group: the position of its latest commit.
@@ -49,7 +49,7 @@ def request() -> Iterator[None]:
 
 
 def reached() -> Reached | None:
-    """Returns the states of the present block, if there is one. After each commit, it is another object."""
+    """Returns the states of the present block, if there is one. Each commit replaces the returned object."""
     blocks = _blocks.get()
     return blocks[-1].reached if blocks and blocks[-1].process == os.getpid() else None
 

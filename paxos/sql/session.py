@@ -1,4 +1,4 @@
-"""The caller's end of the protocol of :class:`Database`. Each SQLite connection has one :class:`Session`.
+"""The caller's end of the protocol of :class:`Database`. Each SQLite connection has one :class:`SqlSession`.
 
 The sessions of a process share one client for each node, and one place in the queue of each database. The node keeps that
 place for as long as the process shows that it needs it; see :mod:`paxos.sql.presence`.
@@ -23,7 +23,7 @@ import paxos
 from paxos.errors import WHY_LITTLE_ROOM, ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
 from paxos.kernel import boot_name, has_greenlets
 from paxos.remote.rpc.missing_rights import SHARE, missing_right
-from paxos.sql.commit_chain import Chain
+from paxos.sql.commit_chain import CommitChain
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted, reason
 from paxos.sql.protocol import (
@@ -33,8 +33,8 @@ from paxos.sql.protocol import (
     PART_TIME,
     ZEROS,
     Change,
-    Outcome,
     WriteLock,
+    WriteOutcome,
     following,
     pack,
     pack_summary,
@@ -43,18 +43,18 @@ from paxos.sql.write_lock import UNASKED, WriteLocks
 
 T = TypeVar("T")
 _REFUSALS: Final = {
-    Outcome.OUTDATED: (
+    WriteOutcome.OUTDATED: (
         "the database has changed since this transaction has read it, or the write lock was lost halfway. "
         "A transaction loses it if its node is down, or if it keeps others waiting for its lock_timeout"
     ),
-    Outcome.NO_WRITE_LOCK: "another process has the write lock. This one has exceeded lock_timeout, or its node was silent",
-    Outcome.MISFIT: "its changes do not fit the stored pages",
+    WriteOutcome.NO_WRITE_LOCK: "another process has the write lock. This one has exceeded lock_timeout, or its node was silent",
+    WriteOutcome.MISFIT: "its changes do not fit the stored pages",
 }
 _OVER_QUOTA: Final = "the database would exceed its quota. Delete rows, or ask an operator for `paxos sql quota`"
 #: Seconds for which a statement waits for its node. The error must come before gunicorn kills the worker, after 30 s.
-_PATIENCE: Final = 20.0
+_NODE_TIMEOUT: Final = 20.0
 _PAUSE: Final = 0.02
-#: These words of the client show a wrong address or setting, so a wait does not help.
+#: These texts in a client's error mean a wrong address or setting, so waiting does not help.
 _MISTAKES: Final = ("Permission denied", "TLS has failed", "this is no node", "not on this node", "make a new client")
 _LOCATE: Final = Database.locate()
 _located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock]).decode
@@ -68,22 +68,22 @@ def _full(why: str) -> NotCommitted:
     return error
 
 
-def _places(path: str, socket: str) -> list[str]:
+def _candidates(path: str, socket: str) -> list[str]:
     """Returns where a store may be for this process: at a tail of its path below the folder of the socket, or at that path.
 
     The socket is that of the running node, so its folder comes first. The path itself may lead to an old copy.
     """
-    parts, places = path.split(os.sep), []
+    parts, candidates = path.split(os.sep), []
     for start in range(1, len(parts) - 1):
-        place = os.path.join(os.path.dirname(socket), *parts[start:])
+        candidate = os.path.join(os.path.dirname(socket), *parts[start:])
         with contextlib.suppress(OSError):
-            if os.stat(place).st_uid == os.stat(socket).st_uid:  # others may write in a folder such as /tmp
-                places.append(place)
-    return [*places, path]
+            if os.stat(candidate).st_uid == os.stat(socket).st_uid:  # others may write in a folder such as /tmp
+                candidates.append(candidate)
+    return [*candidates, path]
 
 
 def _seen_at(path: str, socket: str) -> str | None:
-    return next((each for each in _places(path, socket) if os.access(each, os.R_OK, effective_ids=True)), None)
+    return next((each for each in _candidates(path, socket) if os.access(each, os.R_OK, effective_ids=True)), None)
 
 
 class Location(NamedTuple):
@@ -164,7 +164,7 @@ class _Shared:
         status = self.group.status()
         if added > 0 and 0 < status.quota < size * PAGE:
             raise _full(_OVER_QUOTA)
-        # A checkpoint during the upload has the old pages and the new ones. Only the way out may take that room.
+        # A checkpoint during the upload has both old and new pages. Only a commit that frees pages may use that reserve.
         writable = status.room_to_change if frees else status.room_to_change // 3
         for verb, pages, room in ("add", added, status.room_to_grow), ("rewrite", written - max(added, 0), writable):
             if pages * PAGE > room:
@@ -184,7 +184,7 @@ class _Shared:
             return None
         if found := _seen_at(path, self._socket):  # a file has no link while the node opens it again
             return found
-        for each in _places(path, self._socket):
+        for each in _candidates(path, self._socket):
             if missing := missing_right(each, os.R_OK):
                 raise ConfigError(f"cannot read the file {path} of {self.title}. {missing}. {SHARE}")
         raise ConfigError(
@@ -231,7 +231,7 @@ _process: Final[dict[int, _Process]] = {}
 
 
 def disconnect() -> None:
-    """Gives all turns of this process back, and ends its clients and threads. The next use of a database makes new ones.
+    """Gives up the write locks of this process, and ends its clients and threads. The next use of a database makes new ones.
 
     A process keeps its clients after its last connection, and they refuse an unrelated cluster at the same address. So call
     this function if you have made a new cluster there, for example between two tests.
@@ -259,7 +259,7 @@ def _frees_pages(number: int, old: bytes, new: bytes) -> bool:
 
 
 def _filled(changes: Iterable[Change], old_size: int, size: int) -> Iterator[Change]:
-    """Yields the changes that travel. SQLite may add a page without writing it, but a store has no holes."""
+    """Yields the changes to send, with the gaps filled. SQLite may add a page without writing it, but a store has no holes."""
     end = old_size
     for number, old, new in changes:
         if len(old) != PAGE or len(new) != PAGE:
@@ -273,16 +273,16 @@ def _filled(changes: Iterable[Change], old_size: int, size: int) -> Iterator[Cha
     yield from ((hole, ZEROS, ZEROS) for hole in range(end, size))
 
 
-class Session:
+class SqlSession:
     """The calls of one SQLite connection. One thread at a time may use it. Only the first session of a process sends a message.
 
     :meth:`commit` raises errors of ``sqlite3``. The other methods raise those of :mod:`paxos`, such as ``NotAvailable``.
 
     :param address: the address of a node on this machine.
     :param lock_timeout: the seconds for which a transaction may keep the writers of other processes waiting.
-    :param timeout: that of the connection.
+    :param timeout: the ``timeout`` of the connection.
     :param options: those of :func:`paxos.connect_sync`.
-    :raises ConfigError: the group is no database, or this process cannot read the store of the node.
+    :raises ConfigError: the group is not a database, or this process cannot read the store of the node.
     """
 
     def __init__(
@@ -295,8 +295,8 @@ class Session:
         self._arguments = address, group, float(lock_timeout), options
         self._used = self._lone = False
         #: The chain whose pending pages this connection reads.
-        self.chain: Chain | None = None
-        self.patience, self._interrupted_at = max(_PATIENCE, timeout), 0.0
+        self.chain: CommitChain | None = None
+        self.node_timeout, self._interrupted_at = max(_NODE_TIMEOUT, timeout), 0.0
         self._shared = self._patiently(self._find)
 
     def interrupt(self) -> None:
@@ -305,8 +305,8 @@ class Session:
     def pause(self, since: float, error: Exception | None = None) -> bool:
         """Sleeps before the next attempt of a wait for the node. Returns False if the wait must end."""
         passes = isinstance(error, NotAvailable | paxos.NodeClosed | paxos.OutcomeUnknown | None)
-        in_time = self._interrupted_at < since and time.monotonic() < since + self.patience
-        if again := passes and in_time and not any(words in str(error) for words in _MISTAKES):
+        in_time = self._interrupted_at < since and time.monotonic() < since + self.node_timeout
+        if again := passes and in_time and not any(phrase in str(error) for phrase in _MISTAKES):
             time.sleep(_PAUSE)
         return again
 
@@ -350,7 +350,7 @@ class Session:
         After False it has a place in the queue.
         """
         self._used = True
-        return self._patiently(self._live().write_locks.take, self, base, self.patience)
+        return self._patiently(self._live().write_locks.take, self, base, self.node_timeout)
 
     def wait_for_write_lock(self, seconds: float) -> None:
         """Waits until :meth:`take_write_lock` is worth another call, or for ``seconds``.
@@ -368,7 +368,7 @@ class Session:
         return self._shared.write_locks.holder()
 
     def release_write_lock(self) -> None:
-        """Gives up the write lock or the place. A finalizer may call it."""
+        """Gives up the write lock, or leaves the queue. A finalizer may call it."""
         if not self._shared.closed:
             self._shared.write_locks.end(self)
 
@@ -377,7 +377,7 @@ class Session:
     ) -> bytes:
         """Commits changed pages, which come in ascending order. Returns the new base, after the node's store has it.
 
-        :param written: about the number of the changes.
+        :param written: the approximate number of changes.
         :param names: the summary for the history.
         :raises NotCommitted, MayBeCommitted: with the reason.
         """
@@ -389,21 +389,21 @@ class Session:
             if write_locks.write_lock.base != base:
                 self._patiently(shared.locate, False)
             if (write_lock := write_locks.write_lock).base != base:
-                raise NotCommitted(f"not committed: {_REFUSALS[Outcome.OUTDATED]}")
+                raise NotCommitted(f"not committed: {_REFUSALS[WriteOutcome.OUTDATED]}")
             pages = _filled(changes, write_lock.size, size)
             waiting: list[Change] = []
             onto = base
             frees = size < write_lock.size
             # An upload asks before each part, because other databases take room meanwhile.
             asks = written > UNASKED or size // UNASKED > write_lock.size // UNASKED
-            timeout = max(PART_TIME if written > UNASKED else 0, self.patience)
+            timeout = max(PART_TIME if written > UNASKED else 0, self.node_timeout)
             while True:
                 waiting += islice(pages, max(shared.most_pages + 1 - len(waiting), 0))
                 if not waiting and size == write_lock.size:
-                    # No value travels, so no node compares the base. The same writes might change a newer state.
+                    # Nothing is proposed, so no node checks the base. But the same statements might change a newer state.
                     self._patiently(shared.locate, False)
                     if write_locks.write_lock.base != base:
-                        raise NotCommitted(f"not committed: {_REFUSALS[Outcome.OUTDATED]}")
+                        raise NotCommitted(f"not committed: {_REFUSALS[WriteOutcome.OUTDATED]}")
                     return base
                 part = waiting[: shared.most_pages]
                 if asks and part:
@@ -422,15 +422,15 @@ class Session:
                     shared.most_pages, sent = len(part) // 2, False  # the node has a small max_value
                     continue
                 write_locks.learn(after)
-                if outcome == Outcome.DONE:
+                if outcome == WriteOutcome.DONE:
                     written -= len(part)
                     onto, waiting = following(onto, packed, new_size), waiting[len(part) :]
                     if sent:
                         return onto
-                elif outcome == Outcome.OVER_QUOTA:
+                elif outcome == WriteOutcome.OVER_QUOTA:
                     raise _full(_OVER_QUOTA)
-                elif outcome != Outcome.AGAIN:
-                    raise NotCommitted(f"not committed: {_REFUSALS[Outcome(outcome)]}")
+                elif outcome != WriteOutcome.AGAIN:
+                    raise NotCommitted(f"not committed: {_REFUSALS[WriteOutcome(outcome)]}")
                 sent = False
         except PaxosError as error:
             if sent and not isinstance(error, Refused):
@@ -448,18 +448,18 @@ class Session:
         """
         self._lone = allowed and not has_greenlets()
 
-    def build_on(self, chain: Chain | None) -> None:
+    def build_on(self, chain: CommitChain | None) -> None:
         self.chain = chain
 
-    def invitation(self) -> Chain | None:
+    def invitation(self) -> CommitChain | None:
         """The chain that waits for the lone write of this connection."""
         return self._live().write_locks.invitation(self) if self._lone else None
 
     def has_guests(self, written: int) -> bool:
-        """Whether a commit of so many pages should begin a chain."""
+        """Whether a commit of this many pages should begin a chain."""
         return self._lone and written < UNASKED and self._shared.write_locks.next_guest() is not None
 
-    def commit_chain(self, chain: Chain) -> bytes:
+    def commit_chain(self, chain: CommitChain) -> bytes:
         """Like :meth:`commit`, with the waiting lone writes. They get the outcome when the write lock is released."""
         self._shared.write_locks.gather(chain)
         chain.note(MayBeCommitted("may be committed: the connection that sent this write was interrupted"))
@@ -471,7 +471,7 @@ class Session:
             raise
         return base
 
-    def commit_as_guest(self, chain: Chain, size: int, changes: Iterable[Change], names: set[str]) -> bytes:
+    def commit_as_guest(self, chain: CommitChain, size: int, changes: Iterable[Change], names: set[str]) -> bytes:
         """Like :meth:`commit`, for changes to the pending pages."""
         try:
             return self._shared.write_locks.extend(self, chain, size, list(islice(changes, UNASKED + 1)), names)

@@ -52,7 +52,7 @@ class StoreFile:
             os.close(descriptor)
 
     def in_background(self, step: Callable[[], bool]) -> Callable[[], None]:
-        """Has ``step`` called until it returns False. Returns a function that waits until no call is under way or to come."""
+        """Calls ``step`` in the background until it returns False. Returns a function that waits for the last call to end."""
 
         def run() -> None:
             while step():

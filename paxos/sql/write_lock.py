@@ -19,7 +19,7 @@ from typing import Final, Protocol
 
 import paxos
 from paxos.errors import NotAvailable, PaxosError
-from paxos.sql.commit_chain import Chain
+from paxos.sql.commit_chain import CommitChain
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
 from paxos.sql.presence import GRACE, LINGER, LONG, Presence
@@ -31,20 +31,22 @@ from paxos.sql.protocol import (
     topic,
 )
 
-_SLICE: Final = 10  # a busy process keeps the write lock for the time of so many hand-overs while others wait
-#: A commit asks for room if it has more pages, or if the database grows past a multiple of this number.
+_SLICE: Final = (
+    10  # while others wait, a busy process keeps the write lock for this many times the duration of a hand-over
+)
+#: A commit checks for disk space if it has more pages than this, or if the database grows past a multiple of this number.
 UNASKED: Final = 64
 # All times are seconds. None of them matters for safety.
 _ROUND: Final = 0.25  # for the slices of all processes in the queue together
 #: A process is busy if it begins its next transaction sooner than a hand-over would take. That time is within these bounds.
 _LINGER: Final = 0.005, LINGER
-_GATHER: Final = 0.02  # a commit waits at most so long for the statements of its guests
-_SILENT: Final = 0.25  # a holder whose node says nothing for so long counts as one in a transaction
+_GATHER: Final = 0.02  # the longest time that a commit waits for the statements of its guests
+_SILENT: Final = 0.25  # if a holder's node is silent for this long, the holder is assumed to be in a transaction
 _GONE: Final = 0.05  # a connection that was refused, and does not wait, keeps its place so long
 _COMING: Final = 0.5  # a connection that has waited keeps its place so long
-_ATTEMPT: Final = 0.25  # for giving the write lock back at the exit; the distance adds to it
+_ATTEMPT: Final = 0.25  # the time limit for releasing the write lock at exit; the network delay is added
 _LEASE: Final = 2.0  # a process whose node is silent keeps its place so long, or for a thirtieth of its limit
-_SUBSCRIBED: Final = 10.0  # a subscription outlasts the last wait by so long
+_SUBSCRIBED: Final = 10.0  # a subscription stays open for this long after the last wait
 
 logger = logging.getLogger("paxos.sql")
 
@@ -87,9 +89,9 @@ class WriteLocks:
         self._lock = threading.RLock()  # Ctrl-C could leave it held in `with self._changed`, which is written in Python
         self._changed = threading.Condition(self._lock)
         self._places: dict[object, _Place] = {}
-        #: The connection that speaks for the process.
+        #: The connection that acts on behalf of the process.
         self.active: object = None
-        self._chain: Chain | None = None  # that of the active connection
+        self._chain: CommitChain | None = None  # that of the active connection
         self._presence, self._site = Presence(self.owner), ""  # the site is that of the last `take`
         self._grace = 0.0  # the node overlooks one absence of this length
         self._back_by = -math.inf
@@ -279,18 +281,18 @@ class WriteLocks:
         finally:
             place.until = monotonic() + _COMING + self._delay()  # SQLite reads before it comes
 
-    def invitation(self, who: object) -> Chain | None:
+    def invitation(self, who: object) -> CommitChain | None:
         return chain if (chain := self._chain) is not None and chain.guest is who else None
 
     def next_guest(self, asked: Container[object] = ()) -> object:
-        """Returns the first waiting connection if it has a lone write. So a chain passes nobody."""
+        """Returns the first waiting connection if it has a lone write. So a chain never overtakes a waiter."""
         with self._lock:
             for who, place in self._places.copy().items():
                 if place.coming and who not in asked:
                     return who if place.lone else None
         return None
 
-    def gather(self, chain: Chain) -> None:
+    def gather(self, chain: CommitChain) -> None:
         asked: set[object] = set()
         with self._lock:
             self._chain, until = chain, monotonic() + _GATHER
@@ -301,7 +303,7 @@ class WriteLocks:
                 self._changed.wait_for(lambda: chain.guest is None, until - monotonic())
                 chain.invite(None)
 
-    def extend(self, who: object, chain: Chain, size: int, changes: list[Change], names: set[str]) -> bytes:
+    def extend(self, who: object, chain: CommitChain, size: int, changes: list[Change], names: set[str]) -> bytes:
         """Adds the write of a guest, and waits for the outcome of the chain."""
         with self._lock:
             if self.invitation(who) is not chain or size < chain.size or len(changes) > UNASKED:
@@ -323,7 +325,7 @@ class WriteLocks:
     def keeps(self) -> bool:
         """Decides whether the process keeps the write lock after this commit, although others may wait.
 
-        A commit hands the write lock on at no cost. So it does that if the slice may end while it is under way.
+        A hand-over costs nothing as part of a commit. So the process lets go now if its time slice may end during the commit.
         """
         with self._lock:
             keep = (self._quick or self._first() is not None) and self._in_slice(self._linger)
@@ -333,7 +335,7 @@ class WriteLocks:
     def end(self, who: object) -> None:
         """Ends a transaction or a wait. It sends nothing, because a finalizer may call it on the thread of the client.
 
-        A signal may break it off anywhere. A second call then does the rest.
+        A signal may interrupt it anywhere. A second call then does the rest.
         """
         with self._lock:
             self._changed.notify_all()
@@ -355,7 +357,7 @@ class WriteLocks:
             return f"the node does not name the holder: {error}"
 
     def _tidy_later(self) -> None:
-        """Call it without the lock. A start waits for the new thread, on which a finalizer may call :meth:`end`."""
+        """Call it without the lock. ``Thread.start`` waits for the new thread, on which a finalizer may call :meth:`end`."""
         timer = None
         try:
             with self._lock:
@@ -370,7 +372,7 @@ class WriteLocks:
             raise
 
     def _tidy(self) -> None:
-        """Ends what waits have left behind. SQLite does not say that it has given up."""
+        """Cleans up after abandoned waits, because SQLite does not report that it has stopped waiting."""
         with self._lock:
             self._timer = None
             self._hide_if_idle()

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from paxos.sql.errors import NotCommitted
-from paxos.sql.file import File, last_writer
+from paxos.sql.file import DatabaseFile, last_writer
 
 Definitions = dict[object, Callable[[sqlite3.Connection], object]]
 
@@ -33,8 +33,8 @@ class _Call:
             self.future.set_exception(self.error)
 
 
-class Runner:
-    """Runs functions on its own thread, with its own connection. That gets each of the ``definitions`` before it is used."""
+class WriteThread:
+    """Runs functions on its own thread, with its own connection. It first applies the ``definitions`` to that connection."""
 
     def __init__(self, connect: Callable[[], sqlite3.Connection], definitions: Definitions) -> None:
         self._connect, self._definitions = connect, definitions
@@ -90,8 +90,8 @@ class Runner:
                 self._defined[key] = define
         return self._db
 
-    def _attempt(self, db: sqlite3.Connection, file: File, calls: list[_Call]) -> list[_Call]:
-        # Otherwise a function could commit the changes of the others, and these would be made twice.
+    def _attempt(self, db: sqlite3.Connection, file: DatabaseFile, calls: list[_Call]) -> list[_Call]:
+        # Otherwise a function could commit the changes of the other functions, which would then be applied twice.
         file.allow_commits(False)
         for call in calls:
             if not self._in_savepoint(db, call):
@@ -110,7 +110,7 @@ class Runner:
         db.execute("SAVEPOINT paxos_run")
         try:
             call.result, call.error = call.function(db, *call.arguments), None
-        except StopIteration as error:  # no future of asyncio takes it
+        except StopIteration as error:  # an asyncio future refuses this exception
             call.error = RuntimeError("the function has raised StopIteration")
             call.error.__cause__ = error
         except BaseException as error:

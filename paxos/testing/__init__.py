@@ -4,6 +4,11 @@ To test your own state machine, use :func:`simulate`, :class:`SimCluster` and :f
 imports each name on its first use, because a program that only runs a node does not need the simulator.
 """
 
+# simulation, simcluster, plugin       what a test uses: @simulate, SimCluster, and the options for pytest
+# cluster, faults, loop, connections   the nodes, their faults, the event loop, and the connections of clients
+# _sim, _world, _wires, _simdisk       simulated time, network and disks, in native code
+# _judge, determinism, half_done       check the rules of the protocol, and the user's state machine
+
 from __future__ import annotations
 
 import importlib

@@ -30,7 +30,7 @@ cdef struct Ledger:                 # what the judge knows about one node and it
     uint64_t inc_lo
     uint64_t since                  # first instance at which a new incarnation of the node votes; 0: none yet
     Ballot prepared                 # highest ballot that the node has used as candidate or leader
-    uint32_t prepared_life          # number of the process (SimNode.life) that used `prepared`
+    uint32_t prepared_run           # number of the process (SimNode.run_number) that used `prepared`
     uint64_t at                     # newest instance that the node knows to be chosen
     bint ahead                      # true if `at` comes from a checkpoint, which may contain a newer leadership
     Vote *votes                     # one Vote for each instance
@@ -41,7 +41,7 @@ cdef struct Ledger:                 # what the judge knows about one node and it
     bint sealed                     # true if the newest write only seals the log
     uint64_t own_hi                 # incarnation
     uint64_t own_lo
-    uint32_t restart_count          # number of the newest start
+    uint32_t restart_count          # number of the newest run
     uint64_t durable                # position up to which the log is durable, as the node tells it to others
     uint64_t sig_hi                 # signature in the formation record; 0: the log has no such record
     uint64_t sig_lo
@@ -109,11 +109,11 @@ cdef Judge *judge_of(Judge *main, uint32_t group) noexcept nogil
 # Returns a mask of the nodes that have a vote at an instance.
 cdef uint32_t judge_voters(const Judge *j, uint64_t instance) noexcept nogil
 cdef void judge_free(Judge *j) noexcept nogil
-# Tells all judges that bytes of a node's log have become durable. `place` is the position of these bytes in the log:
+# Tells all judges that bytes of a node's log have become durable. `position` says where these bytes are in the log:
 # segment << 32 | offset.
-cdef void judge_persisted(Judge *main, uint32_t index, uint64_t place, const uint8_t *data, size_t size) noexcept nogil
-# Tells the judges that a node sends a frame. `life` is the number of times that the node's process has started.
-cdef void judge_sent(Judge *main, uint32_t index, uint32_t life, const uint8_t *frame, size_t head,
+cdef void judge_persisted(Judge *main, uint32_t index, uint64_t position, const uint8_t *data, size_t size) noexcept nogil
+# Tells the judges that a node sends a frame. `run_number` is the number of times that the node's process has started.
+cdef void judge_sent(Judge *main, uint32_t index, uint32_t run_number, const uint8_t *frame, size_t head,
                      Value *value) noexcept nogil
 # Tells the judge that a node treats `value` as chosen. `chain` is the node's chain checksum after this instance.
 cdef void judge_chosen(Judge *j, uint32_t index, uint64_t instance, uint32_t chain, Value *value) noexcept nogil

@@ -44,7 +44,7 @@ from libc.string cimport memcmp, memcpy, memset
 from paxos.native.protocol._codec cimport crc32c
 from paxos.native.log._log_format cimport LOG_END, RECORD_HEAD, log_aligned
 from paxos.native.protocol._membership cimport membership_read
-from paxos.native.engine._state cimport Group, group_of
+from paxos.native.engine._state cimport HostedGroup, group_of
 from paxos.native.protocol._formation cimport STATE_FORMED
 from paxos.native.protocol._replica cimport Replica, Slot, slot_of
 from paxos.native.protocol._types cimport (
@@ -172,7 +172,7 @@ cdef void nodes_formation(Judge *j, uint32_t index, const Form *form, const uint
 
 
 cdef void starts_told(Judge *j, uint32_t index, const uint8_t *rows, size_t count) noexcept nogil:
-    """Checks what a node tells about the starts of nodes. A node whose log ends below a position that others have heard
+    """Checks what a node tells about the runs of nodes. A node whose log ends below a position that others have heard
     would give up its log."""
     cdef const Ledger *l
     cdef Start row
@@ -206,9 +206,7 @@ cdef void members_told(Judge *j, uint32_t index, const uint8_t *table, size_t si
 
 
 cdef void nodes_introduced(Judge *j, uint32_t index, const Frame *f, const uint8_t *body) noexcept nogil:
-    """Checks what a frame says about its sender and its cluster.
-
-    Checks what a frame says about its sender and its cluster."""
+    """Checks what a frame says about its sender and its cluster."""
     cdef const Ledger *l = &j.ledgers[index]
     cdef uint64_t sig_lo = f.signature
     cdef bint calls_formed = f.type >= FRAME_PREVOTE or f.type == FRAME_FORMED
@@ -346,13 +344,13 @@ cdef void persisted_record(Judge *j, uint32_t index, bint again, const Record *r
         v.there = True
 
 
-cdef void judge_persisted(Judge *main, uint32_t index, uint64_t place, const uint8_t *data, size_t size) noexcept nogil:
+cdef void judge_persisted(Judge *main, uint32_t index, uint64_t position, const uint8_t *data, size_t size) noexcept nogil:
     cdef Ledger *l = &main.ledgers[index]
-    cdef bint again = place < l.end
+    cdef bint again = position < l.end
     cdef Record r
     cdef RecordWrite write
     cdef size_t at = 0
-    cdef uint64_t end, segment = place >> 32
+    cdef uint64_t end, segment = position >> 32
     cdef uint32_t i
     if size < RECORD_HEAD + sizeof(RecordWrite):
         return
@@ -363,9 +361,9 @@ cdef void judge_persisted(Judge *main, uint32_t index, uint64_t place, const uin
     # `instance` is the position of the write. After the last write of a segment, the log continues in the next one.
     end = r.instance + write.length
     if r.flags & LOG_END:
-        end = (r.instance - <uint32_t>place) // segment * (segment + 1) + BLOCK
+        end = (r.instance - <uint32_t>position) // segment * (segment + 1) + BLOCK
     at = RECORD_HEAD + log_aligned(r.size)
-    l.end = max(l.end, place + write.length)
+    l.end = max(l.end, position + write.length)
     l.sealed = True
     for i in range(write.records):
         if at + RECORD_HEAD > size:
@@ -383,7 +381,7 @@ cdef void judge_persisted(Judge *main, uint32_t index, uint64_t place, const uin
 
 
 cdef void judge_restored(Judge *main, uint32_t index, const Host *h) noexcept nogil:
-    cdef const Group *g
+    cdef const HostedGroup *g
     cdef uint32_t id
     restored(main, index, h.groups[0].replica)
     for id in range(1, main.other_count):
@@ -428,7 +426,7 @@ cdef void restored(Judge *j, uint32_t index, const Replica *r) noexcept nogil:
 
 # ---- frames that a node sends ----
 
-cdef void own_ballot(Judge *j, uint32_t index, uint32_t life, const Ballot *ballot, uint64_t instance) noexcept nogil:
+cdef void own_ballot(Judge *j, uint32_t index, uint32_t run_number, const Ballot *ballot, uint64_t instance) noexcept nogil:
     cdef Ledger *l = &j.ledgers[index]
     cdef int order = ballot_compare(ballot, &l.prepared)
     if ballot_compare(&l.promised, ballot) < 0:
@@ -436,8 +434,8 @@ cdef void own_ballot(Judge *j, uint32_t index, uint32_t life, const Ballot *ball
     if order > 0:
         l.prepared = ballot[0]
         j.ballots += 1
-        l.prepared_life = life
-    elif l.prepared_life != life:
+        l.prepared_run = run_number
+    elif l.prepared_run != run_number:
         judge_found(j, "a ballot was used again after a restart" if order == 0
                     else "a ballot of an earlier process was used", index, instance)
 
@@ -474,7 +472,7 @@ cdef uint32_t promisers(const Judge *j, const Ballot *ballot, uint64_t instance)
     return mask
 
 
-cdef void judge_sent(Judge *main, uint32_t index, uint32_t life, const uint8_t *frame, size_t head,
+cdef void judge_sent(Judge *main, uint32_t index, uint32_t run_number, const uint8_t *frame, size_t head,
                      Value *value) noexcept nogil:
     cdef const Frame *f = <const Frame *>frame
     cdef Judge *j = judge_of(main, f.group)
@@ -509,11 +507,11 @@ cdef void judge_sent(Judge *main, uint32_t index, uint32_t life, const uint8_t *
                 judge_found(j, "an acceptance was sent before it was durable", index, i)
                 return
     elif f.type == FRAME_SLEEP:
-        own_ballot(j, index, life, &(<const Sleep *>body).ballot, f.chosen)
+        own_ballot(j, index, run_number, &(<const Sleep *>body).ballot, f.chosen)
     elif f.type == FRAME_PREPARE:
-        own_ballot(j, index, life, &(<const Prepare *>body).ballot, (<const Prepare *>body).first)
+        own_ballot(j, index, run_number, &(<const Prepare *>body).ballot, (<const Prepare *>body).first)
     elif f.type == FRAME_ACCEPT:
-        own_ballot(j, index, life, &(<const Accept *>body).ballot, (<const Accept *>body).instance)
+        own_ballot(j, index, run_number, &(<const Accept *>body).ballot, (<const Accept *>body).instance)
         if not majority(judge_voters(j, (<const Accept *>body).instance),
                         promisers(j, &(<const Accept *>body).ballot, (<const Accept *>body).instance)):
             judge_found(j, "a ballot was used without a durable majority of promises", index,

@@ -56,7 +56,7 @@ class World:
         Returns the reason for which the process has ended itself (None: it did not), and the kinds of faults that its
         disk calls have met.
         """
-    def life(self, index: int) -> int: ...
+    def run_number(self, index: int) -> int: ...
     def pause(self, index: int, duration: int) -> None:
         """Stops the whole process for ``duration`` ns, like SIGSTOP."""
     def pause_python(self, index: int, paused: bool) -> None:
@@ -150,7 +150,7 @@ class World:
     def restore(self, index: int, snapshot: tuple[int, list[tuple[str, bytes]], tuple[int, ...]]) -> None:
         """Replaces the disk of a node that does not run by a snapshot."""
     def heard(self, index: int, members: Collection[int]) -> int:
-        """The highest log position of a node that some members know. Only those count that this node could reach now."""
+        """The highest log position of a node that some members know. Only members that the node could reach now count."""
     def forge(self, index: int, source: int, type: int, body: bytes, own: bool, header: Mapping[str, int]) -> bool:
         """Delivers a forged frame to a node, as if ``source`` had sent the frame.
 

@@ -164,14 +164,14 @@ cdef class World:
         why = None if n.failure == NULL else n.failure.decode()
         return why, tuple([kind for kind, trouble in TROUBLES if n.disk.ended_with & trouble])
 
-    def life(self, index):
-        return self.node(index).life
+    def run_number(self, index):
+        return self.node(index).run_number
 
     def pause(self, index, int64_t duration):
         cdef SimNode *n = self.node(index)
         if n.host != NULL and not n.paused:
             n.paused = True
-            heap_push(self.w, self.w.now + duration, EVENT_RESUME, index, 0, n.life, NULL, 0)
+            heap_push(self.w, self.w.now + duration, EVENT_RESUME, index, 0, n.run_number, NULL, 0)
 
     def pause_python(self, index, bint paused):
         cdef SimNode *n = self.node(index)
@@ -259,7 +259,7 @@ cdef class World:
     def reset(self, source, target):
         cdef SimNode *n = self.node(source)
         self.node(target)
-        heap_push(self.w, self.w.now, EVENT_DOWN, source, target, n.life, NULL, 0)
+        heap_push(self.w, self.w.now, EVENT_DOWN, source, target, n.run_number, NULL, 0)
 
     def unjudged(self):
         self.w.judge.off = True
@@ -343,11 +343,11 @@ cdef class World:
         cdef uint8_t *data
         cdef Frame *frame
         cdef Forward *forward
-        cdef uint32_t place
+        cdef uint32_t row
         self.node(source)
         if r == NULL or n.host.formation.state != STATE_FORMED or not n.accepted & bit(source):
             return False
-        place = membership_index(&r.members, <uint32_t>source + 1)
+        row = membership_index(&r.members, <uint32_t>source + 1)
         data = <uint8_t *>xzalloc(size)
         memcpy(data + sizeof(Frame), <const char *>body, len(body))
         frame = <Frame *>data
@@ -357,14 +357,14 @@ cdef class World:
         frame.type = type
         frame.flags = header.get("flags", 0)
         frame.group = header.get("group", 0)
-        frame.sender = header.get("sender", r.members.members[place].node)
+        frame.sender = header.get("sender", r.members.members[row].node)
         frame.signature = header.get("signature", r.signature)
-        frame.inc_hi = header.get("inc", r.members.members[place].inc_hi)
-        frame.inc_lo = r.members.members[place].inc_lo
+        frame.inc_hi = header.get("inc", r.members.members[row].inc_hi)
+        frame.inc_lo = r.members.members[row].inc_lo
         if own:
             forward = <Forward *>(data + sizeof(Frame))
             forward.ballot = r.ballot
-            forward.restart_count = r.origins[place].restart_count
+            forward.restart_count = r.origins[row].restart_count
         if "to" in header:
             (<Hello *>(data + sizeof(Frame))).to = r.options.node
         frame.crc = crc32c(0, data + 12, size - 12)
@@ -441,8 +441,9 @@ cdef class World:
 
     def timeline(self):
         cdef size_t i
-        return [(self.w.marks[i].since, self.w.marks[i].at, self.w.marks[i].kind, self.w.marks[i].node,
-                 self.w.marks[i].other, self.w.marks[i].a, self.w.marks[i].b) for i in range(self.w.mark_count)]
+        return [(self.w.timeline[i].since, self.w.timeline[i].at, self.w.timeline[i].kind, self.w.timeline[i].node,
+                 self.w.timeline[i].other, self.w.timeline[i].a, self.w.timeline[i].b)
+                for i in range(self.w.timeline_count)]
 
 
 @cython.no_gc_clear                 # keeps the world alive until the log on its disk is closed
@@ -489,7 +490,7 @@ cdef class SimEngine(NodeEngine):
         cdef bint stranger
         cdef CWorld *w = self.world.w
         cdef SimNode *other
-        cdef uint32_t i, place
+        cdef uint32_t i, which
         if self.host.restart_count == 1:
             return
         for i in range(w.node_count):
@@ -497,9 +498,9 @@ cdef class SimEngine(NodeEngine):
             if stranger and (f.state != STATE_FORMED or not membership_alone(self.host.groups[0].replica)
                              or i + 1 not in self.world.configured):
                 continue
-            for place in range(2):
-                other = &w.nodes[n.book[place][i]]
-                if i == n.id - 1 or not linked(w, n.index, other.index) or (place and n.book[0][i] == other.index):
+            for which in range(2):
+                other = &w.nodes[n.book[which][i]]
+                if i == n.id - 1 or not linked(w, n.index, other.index) or (which and n.book[0][i] == other.index):
                     continue
                 world_hello(other, n.id, hello)
                 if (<const Frame *>hello).sender != i + 1 or formation_answered(

@@ -50,7 +50,7 @@ cdef struct SimDisk:
     SimFile **files
     size_t file_count
     SimFile *open[64]
-    uint32_t life                   # number of processes that have ended; each file descriptor contains this number
+    uint32_t ended_runs             # number of processes that have ended; each file descriptor contains this number
     bint direct[64]                 # for each open file: whether it was opened with O_DIRECT
     Change *changes
     size_t change_count

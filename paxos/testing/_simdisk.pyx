@@ -62,7 +62,7 @@ cdef inline int descriptor(const SimDisk *d, int i) noexcept nogil:
     Each process gets different descriptors. So a late call of an ended process cannot reach the files of the next
     process.
     """
-    return <int>(d.life & 0xFFFFFF) * MAX_OPEN + i
+    return <int>(d.ended_runs & 0xFFFFFF) * MAX_OPEN + i
 
 
 cdef SimFile *opened(SimDisk *d, int fd) noexcept nogil:
@@ -122,7 +122,7 @@ cdef void put(SimDisk *d, SimFile *f, const uint8_t *data, uint64_t size, uint64
     """Writes to a file. A torn write leaves out some sectors: all after a random position, all before it, or random
     ones.
     """
-    cdef uint64_t at = 0, n, place
+    cdef uint64_t at = 0, n, boundary
     cdef int64_t how
     cdef double surviving
     grow(f, offset + size)
@@ -131,11 +131,11 @@ cdef void put(SimDisk *d, SimFile *f, const uint8_t *data, uint64_t size, uint64
         return
     d.torn += 1
     how = random_between(&d.random, 0, 2)
-    place = <uint64_t>random_between(&d.random, 0, <int64_t>(size // SECTOR)) * SECTOR
+    boundary = <uint64_t>random_between(&d.random, 0, <int64_t>(size // SECTOR)) * SECTOR
     surviving = <double>random_between(&d.random, 0, 4) / 4
     while at < size:
         n = min(<uint64_t>SECTOR, size - at)
-        if (how == 0 and at < place) or (how == 1 and at >= place) or (how == 2 and random_chance(&d.random, surviving)):
+        if (how == 0 and at < boundary) or (how == 1 and at >= boundary) or (how == 2 and random_chance(&d.random, surviving)):
             memcpy(f.data + offset + at, data + at, n)
         at += n
 
@@ -408,7 +408,7 @@ cdef void simdisk_process_ended(SimDisk *d, bint power) noexcept nogil:
     cdef uint64_t keep
     cdef double lost = <double>random_between(&d.random, 0, 4) / 4
     memset(d.open, 0, sizeof(d.open))
-    d.life += 1
+    d.ended_runs += 1
     d.dies_in = -1
     d.ended_with = d.trouble | (TROUBLE_CRASH if d.dead else 0)
     d.trouble = 0
@@ -491,9 +491,9 @@ cdef class SimDataDir(DataDir):
         number = 0
         while any(name.startswith(f"q{number:03d}-") for name in self.names()):
             number += 1
-        place = f"q{number:03d}-"
+        prefix = f"q{number:03d}-"
         for segment in self.segments():
-            old, new = f"{segment:016x}.seg".encode(), f"{place}{segment:016x}.old".encode()
+            old, new = f"{segment:016x}.seg".encode(), f"{prefix}{segment:016x}.old".encode()
             error = error or self.disk.rename(&self.disk, old, new)
         error = error or self.disk.sync_directory(&self.disk)
         if error:

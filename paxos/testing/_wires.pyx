@@ -14,7 +14,7 @@ from paxos.testing._random cimport random_chance
 cdef enum:
     SECOND = 1000000000
     PACKET = 1448                   # bytes
-    RETRANSMIT = 200000000          # Linux sends a lost packet again after a round trip and so many ns
+    RETRANSMIT = 200000000          # Linux sends a lost packet again after a round trip and this many ns
     UNSENT = 131072                 # these two are the options of real sockets; see native/network/_conn
     UNACKNOWLEDGED = 5
 

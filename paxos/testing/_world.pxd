@@ -53,23 +53,23 @@ cdef struct Event:
     int kind
     uint32_t node
     uint32_t other
-    uint32_t life                   # SimNode.life of the process that must get the event; 0: any process of `node`
+    uint32_t run_number             # SimNode.run_number of the process that must get the event; 0: any process of `node`
     int64_t since                   # time when the event was scheduled; for a frame: when it was sent
     uint8_t *data
     size_t size                     # size of `data`; EVENT_CALL: number of the callback; EVENT_DOWN: 1 after a refusal
 
-cdef struct Mark:                   # an entry of the timeline
+cdef struct TimelineEntry:
     int64_t since                   # begin
     int64_t at                      # end
-    int kind                        # an EventKind or MarkKind
+    int kind                        # an EventKind or TimelineKind
     uint32_t node
     uint32_t other
-    uint64_t a                      # EVENT_FRAME: type of the frame; EVENT_WRITTEN: bytes; else: see MarkKind
-    uint64_t b                      # EVENT_FRAME: size of the frame; EVENT_WRITTEN: records; else: see MarkKind
+    uint64_t a                      # EVENT_FRAME: type of the frame; EVENT_WRITTEN: bytes; else: see TimelineKind
+    uint64_t b                      # EVENT_FRAME: size of the frame; EVENT_WRITTEN: records; else: see TimelineKind
 
-cdef enum MarkKind:
-    MARK_LEADER = 100               # a: id of the leader that the node knows (0: none), b: round of the leader's ballot
-    MARK_CHOSEN = 101               # a: number of the chosen instance, b: number of values in this instance
+cdef enum TimelineKind:
+    TIMELINE_LEADER = 100           # a: id of the leader that the node knows (0: none), b: round of the leader's ballot
+    TIMELINE_CHOSEN = 101           # a: number of the chosen instance, b: number of values in this instance
 
 cdef struct World
 
@@ -85,7 +85,7 @@ cdef struct SimNode:                # one process and its machine. Behind the me
     Host *host                      # NULL while the process does not run
     SimDisk disk
     Exit exit
-    uint32_t life                   # number of starts of the process
+    uint32_t run_number             # number of starts of the process
     uint64_t inc_hi                 # incarnation of the node at its last start
     uint64_t inc_lo
     bint writing                    # true during a log write; frames wait until the write ends
@@ -108,9 +108,9 @@ cdef struct SimNode:                # one process and its machine. Behind the me
     bint newer                      # true if the node runs a newer release, which also speaks a newer version
     bint only_newer                 # true if that release no longer speaks the version of this one
     uint32_t connected              # mask of the node ids - 1 to which this node can send
-    uint32_t lines[31]              # by node id - 1: index of the process to which the connection leads
+    uint32_t targets[31]            # by node id - 1: index of the process to which the connection leads
     uint32_t accepted               # mask of the processes from which this node accepts frames
-    uint32_t places[31]             # place of each other node in the newest membership that this node knows
+    uint32_t rows[31]               # row of each other node in the newest membership that this node knows
     Wire *wires                     # by node id - 1: the links from this machine; NULL in a world without links
     int64_t clock_base              # local time = clock_base + (now - clock_since) * (1 + ppm / 1e6)
     int64_t clock_since
@@ -154,8 +154,8 @@ cdef struct World:
     uint64_t silenced               # number of times that a node began to wait for room in its log
     uint64_t unasked                # number of PREPARE frames that follow no hand-over
     bint recording                  # true while the timeline is recorded
-    Mark *marks
-    size_t mark_count
+    TimelineEntry *timeline
+    size_t timeline_count
 
 cdef void world_init(World *w, uint32_t nodes, uint64_t seed, uint32_t first) noexcept nogil
 cdef void world_free(World *w) noexcept nogil
@@ -163,7 +163,7 @@ cdef void world_addresses(SimNode *n) noexcept nogil            # gives a node t
 cdef void world_ended(SimNode *n, bint power) noexcept nogil    # cleans up after a process has ended
 # Schedules an event for the time `at`, or for now if `at` is in the past. After this call, the caller must neither use
 # nor free `data`.
-cdef void heap_push(World *w, int64_t at, int kind, uint32_t node, uint32_t other, uint32_t life, uint8_t *data,
+cdef void heap_push(World *w, int64_t at, int kind, uint32_t node, uint32_t other, uint32_t run_number, uint8_t *data,
                     size_t size) noexcept nogil
 # Runs events up to the time `until` (ns), or until an event needs Python. Returns why it has stopped (a RunEnd). Stores
 # the index of the node, or the number of the callback, in `which`.

@@ -34,7 +34,7 @@ from paxos.native.engine._round cimport (
     round_start, round_steps, round_write, round_writes,
 )
 from paxos.native.log._segment_pool cimport POOL_RETRY, SegmentPool, pool_full, pool_make, pool_wanted
-from paxos.native.engine._state cimport Group, Host, group_of
+from paxos.native.engine._state cimport Host, HostedGroup, group_of
 from paxos.native.protocol._types cimport (
     EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, Effect, FRAME_HELLO, FRAME_MAGIC,
     FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_TRANSFER, Frame, Hello,
@@ -55,12 +55,13 @@ cdef enum:
     SECOND = 1000000000
 
 
-cdef void mark(World *w, int64_t since, int kind, uint32_t node, uint32_t other, uint64_t a, uint64_t b) noexcept nogil:
-    cdef Mark *m
+cdef void add_to_timeline(World *w, int64_t since, int kind, uint32_t node, uint32_t other,
+                          uint64_t a, uint64_t b) noexcept nogil:
+    cdef TimelineEntry *m
     if not w.recording:
         return
-    w.marks = <Mark *>array_reach(w.marks, &w.mark_count, w.mark_count, sizeof(Mark))
-    m = &w.marks[w.mark_count - 1]
+    w.timeline = <TimelineEntry *>array_reach(w.timeline, &w.timeline_count, w.timeline_count, sizeof(TimelineEntry))
+    m = &w.timeline[w.timeline_count - 1]
     m.since = since
     m.at = w.now
     m.kind = kind
@@ -82,7 +83,7 @@ cdef inline bint earlier(const Event *a, const Event *b) noexcept nogil:
     return a.at < b.at or (a.at == b.at and a.order < b.order)
 
 
-cdef void heap_push(World *w, int64_t at, int kind, uint32_t node, uint32_t other, uint32_t life, uint8_t *data,
+cdef void heap_push(World *w, int64_t at, int kind, uint32_t node, uint32_t other, uint32_t run_number, uint8_t *data,
                     size_t size) noexcept nogil:
     cdef size_t i, parent
     cdef Event e
@@ -92,7 +93,7 @@ cdef void heap_push(World *w, int64_t at, int kind, uint32_t node, uint32_t othe
     e.kind = kind
     e.node = node
     e.other = other
-    e.life = life
+    e.run_number = run_number
     e.since = w.now
     e.data = data
     e.size = size
@@ -196,13 +197,13 @@ cdef inline int64_t distance(const SimNode *n, uint32_t peer) noexcept nogil:
 
 cdef void dial_later(SimNode *n, uint32_t peer, int64_t wait) noexcept nogil:
     """Begins to connect after `wait`. The handshakes of TCP and of the nodes each take a round trip."""
-    heap_push(n.world, n.world.now + wait + 4 * distance(n, peer), EVENT_DIAL, n.index, peer, n.life, NULL, 0)
+    heap_push(n.world, n.world.now + wait + 4 * distance(n, peer), EVENT_DIAL, n.index, peer, n.run_number, NULL, 0)
 
 
 cdef void tell_down(SimNode *n, uint32_t index, int64_t wait, bint refused) noexcept nogil:
     """Lets another process notice that its connection to this node has ended."""
     cdef SimNode *other = &n.world.nodes[index]
-    heap_push(n.world, n.world.now + wait + distance(n, other.id - 1), EVENT_DOWN, index, n.id - 1, other.life, NULL,
+    heap_push(n.world, n.world.now + wait + distance(n, other.id - 1), EVENT_DOWN, index, n.id - 1, other.run_number, NULL,
               refused)
 
 
@@ -242,26 +243,26 @@ cdef void post(World *w, uint32_t source, uint32_t target, const uint8_t *head, 
         travel(w, source, target, data, whole)
 
 
-cdef inline uint32_t node_at(const SimNode *n, uint32_t place) noexcept nogil:
-    """Returns the id - 1 of the node at a place in the membership, or the own id - 1 if the place is vacant."""
-    cdef uint32_t node = n.host.formation.members.members[place].node
+cdef inline uint32_t node_at(const SimNode *n, uint32_t row) noexcept nogil:
+    """Returns the id - 1 of the node in a row of the membership, or the own id - 1 if the row is vacant."""
+    cdef uint32_t node = n.host.formation.members.members[row].node
     return node - 1 if 0 < node <= n.world.node_count else n.id - 1
 
 
-cdef inline uint32_t place_of(const SimNode *n, uint32_t peer) noexcept nogil:
+cdef inline uint32_t row_of(const SimNode *n, uint32_t peer) noexcept nogil:
     return membership_index(&n.host.formation.members, peer + 1)
 
 
 cdef bint world_leads(const SimNode *n, const SimNode *to) noexcept nogil:
     """Whether a node is connected to the process `to`, and not to another process with the same node id."""
-    return n.connected & bit(to.id - 1) and n.lines[to.id - 1] == to.index
+    return n.connected & bit(to.id - 1) and n.targets[to.id - 1] == to.index
 
 
 cdef OutQueue *queue_for(SimNode *n, uint32_t peer) noexcept nogil:
     """Returns the queue for the member with the id `peer` + 1."""
     cdef OutQueue *q = &n.wires[peer].out
     if q.link == NULL:
-        out_init(q, n.id, &n.host.links[place_of(n, peer)], &n.host.log_write)
+        out_init(q, n.id, &n.host.links[row_of(n, peer)], &n.host.log_write)
     return q
 
 
@@ -270,10 +271,10 @@ cdef void flush_wire(SimNode *n, uint32_t peer) noexcept nogil:
     cdef Frame *frame
     if not n.connected & bit(peer):
         return
-    if wire_breaks(&n.wires[peer], w.now, w.cut[n.index] & bit(n.lines[peer]) != 0):
-        heap_push(w, w.now, EVENT_DOWN, n.index, peer, n.life, NULL, 0)
+    if wire_breaks(&n.wires[peer], w.now, w.cut[n.index] & bit(n.targets[peer]) != 0):
+        heap_push(w, w.now, EVENT_DOWN, n.index, peer, n.run_number, NULL, 0)
     while (frame := wire_next(&n.wires[peer], w.now, world_local(n))) != NULL:
-        travel(w, n.index, n.lines[peer], <uint8_t *>frame, frame.length)
+        travel(w, n.index, n.targets[peer], <uint8_t *>frame, frame.length)
 
 
 cdef inline uint32_t wire_count(const SimNode *n) noexcept nogil:
@@ -293,7 +294,7 @@ cdef void link_send(void *context, uint32_t peers, const uint8_t *head, size_t s
     if not peers & link_connected(n):
         return
     if not n.copy:
-        judge_sent(&w.judge, n.index, n.life, head, size, value)
+        judge_sent(&w.judge, n.index, n.run_number, head, size, value)
         leases_sent(n, <const Frame *>head)
         if (<const Frame *>head).type == FRAME_PREPARE and (<const Prepare *>(head + sizeof(Frame))).released.round == 0:
             w.unasked += 1
@@ -301,7 +302,7 @@ cdef void link_send(void *context, uint32_t peers, const uint8_t *head, size_t s
         if not peers & bit(i) or not n.connected & bit(node_at(n, i)):
             continue
         if n.wires == NULL:
-            post(w, n.index, n.lines[node_at(n, i)], head, size, value)
+            post(w, n.index, n.targets[node_at(n, i)], head, size, value)
         else:
             out_push(queue_for(n, node_at(n, i)), n.host.now, head, size, value)
 
@@ -341,17 +342,17 @@ cdef void hang_up(SimNode *n, uint32_t index) noexcept nogil:
 cdef void link_members(void *context, const Membership *m) noexcept nogil:
     """Updates the connections of a node after its membership has changed.
 
-    The node disconnects from every node whose place in the membership has changed. It then connects again to the nodes
-    that still have a place.
+    The node disconnects from every node whose row in the membership has changed. It then connects again to the nodes
+    that still have a row.
     """
     cdef SimNode *n = <SimNode *>context
     cdef World *w = n.world
-    cdef uint32_t i, k, place
+    cdef uint32_t i, k, row
     for i in range(w.node_count):
-        place = membership_index(m, i + 1)
-        if i == n.id - 1 or place == n.places[i]:
+        row = membership_index(m, i + 1)
+        if i == n.id - 1 or row == n.rows[i]:
             continue
-        n.places[i] = place
+        n.rows[i] = row
         if n.host == NULL:
             continue                # the node is still reading its log, and connects to all nodes later
         if n.wires != NULL:
@@ -361,7 +362,7 @@ cdef void link_members(void *context, const Membership *m) noexcept nogil:
         for k in range(w.process_count):
             if w.nodes[k].id == i + 1 and n.accepted & bit(k):
                 hang_up(n, k)
-        if place != NOWHERE:
+        if row != NOWHERE:
             dial_later(n, i, random_between(&w.random, MICROSECOND, 5 * MILLISECOND))
 
 
@@ -370,12 +371,12 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
     cdef uint8_t *hello
     cdef uint8_t members[MEMBERS_FRAME]
     cdef size_t size
-    cdef uint32_t place, target
+    cdef uint32_t row, target
     cdef bint answers
     if n.host == NULL or n.connected & bit(peer):
         return
-    place = place_of(n, peer)
-    if place == NOWHERE:
+    row = row_of(n, peer)
+    if row == NOWHERE:
         return
     target = n.book[1 if n.second & bit(peer) else 0][peer]
     n.second ^= bit(peer)
@@ -389,10 +390,10 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
             answers = False
     if not answers:
         dial_later(n, peer, random_between(&w.random, 10 * MILLISECOND, 300 * MILLISECOND))
-        round_peer(n.host, place, False)        # the network reports a failed attempt like a lost connection
+        round_peer(n.host, row, False)          # the network reports a failed attempt like a lost connection
         return
     n.connected |= bit(peer)
-    n.lines[peer] = target
+    n.targets[peer] = target
     if n.wires != NULL:
         queue_for(n, peer)
         wire_open(&n.wires[peer], w.now + w.delay_low, n.host.now, w.order)
@@ -404,11 +405,11 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
     size = formation_members(&n.host.formation, members)
     if size != 0:
         if not n.copy:
-            judge_sent(&w.judge, n.index, n.life, members, size, NULL)
+            judge_sent(&w.judge, n.index, n.run_number, members, size, NULL)
         hello = <uint8_t *>xalloc(size)
         memcpy(hello, members, size)
         heap_push(w, w.now + w.delay_low, EVENT_FRAME, target, n.index, 0, hello, size)
-    round_peer(n.host, place, True)
+    round_peer(n.host, row, True)
 
 
 cdef void world_hello(SimNode *n, uint32_t node, uint8_t *out) noexcept nogil:
@@ -421,7 +422,7 @@ cdef void world_hello(SimNode *n, uint32_t node, uint8_t *out) noexcept nogil:
             hello.oldest = WIRE_VERSION + 1
         frame.crc = crc32c(0, out + 12, HELLO_FRAME - 12)
     if not n.copy:
-        judge_sent(&n.world.judge, n.index, n.life, out, HELLO_FRAME, NULL)
+        judge_sent(&n.world.judge, n.index, n.run_number, out, HELLO_FRAME, NULL)
 
 
 cdef void greet(World *w, SimNode *n, uint32_t peer, uint32_t target) noexcept nogil:
@@ -439,11 +440,11 @@ cdef void down(World *w, SimNode *n, uint32_t peer, bint refused) noexcept nogil
     n.connected &= ~bit(peer)
     if n.wires != NULL:
         out_reset(&n.wires[peer].out)
-        if w.nodes[n.lines[peer]].accepted & bit(n.index):
-            heap_push(w, w.now + distance(n, peer), EVENT_CLOSED, n.lines[peer], n.id - 1, 0, NULL, 0)
-    w.nodes[n.lines[peer]].accepted &= ~bit(n.index)
-    if place_of(n, peer) != NOWHERE:
-        round_peer(n.host, place_of(n, peer), False)
+        if w.nodes[n.targets[peer]].accepted & bit(n.index):
+            heap_push(w, w.now + distance(n, peer), EVENT_CLOSED, n.targets[peer], n.id - 1, 0, NULL, 0)
+    w.nodes[n.targets[peer]].accepted &= ~bit(n.index)
+    if row_of(n, peer) != NOWHERE:
+        round_peer(n.host, row_of(n, peer), False)
     dial_later(n, peer, wait * 10 if refused else wait)
 
 
@@ -464,7 +465,7 @@ cdef void take(SimNode *n, uint32_t index) noexcept nogil:
 cdef void dial_back(SimNode *n, uint32_t peer) noexcept nogil:
     """Tells the process at the address of a peer soon what this node knows about its log (rule 31)."""
     if n.connected & bit(peer):
-        greet(n.world, n, peer, n.lines[peer])
+        greet(n.world, n, peer, n.targets[peer])
     else:
         dial_later(n, peer, 0)
 
@@ -495,7 +496,7 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
         if not n.accepted & bit(e.other) or (n.wires != NULL and e.order < w.nodes[e.other].wires[n.id - 1].first):
             w.lost += 1             # the connection has ended, or its HELLO has not arrived yet
             return
-        if n.wires != NULL and place_of(n, peer) != NOWHERE:
+        if n.wires != NULL and row_of(n, peer) != NOWHERE:
             if out_heard(queue_for(n, peer), n.host.now, frame):
                 return
             if frame.type == FRAME_PIECE:
@@ -509,7 +510,7 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
         n.accepted &= ~bit(e.other)
         tell_down(n, e.other, random_between(&w.random, w.delay_low, w.delay_high), True)
         return
-    mark(w, e.since, EVENT_FRAME, n.index, e.other, frame.type, frame.length)
+    add_to_timeline(w, e.since, EVENT_FRAME, n.index, e.other, frame.type, frame.length)
 
 
 # ---- the hooks of a Host ----
@@ -524,7 +525,7 @@ cdef void fatal(Host *h, const char *what, int error) noexcept nogil:
     process_end(&n.exit)
 
 
-cdef void watch(void *context, Host *h, Group *g, const Effect *e) noexcept nogil:
+cdef void watch(void *context, Host *h, HostedGroup *g, const Effect *e) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
     cdef Judge *j = judge_of(&n.world.judge, g.id if g != NULL else 0)
     if n.copy:
@@ -532,7 +533,7 @@ cdef void watch(void *context, Host *h, Group *g, const Effect *e) noexcept nogi
     if e.type == EFFECT_CHOSEN:
         judge_chosen(j, n.index, e.instance, <uint32_t>e.after, e.value)
         if j.group == 0:            # the timeline shows only the first group
-            mark(n.world, n.world.now, MARK_CHOSEN, n.index, 0, e.instance, e.value.count)
+            add_to_timeline(n.world, n.world.now, TIMELINE_CHOSEN, n.index, 0, e.instance, e.value.count)
     elif e.type == EFFECT_INSTALLED:
         judge_installed(j, n.index, e.instance, <uint32_t>e.after)
     elif e.type == EFFECT_LOG and n.was_silent and h.backlog.count and RECORD_PROMISE <= e.code <= RECORD_LEARN:
@@ -540,7 +541,7 @@ cdef void watch(void *context, Host *h, Group *g, const Effect *e) noexcept nogi
     elif e.type == EFFECT_LEADERSHIP:
         judge_leadership(j, n.index, e.code, e.instance, e.end)
     elif e.type == EFFECT_LEADER and j.group == 0:
-        mark(n.world, n.world.now, MARK_LEADER, n.index, 0, e.code, e.instance)
+        add_to_timeline(n.world, n.world.now, TIMELINE_LEADER, n.index, 0, e.code, e.instance)
 
 
 cdef void persisted(void *context, const char *name, uint64_t offset, const uint8_t *data, size_t size) noexcept nogil:
@@ -587,7 +588,7 @@ cdef void schedule_python(SimNode *n) noexcept nogil:
     if queues_wanted(&n.host.queues) and not n.python_due and not n.python_paused:
         n.python_due = True
         heap_push(w, w.now + random_between(&w.random, 20 * MICROSECOND, 100 * MICROSECOND), EVENT_PYTHON, n.index, 0,
-                  n.life, NULL, 0)
+                  n.run_number, NULL, 0)
 
 
 cdef inline SegmentPool *spares(SimNode *n) noexcept nogil:
@@ -601,7 +602,7 @@ cdef void schedule_spares(SimNode *n, bint failed) noexcept nogil:
         return
     n.spare_due = True
     wait = <int64_t>POOL_RETRY if failed else random_between(&w.random, MILLISECOND, 20 * MILLISECOND)
-    heap_push(w, w.now + wait, EVENT_SPARE, n.index, 0, n.life, NULL, 0)
+    heap_push(w, w.now + wait, EVENT_SPARE, n.index, 0, n.run_number, NULL, 0)
 
 
 cdef int prepare(SimNode *n) noexcept nogil:
@@ -611,7 +612,7 @@ cdef int prepare(SimNode *n) noexcept nogil:
     n.spare_due = False
     if n.paused or n.disk_hangs_until > w.now:
         n.spare_due = True
-        heap_push(w, max(w.now + 20 * MILLISECOND, n.disk_hangs_until), EVENT_SPARE, n.index, 0, n.life, NULL, 0)
+        heap_push(w, max(w.now + 20 * MILLISECOND, n.disk_hangs_until), EVENT_SPARE, n.index, 0, n.run_number, NULL, 0)
         return RUN_UNTIL
     made = pool_make(spares(n), False)
     if n.disk.dead:
@@ -657,13 +658,13 @@ cdef void after(SimNode *n) noexcept nogil:
             wait = MICROSECOND
             if random_chance(&w.random, w.sleepy):
                 wait += random_between(&w.random, 0, w.sleepy_ns)
-            heap_push(w, w.now + wait, EVENT_ROUND, n.index, 0, n.life, NULL, 0)
+            heap_push(w, w.now + wait, EVENT_ROUND, n.index, 0, n.run_number, NULL, 0)
         return
     # Wait longer if the clock of the node is slow. Otherwise the node would wake up too early again and again.
     wait += wait // 1000 * -n.clock_ppm // 1000 + MICROSECOND
     if n.timer_at <= w.now or w.now + wait < n.timer_at:
         n.timer_at = w.now + wait
-        heap_push(w, n.timer_at, EVENT_TIMER, n.index, 0, n.life, NULL, 0)
+        heap_push(w, n.timer_at, EVENT_TIMER, n.index, 0, n.run_number, NULL, 0)
 
 
 cdef void step_round(void *context) noexcept nogil:
@@ -680,8 +681,8 @@ cdef void step_round(void *context) noexcept nogil:
             dial(w, n, n.inbox.items[i].other)
         elif n.inbox.items[i].kind == EVENT_DOWN:
             down(w, n, n.inbox.items[i].other, n.inbox.items[i].size != 0)
-        elif place_of(n, n.inbox.items[i].other) != NOWHERE:
-            round_peer(n.host, place_of(n, n.inbox.items[i].other), False)
+        elif row_of(n, n.inbox.items[i].other) != NOWHERE:
+            round_peer(n.host, row_of(n, n.inbox.items[i].other), False)
     world_clear(n)
     if round_steps(n.host):
         n.stopped = True
@@ -693,7 +694,7 @@ cdef void step_round(void *context) noexcept nogil:
         time = random_between(&n.disk.random, n.disk_low, n.disk_high)
         if n.disk_hangs_until > w.now:
             time += n.disk_hangs_until - w.now
-        heap_push(w, w.now + time, EVENT_WRITTEN, n.index, 0, n.life, NULL, 0)
+        heap_push(w, w.now + time, EVENT_WRITTEN, n.index, 0, n.run_number, NULL, 0)
         schedule_python(n)
         return
     round_end(n.host)
@@ -704,7 +705,7 @@ cdef void step_written(void *context) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
     n.writing = False
     n.was_silent = n.host.silent
-    mark(n.world, n.write_since, EVENT_WRITTEN, n.index, 0, n.host.store.writer.used, n.host.store.writer.records)
+    add_to_timeline(n.world, n.write_since, EVENT_WRITTEN, n.index, 0, n.host.store.writer.used, n.host.store.writer.records)
     round_write(n.host)
     round_end(n.host)
     after(n)
@@ -727,7 +728,7 @@ cdef int world_start(SimNode *n) noexcept nogil:
     cdef World *w = n.world
     cdef uint32_t i
     cdef int end
-    n.life += 1
+    n.run_number += 1
     n.stopped = False
     n.failure = NULL
     end = live(n, step_start)
@@ -747,7 +748,7 @@ cdef void world_wake(SimNode *n) noexcept nogil:
     schedule_python(n)
     if not n.round_due and not n.writing:
         n.round_due = True
-        heap_push(w, w.now + MICROSECOND, EVENT_ROUND, n.index, 0, n.life, NULL, 0)
+        heap_push(w, w.now + MICROSECOND, EVENT_ROUND, n.index, 0, n.run_number, NULL, 0)
 
 
 cdef void world_woken(World *w) noexcept nogil:
@@ -765,12 +766,12 @@ cdef void world_woken(World *w) noexcept nogil:
 
 cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
     cdef World *w = n.world
-    cdef Group *g = group_of(n.host, group) if n.host != NULL else NULL
+    cdef HostedGroup *g = group_of(n.host, group) if n.host != NULL else NULL
     cdef Replica *r
     cdef Frame *frame
     cdef PrevoteReply *reply
     cdef Event e
-    cdef uint32_t i, place
+    cdef uint32_t i, row
     if n.writing or n.paused or g == NULL or g.replica == NULL:
         return RUN_UNTIL
     r = g.replica
@@ -784,14 +785,14 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
     if r.role != ROLE_PRE_CANDIDATE or n.writing:
         return RUN_UNTIL
     for i in range(r.members.count):
-        place = i if group == 0 else g.member_indexes[i]
-        if i == r.self or place == NOWHERE or node_at(n, place) == n.id - 1:
+        row = i if group == 0 else g.member_indexes[i]
+        if i == r.self or row == NOWHERE or node_at(n, row) == n.id - 1:
             continue
         memset(&e, 0, sizeof(e))
         e.kind = EVENT_FRAME
         e.order = w.order
         e.node = n.index
-        e.other = node_at(n, place)
+        e.other = node_at(n, row)
         e.size = sizeof(Frame) + sizeof(PrevoteReply)
         e.data = <uint8_t *>xzalloc(e.size)
         frame = <Frame *>e.data
@@ -821,7 +822,7 @@ cdef int happen(World *w, Event *e, uint64_t *which) noexcept nogil:
         which[0] = e.size
         return RUN_CALL
     which[0] = e.node
-    if n.host == NULL or (e.life and e.life != n.life):
+    if n.host == NULL or (e.run_number and e.run_number != n.run_number):
         free(e.data)                # the event was for a process that has ended
         return RUN_UNTIL
     if e.kind in (EVENT_FRAME, EVENT_DIAL, EVENT_DOWN, EVENT_CLOSED):
@@ -900,7 +901,7 @@ cdef void world_init(World *w, uint32_t nodes, uint64_t seed, uint32_t first) no
         n.copy = i >= nodes
         n.id = i - nodes + 1 if n.copy else i + 1
         world_addresses(n)
-        memset(n.places, 0xFF, sizeof(n.places))
+        memset(n.rows, 0xFF, sizeof(n.rows))
         n.clock_base = 1000000000 * <int64_t>(i + 1) * 1000
         n.clock_since = w.now
         n.disk_low = 100_000
@@ -920,7 +921,7 @@ cdef void world_free(World *w) noexcept nogil:
     for k in range(w.heap_count):
         free(w.heap[k].data)
     free(w.heap)
-    free(w.marks)
+    free(w.timeline)
     for i in range(w.process_count):
         world_clear(&w.nodes[i])
         free(w.nodes[i].inbox.items)
@@ -942,7 +943,7 @@ cdef void world_ended(SimNode *n, bint power) noexcept nogil:
     n.timer_at = 0
     n.connected = 0
     n.accepted = 0
-    memset(n.places, 0xFF, sizeof(n.places))
+    memset(n.rows, 0xFF, sizeof(n.rows))
     simdisk_process_ended(&n.disk, power)
     for i in range(w.process_count):
         if i == n.index:

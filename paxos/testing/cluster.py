@@ -26,7 +26,7 @@ from paxos.group.checkpoints.maker import AppliedState
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.members.known_leader import Leader
 from paxos.group.system.group_table import GroupRow
 from paxos.group.tasks.background import Background
@@ -54,21 +54,21 @@ from paxos.testing._sim import SimEngine, Violation, World
 from paxos.testing.half_done import HalfDone
 from paxos.testing.simarchive import REQUEST_TAKES, SimStore
 from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
-from paxos.testing.simfolders import Folder, TemporaryFolder, image_of
+from paxos.testing.simfolders import SimFolder, TemporaryFolder, image_of
 from paxos.testing.simlinks import Link, Links, each_direction
 
-__all__ = ["MS", "SECOND", "Cluster", "Disk", "Diverged", "Replica", "Violation", "quiet"]
+__all__ = ["MS", "SECOND", "Cluster", "Disk", "Diverged", "SimReplica", "Violation", "quiet"]
 
 MS = 1_000_000
 SECOND = 1_000_000_000
 
-#: The time of right wall clocks at the simulated time 0, in ns since the epoch.
+#: The time that correct wall clocks show at the simulated time 0, in ns since the epoch.
 EPOCH: Final = 1_800_000_000 * SECOND
 
 #: How long the scrub of each node pauses between two passes, in simulated seconds.
 SCRUB_PAUSE: Final = 0.5
 
-#: A mark gets the system state after so many bytes. The seed takes one of these numbers, so that short runs have such marks.
+#: A mark gets the system state after this many bytes. The seed takes one of these numbers, so that short runs have such marks.
 WHOLE_AFTER: Final = (1 << 12, 1 << 15, 1 << 22)
 
 #: The options that both the engine and the Python side of a node use, with their defaults in a simulation.
@@ -102,7 +102,7 @@ class Watched(StateMachine):
     The node looks at the class for the optional methods. So :func:`watched` adds the subclasses that a state machine needs.
     """
 
-    def __init__(self, replica: Replica, key: tuple[int, int], inner: StateMachine) -> None:
+    def __init__(self, replica: SimReplica, key: tuple[int, int], inner: StateMachine) -> None:
         self.replica = replica
         self.node = replica.id
         self.key = key  # the ids of the group and of its state machine
@@ -137,7 +137,7 @@ class Watched(StateMachine):
         self.replica.restored += 1
 
     def _changed(self) -> None:
-        """Lets a loss of power come back to this moment. It lies before the commit, so it shows what was committed too early."""
+        """Lets a loss of power revert the files to this moment before the commit. That exposes data that was committed early."""
         if self.directory is not None:
             self.replica.folder.changed(self.directory)
 
@@ -235,7 +235,7 @@ def _class_with(bases: tuple[type[Watched], ...]) -> type[Watched]:
     return type("Watched", (*bases, Watched), {})
 
 
-def watched(replica: Replica, key: tuple[int, int], machine: StateMachine) -> StateMachine:
+def watched(replica: SimReplica, key: tuple[int, int], machine: StateMachine) -> StateMachine:
     """Returns a :class:`Watched` with the same optional methods as ``machine``."""
     has_snapshot(machine)  # raises an error if one of the two methods is missing
     own = [name for name in _OPTIONAL if getattr(type(machine), name) is not getattr(StateMachine, name)]
@@ -273,7 +273,7 @@ def quiet() -> Iterator[None]:
 class _Kinds(Kinds):
     """The code of a simulated node. Its state machines are watched, and may survive a restart."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: SimReplica) -> None:
         # The factories of a simulated cluster take arguments, so only `make` can call them.
         kinds = replica.cluster.kinds_of(replica.id)
         super().__init__(cast("Any", replica.cluster.factory), cast("Any", kinds))
@@ -294,7 +294,7 @@ class _Kinds(Kinds):
         return {id_: watched(replica, (group, id_), machine) for id_, machine in bare.items()}
 
 
-class Replica:
+class SimReplica:
     """One node of the cluster. After its process has ended, this object still has its state machines and its last
     error."""
 
@@ -304,10 +304,12 @@ class Replica:
         self.index = index
         self.copy = index >= cluster.nodes  # whether this process runs on a copy of the node's directory, elsewhere
         self.id = index - cluster.nodes + 1 if self.copy else index + 1
-        self.folder = Folder(cluster.files.path / f"machine-{index}", random.Random(f"folder {cluster.seed} {index}"))
+        self.folder = SimFolder(
+            cluster.files.path / f"machine-{index}", random.Random(f"folder {cluster.seed} {index}")
+        )
         self.handle: SimEngine | None = None
         self.runtime: NodeRuntime  # the node of the newest process
-        self.group: Group | None = None  # its first group, while the process runs
+        self.group: GroupRuntime | None = None  # its first group, while the process runs
         self.machines: dict[int, Machines] = {}  # by group: the state machines, as their factory has made them
         self.maker: SimMaker | None = None  # makes the checkpoints of the first group
         self.error: PaxosError | OSError | None = None
@@ -327,7 +329,7 @@ class Replica:
         return self.runtime.groups
 
     @property
-    def sides(self) -> dict[int, Group]:
+    def sides(self) -> dict[int, GroupRuntime]:
         """The named groups that this node runs now, by id."""
         return {id_: group for id_, group in self.groups.running.items() if id_} if self.up else {}
 
@@ -405,12 +407,12 @@ class Replica:
             seed_stride=SEED_STRIDE,
         )  # fmt: skip
 
-    def side(self, group: int) -> Group | None:
+    def side(self, group: int) -> GroupRuntime | None:
         """A group, or None if this node does not run it now."""
         return None if self.group is None else self.groups.running.get(group)
 
     def drain(self) -> None:
-        """Handles the events of the engine, and does once in a second what a node does once in a second."""
+        """Handles the events of the engine, and runs the node's periodic work once a second."""
         self.runtime.drain()
         if self.handle is not None and (now := self.handle.now()) >= self.tick_at:
             self.tick_at = now + SECOND
@@ -507,11 +509,11 @@ class Cluster:
             self._lay(links)
         #: The objects in the archive, by name.
         self.archived: dict[str, bytes] = {}
-        self.replicas = [Replica(self, index) for index in range(nodes)]
-        self.copies: dict[int, Replica] = {}  # copies that run beside their nodes, by the index of their machine
+        self.replicas = [SimReplica(self, index) for index in range(nodes)]
+        self.copies: dict[int, SimReplica] = {}  # copies that run beside their nodes, by the index of their machine
         self.world.on_python = self._on_python
         self.world.on_ended = self._on_ended
-        self.on_ended: Callable[[Replica], None] | None = None
+        self.on_ended: Callable[[SimReplica], None] | None = None
         #: for each group and state machine: (values, results) of each applied instance. The results come from the replica
         #: that was the first to apply the instance.
         self.histories: dict[tuple[int, int], list[tuple[Sequence[bytes], Sequence[object]]]] = {}
@@ -526,7 +528,7 @@ class Cluster:
         for replica in self.replicas:
             replica.start()
 
-    def when_ended(self, call: Callable[[Replica], None] | None) -> None:
+    def when_ended(self, call: Callable[[SimReplica], None] | None) -> None:
         """Calls ``call`` whenever a process has ended. None: calls nothing any more."""
         self.on_ended = call
 
@@ -563,10 +565,10 @@ class Cluster:
                 raise Violation(f"node {replica.id} stopped applying{where}: {group.error!r}") from group.error
 
     def leads(self, node: int) -> bool:
-        """Whether the options of a node allow that it leads."""
+        """Whether the options of a node allow it to lead."""
         return (self.options | self.own.get(node, {})).get("priority") != 0
 
-    def _reigns(self, replica: Replica, group: int, leader: Leader) -> None:
+    def _reigns(self, replica: SimReplica, group: int, leader: Leader) -> None:
         """Checks that each version of the leadership has one leader, and that a process never sees a lower version."""
         if not self.leads(leader.node_id):
             raise Violation(f"node {leader.node_id} leads, although it has priority=0")
@@ -638,12 +640,12 @@ class Cluster:
         """
         return self.world.run(self.world.now + int(seconds * SECOND), condition)
 
-    def crash(self, replica: Replica, *, power: bool = False, within: int = -1) -> None:
+    def crash(self, replica: SimReplica, *, power: bool = False, within: int = -1) -> None:
         """Ends a process. :meth:`paxos.testing._sim.World.crash` explains the parameters."""
         replica.folder.will_lose_power(power)
         self.world.crash(replica.index, power=power, within=within)
 
-    def wipe(self, replica: Replica) -> None:
+    def wipe(self, replica: SimReplica) -> None:
         """Gives an empty disk to a node that is down."""
         self.world.wipe(replica.index)
         replica.folder.replace({})
@@ -655,7 +657,7 @@ class Cluster:
         has given them their new addresses in ``cluster=``. Returns whether any copy runs.
         """
         running = [
-            self.copies.setdefault(self.nodes + node - 1, Replica(self, self.nodes + node - 1))
+            self.copies.setdefault(self.nodes + node - 1, SimReplica(self, self.nodes + node - 1))
             for node in nodes
             if self.replicas[node - 1].up and 2 * self.nodes <= MAX_MEMBERS
         ]
@@ -687,7 +689,7 @@ class Cluster:
         """The bytes that each link has taken so far, by the ids of sender and receiver."""
         return Counter({(a, b): self.world.carried(a - 1, b - 1) for a, b in self.links})
 
-    def cut(self, sources: Sequence[Replica], targets: Sequence[Replica], both: bool = True) -> None:
+    def cut(self, sources: Sequence[SimReplica], targets: Sequence[SimReplica], both: bool = True) -> None:
         """Drops all frames from the sources to the targets. With ``both``, also drops frames in the other direction."""
         for a in sources:
             for b in targets:
@@ -696,7 +698,7 @@ class Cluster:
                     if both:
                         self.world.cut(b.index, a.index)
 
-    def leader(self, group: int = 0) -> Replica | None:
+    def leader(self, group: int = 0) -> SimReplica | None:
         """Returns a running node that believes it is leader of a group and has completed its takeover, or None.
 
         For a short time, two nodes may believe that they are leader.
@@ -707,7 +709,7 @@ class Cluster:
                 return replica
         return None
 
-    def newest(self) -> Replica | None:
+    def newest(self) -> SimReplica | None:
         """The running node that has applied the most instances of the first group."""
         up = [replica for replica in self.replicas if replica.group is not None]
         return max(up, key=lambda replica: replica.group.applied if replica.group else -1, default=None)
@@ -717,7 +719,7 @@ class Cluster:
         newest = self.newest()
         return {} if newest is None else newest.groups.table.rows
 
-    def votes(self, replica: Replica) -> bool:
+    def votes(self, replica: SimReplica) -> bool:
         """Whether a node has its vote in the first group, and in all other groups that count on it."""
         return self.world.votes(replica.index) and all(
             replica.side(id_) is not None and replica.status(id_).votes
@@ -725,7 +727,7 @@ class Cluster:
             if replica.id in row.voters
         )
 
-    def level(self, replicas: Sequence[Replica] | None = None, group: int = 0) -> bool:
+    def level(self, replicas: Sequence[SimReplica] | None = None, group: int = 0) -> bool:
         """Whether all ``replicas`` run the group and have applied every chosen instance. The default is to check all
         nodes."""
         states = set()

@@ -25,7 +25,7 @@ from paxos.testing.cluster import Violation
 from paxos.testing.loop import SimLoop
 from paxos.testing.simlinks import Link
 
-#: The shortest and the longest way of a write without faults, in seconds.
+#: The shortest and the longest delay of a write without faults, in seconds.
 DELAY: Final = 0.00005, 0.0005
 #: The share of the writes that arrive in two pieces. This is no fault.
 IN_PIECES: Final = 0.05
@@ -189,22 +189,22 @@ class Connections:
         self.dice = random.Random(f"connections {seed}")
         self._faulty = faulty
         self._ports: dict[int, _Port] = {}
-        self._places: dict[str, tuple[_Client, int]] = {}
+        self._endpoints: dict[str, tuple[_Client, int]] = {}
         self._clients: list[Client] = []  # the garbage collector would close them at a time that no seed decides
         self._watchers: list[Callable[[bytes], object]] = []
         self._ids = random.Random(f"ids of clients {seed}")
         loop.simulate_clients(self._connect, self._ids.randbytes)
 
     def follow(self, earlier: Connections) -> None:
-        """Gives new clients other ids than those of an ``earlier`` simulation with the same seed, as chance would."""
+        """Keeps new clients from reusing the ids of an ``earlier`` simulation with the same seed. Real ids are unique, too."""
         self._ids.setstate(earlier._ids.getstate())
 
     async def new_client(self, nodes: Sequence[int], breaks: float, timeout: float, link: Link | None = None) -> Client:
         """Connects a client that knows these nodes. Each write has a fault with the chance ``breaks``."""
-        client, number = _Client(breaks, link), len(self._places)
-        places = {f"node{node}.{number}": (client, node) for node in nodes}
-        self._places |= places
-        self._clients.append(made := await connect([f"unix:{path}" for path in places], timeout=timeout))
+        client, number = _Client(breaks, link), len(self._endpoints)
+        endpoints = {f"node{node}.{number}": (client, node) for node in nodes}
+        self._endpoints |= endpoints
+        self._clients.append(made := await connect([f"unix:{path}" for path in endpoints], timeout=timeout))
         return made
 
     def watch_requests(self, watcher: Callable[[bytes], object]) -> None:
@@ -232,9 +232,9 @@ class Connections:
     # -- the connections
 
     async def _connect(self, make: Callable[[], asyncio.BaseProtocol], path: str) -> tuple[Any, Any] | None:
-        if path not in self._places:
+        if path not in self._endpoints:
             return None
-        client, node = self._places[path]
+        client, node = self._endpoints[path]
         await asyncio.sleep(self.dice.uniform(*DELAY) + (client.link.round_trip if client.link else 0))
         if (port := self._ports.get(node)) is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))

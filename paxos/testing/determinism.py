@@ -35,7 +35,7 @@ from paxos.testing.simfolders import TemporaryFolder, put_image
 #: themselves.
 CHILD: Final = "PAXOS_TESTING_REPLAY"
 #: The maximum time in seconds for the replay in another process.
-PATIENCE: Final = 600
+REPLAY_TIMEOUT: Final = 600
 #: The number of times that a replica is replaced by one that was restored from its snapshot.
 RESTORED: Final = 200
 
@@ -146,7 +146,7 @@ class _Replica:
             self.machine.commit_instance(instance, b"mark of instance %d" % instance, instance)
 
     def hand_over(self, new: StateMachine, last: int) -> None:
-        """Gives the state after the instance ``last`` to a new object. A state on disk takes both ways in turn."""
+        """Gives the state after the instance ``last`` to a new object. A state on disk alternates restarts and snapshots."""
         new.paxos.instance = last
         if has_marks(new) and last < 0:
             return  # a node makes no checkpoint before the first instance
@@ -305,7 +305,7 @@ def _elsewhere(
     command = [*RUN_MODULE, "paxos.testing.determinism", *where]
     run = subprocess.run(
         command, input="\n".join(lines) + "\n", env={**environment(), "PYTHONHASHSEED": str(seed), CHILD: "1"},
-        capture_output=True, text=True, encoding="utf-8", check=False, timeout=PATIENCE,
+        capture_output=True, text=True, encoding="utf-8", check=False, timeout=REPLAY_TIMEOUT,
     )  # fmt: skip
     if run.returncode != 0:
         raise ConfigError(f"{where[2]} of {where[1]} could not be replayed in another process:\n{run.stderr.strip()}")

@@ -16,13 +16,13 @@ from typing import Any, Final, TypeVar
 
 from paxos.errors import ConfigError, PaxosError
 from paxos.group.leader_calls import hand_over
-from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
+from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.simfolders import Image, image_of
 
 T = TypeVar("T")
 R = TypeVar("R")
 #: The maximum number of runs in the search for the faults that cause a failure.
-PATIENCE: Final = 200
+MAX_RUNS: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +155,7 @@ def fewest(faults: Sequence[T], fails: Callable[[list[T]], R | None]) -> R | Non
     while remaining:
         at, shrunk = 0, False
         while at < len(remaining):
-            if tries == PATIENCE:
+            if tries == MAX_RUNS:
                 return best
             tries += 1
             fewer = remaining[:at] + remaining[at + step :]
@@ -196,7 +196,7 @@ class Faults:
     ``log`` lists them with their times.
     """
 
-    def __init__(self, cluster: Cluster, restart: Callable[[Replica], None] = lambda replica: None) -> None:
+    def __init__(self, cluster: Cluster, restart: Callable[[SimReplica], None] = lambda replica: None) -> None:
         self.cluster = cluster
         self.world = cluster.world
         self.restart = restart
@@ -216,9 +216,9 @@ class Faults:
         self.cut_number = 0
         self.jumped = 0  # ns by which steady clocks have jumped in all
         self.lasting: list[Callable[[], None]] = []  # ends the faults that would otherwise outlive ``stop``
-        self._rot_limits: list[Callable[[Replica], bool]] = [self._is_minority]
+        self._rot_limits: list[Callable[[SimReplica], bool]] = [self._is_minority]
 
-    def limit_rot(self, may_rot: Callable[[Replica], bool], *, changing_members: bool = False) -> None:
+    def limit_rot(self, may_rot: Callable[[SimReplica], bool], *, changing_members: bool = False) -> None:
         """Lets a node lose its log only if ``may_rot`` agrees.
 
         By default, a minority of all nodes may lose their logs. With ``changing_members``, this default does not hold.
@@ -227,7 +227,7 @@ class Faults:
             self._rot_limits.remove(self._is_minority)
         self._rot_limits.append(may_rot)
 
-    def _may_rot(self, replica: Replica) -> bool:
+    def _may_rot(self, replica: SimReplica) -> bool:
         return all(may_rot(replica) for may_rot in self._rot_limits)
 
     def play(self, schedule: Sequence[Fault]) -> None:
@@ -257,13 +257,13 @@ class Faults:
         for replica in self.cluster.replicas:
             self.revive(replica)
 
-    def reopen(self, replica: Replica) -> None:
+    def reopen(self, replica: SimReplica) -> None:
         """Ends a process and starts it again."""
         if replica.up:
             self.cluster.crash(replica)
         self.revive(replica)
 
-    def revive(self, replica: Replica) -> None:
+    def revive(self, replica: SimReplica) -> None:
         """Starts a node that is down.
 
         If the start fails, tries again a little later. A node that cannot start because its log is damaged stays down. So
@@ -300,7 +300,7 @@ class Faults:
         elif replica.id not in self.rotten:
             raise Violation(f"node {replica.id} reports a damaged log, but no fault has damaged it: {replica.damaged}")
 
-    def _rolled_back(self, replica: Replica) -> bool:
+    def _rolled_back(self, replica: SimReplica) -> bool:
         """Gives a node the older state of its disk, if there is one. Returns whether the node may start now.
 
         A node can notice the older state only if it reaches a member of that time that has heard more (rule 31).
@@ -331,7 +331,7 @@ class Faults:
         groups = sorted(self.cluster.rows())
         return groups[(fault.number >> 7) % len(groups)] if groups else 0
 
-    def _target(self, fault: Fault) -> Replica:
+    def _target(self, fault: Fault) -> SimReplica:
         if fault.target == 0:
             return (
                 self.cluster.leader(self._group(fault))
@@ -408,11 +408,11 @@ class Faults:
             self.world.network(**{name: settings.get(name, strength)})
             self._after(fault, lambda: self.world.network(**{name: NETWORK[name]}))
 
-    def _falsify(self, replica: Replica, fault: Fault) -> bool:
+    def _falsify(self, replica: SimReplica, fault: Fault) -> bool:
         """Causes a fault of CAMPAIGN_ONLY, in a subclass. Returns whether the fault had an effect."""
         raise ConfigError(f"only the tests of the library have the fault {fault.kind!r}: remove it from the schedule")
 
-    def _partition(self, kind: str, replica: Replica, fault: Fault) -> bool:
+    def _partition(self, kind: str, replica: SimReplica, fault: Fault) -> bool:
         cut, everyone = self.cluster.cut, self.cluster.replicas
         others = [other for other in everyone if other is not replica]
         turn = fault.number % len(others) if others else 0
@@ -451,7 +451,7 @@ class Faults:
             self.world.call_at(self.world.now + fault.length + 100 * MS, lambda: self._begin(again))
         return True
 
-    def _crash(self, kind: str, replica: Replica, fault: Fault) -> bool:
+    def _crash(self, kind: str, replica: SimReplica, fault: Fault) -> bool:
         power = kind.startswith("power")
         victims = self.cluster.replicas if kind.endswith("-all") else [replica]
         hit = False
@@ -471,13 +471,13 @@ class Faults:
                 self.cluster.crash(victim, power=power)
         return hit
 
-    def ended(self, replica: Replica) -> None:
+    def ended(self, replica: SimReplica) -> None:
         """Schedules the restart of a node after its process has ended."""
         self._judge_end(replica, self.world.end(replica.index)[0])
         delay = max(self.down_until.get(replica.id, 0) - self.world.now, 1 * MS)
         self.world.call_at(self.world.now + delay, lambda: self.revive(replica))
 
-    def _judge_end(self, replica: Replica, why: str | None, error: BaseException | None = None) -> None:
+    def _judge_end(self, replica: SimReplica, why: str | None, error: BaseException | None = None) -> None:
         """Checks that a fault permits the end of a process that has ended itself."""
         _, met = self.world.end(replica.index)
         if replica.id in self.rotten:
@@ -485,7 +485,7 @@ class Faults:
         if why is not None and not set(met).intersection(ENDS.get(why, ())):
             raise Violation(f"the process of node {replica.id} ended, but no fault permits this: {error or why}")
 
-    def _other(self, kind: str, replica: Replica, fault: Fault) -> bool:
+    def _other(self, kind: str, replica: SimReplica, fault: Fault) -> bool:
         world, index = self.world, replica.index
         if not replica.up and kind not in ("disk-slow", "disk-full", "sleepy", "drift"):
             return False
@@ -504,11 +504,11 @@ class Faults:
         elif kind == "pause":
             world.pause(index, fault.length)
         elif kind == "pause-python":
-            life = world.life(index)
+            run_number = world.run_number(index)
             world.pause_python(index, True)
 
             def resume() -> None:
-                if replica.up and world.life(index) == life:
+                if replica.up and world.run_number(index) == run_number:
                     world.pause_python(index, False)
 
             self._until(fault, resume)
@@ -578,7 +578,7 @@ class Faults:
             self.rotten[replica.id] = incarnation
         return True
 
-    def _checkpoint(self, kind: str, replica: Replica, fault: Fault) -> bool:
+    def _checkpoint(self, kind: str, replica: SimReplica, fault: Fault) -> bool:
         """Begins a checkpoint whose child process is slow, hangs or dies."""
         maker, group = replica.maker, replica.group
         if maker is None or group is None or group.applied < 0 or not group.checkpoints.able:
@@ -593,7 +593,7 @@ class Faults:
         group.checkpoint(_Unawaited(BaseException))  # it may fail for any reason, such as a full disk
         return True
 
-    def _configuration(self, kind: str, replica: Replica, fault: Fault) -> bool:
+    def _configuration(self, kind: str, replica: SimReplica, fault: Fault) -> bool:
         """Somebody starts copies of nodes, or restarts a node with wrong addresses or another release."""
         count, number = len(self.cluster.replicas), fault.number
         others = [other.id for other in self.cluster.replicas if other is not replica]
@@ -629,10 +629,10 @@ class Faults:
         (self._until if only else self._after)(fault, correct)
         return True
 
-    def _is_minority(self, replica: Replica) -> bool:
+    def _is_minority(self, replica: SimReplica) -> bool:
         return len(self.rotten) < (len(self.cluster.replicas) - 1) // 2
 
-    def _transfer(self, replica: Replica, fault: Fault) -> bool:
+    def _transfer(self, replica: SimReplica, fault: Fault) -> bool:
         """Asks a leader to hand over the leadership to a random node, or to the node that the leader selects."""
         side = replica.side(self._group(fault))
         if side is None:

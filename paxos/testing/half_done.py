@@ -6,18 +6,18 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, TypeAlias
 
-from paxos.machine.codec._checksum import Walk
+from paxos.machine.codec._checksum import ChecksumWalk
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.classes import FIELDS_SET, describe
 from paxos.machine.commands import Command
 from paxos.machine.outcomes import is_exception
 from paxos.machine.replicated import Replicated, serving
 
-#: The steps of a Walk that a test has at first, and that each call adds. So a large state is checked only now and then.
+#: A test's budget of ChecksumWalk steps: the first amount, and what each call adds. So a large state is seldom checked.
 _FIRST_STEPS, _STEPS_OF_A_CALL = 300_000, 200
 _MISSING: Final = object()
 
-#: Checksums of the parts of a state, each with the words for its change.
+#: Checksums of the parts of a state, each with a description of its change.
 _Sums: TypeAlias = set[tuple[str, int]]
 
 
@@ -26,7 +26,7 @@ class HalfDone:
 
     def __init__(self, steps: int = _FIRST_STEPS) -> None:
         self._steps = steps
-        self._raised: dict[object, list[int]] = {}  # by place in the log: the indexes of these calls
+        self._raised: dict[object, list[int]] = {}  # by position in the log: the indexes of these calls
         #: The message for the first such call.
         self.found: list[str] = []
 
@@ -36,8 +36,8 @@ class HalfDone:
         self._steps += _STEPS_OF_A_CALL * len(values)
         if not values or type(machine).snapshot is not Replicated.snapshot or describe(type(machine)).tables:
             return call(values)
-        place = key, root.paxos.instance, root.paxos.steady, None in values
-        wanted = self._raised.get(place, []) if key else range(len(values))
+        position = key, root.paxos.instance, root.paxos.steady, None in values
+        wanted = self._raised.get(position, []) if key else range(len(values))
         if self._steps < 0:
             wanted = []
         before: list[_Sums] = []  # for each call
@@ -55,14 +55,14 @@ class HalfDone:
             raised = [] if machine.stop_on_error else [len(before) - 1]
             raise
         finally:
-            self._raised[place] = [] if place in self._raised else raised
+            self._raised[position] = [] if position in self._raised else raised
             for index in [each for each in raised if each in wanted]:
                 after = before[index + 1] if index + 1 < len(before) else self._sums(machine, events())
                 if after != before[index] and not self.found:
                     self.found.append(_message(type(machine), values[index], before[index] ^ after))
 
     def _sums(self, machine: object, events: int) -> _Sums:
-        walk = Walk(machine, sys.maxsize, exact=False)  # defaults do not count, of a defaultdict or of the class
+        walk = ChecksumWalk(machine, sys.maxsize, exact=False)  # ignores the defaults of a defaultdict or of the class
         found = {
             (f"changed self.{name}", walk.whole(value))
             for name, value in sorted(attributes(machine).items())
@@ -74,7 +74,7 @@ class HalfDone:
 
 def _message(kind: type[Replicated], value: bytes | None, differences: _Sums) -> str:
     call = Command.decode(kind, value) if value else f"{kind.__name__}.wake()"
-    changes = " and ".join(sorted({words for words, _ in differences}))
+    changes = " and ".join(sorted({text for text, _ in differences}))
     return (
         f"{call} raised an exception after it had {changes}. Raise first, or keep the state in a paxos.Table, which undoes such "
         "a call. If you intend this, give the test allow_half_done=True"

@@ -77,7 +77,7 @@ class _Selector(selectors.BaseSelector):
         return self.keys.pop(number)
 
     def modify(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
-        # Do not call unregister() and register() here: a descriptor that is ready would lose its mark.
+        # Do not call unregister() and register() here: the loop would forget that the descriptor is ready.
         self.keys[fileobj] = key = self.keys[fileobj]._replace(events=events, data=data)
         return key
 
@@ -168,7 +168,7 @@ class SimLoop(asyncio.SelectorEventLoop):
         except NotEnded as error:
             if error.args:
                 raise
-            raise NotEnded(f"not ended within {seconds:g} simulated seconds{_place(work)}") from None
+            raise NotEnded(f"not ended within {seconds:g} simulated seconds{_location(work)}") from None
 
     def abandon(self) -> None:
         """Cancels all tasks and closes the loop. Simulated time stands still while the tasks clean up."""
@@ -239,7 +239,7 @@ class SimLoop(asyncio.SelectorEventLoop):
             self.failure = error
 
 
-def _place(work: asyncio.Future[Any]) -> str:
+def _location(work: asyncio.Future[Any]) -> str:
     """Describes the place in the code where a task is waiting."""
     if not isinstance(work, asyncio.Task):
         return ""

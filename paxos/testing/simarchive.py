@@ -1,4 +1,4 @@
-"""The store of a simulated archive. It is in memory, whatever place the option ``archive`` names."""
+"""The store of a simulated archive. It is in memory, whatever location the option ``archive`` names."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ REQUEST_TAKES: Final = (0.1, 0.02, 0.1, 0.3, 0.002)
 
 
 class SimStore:
-    """The way of one node to the ``objects``; see :class:`paxos.node.archive.stores.Store`."""
+    """One node's access to the ``objects``; see :class:`paxos.node.archive.stores.ObjectStore`."""
 
-    place, parallel = "simulated", 1
+    location, parallel = "simulated", 1
 
     def __init__(self, objects: dict[str, bytes]) -> None:
         self.objects = objects

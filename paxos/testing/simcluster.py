@@ -45,7 +45,7 @@ from paxos.machine.replicated import Replicated, serving, wake
 from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines
 from paxos.node.archive.archive_format import Archive
 from paxos.node.cluster.kinds import Kinds
-from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machines, Replica, Violation, quiet
+from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Factory, Machines, SimReplica, Violation, quiet
 from paxos.testing.connections import Connections
 from paxos.testing.faults import CAMPAIGN_ONLY, GROUPS, KINDS, Fault, Faults, draw
 from paxos.testing.loop import Blocking, SimLoop
@@ -147,7 +147,7 @@ def _by_id(machines: Machines) -> Mapping[int, StateMachine]:
 class _Process:
     """Takes the place of the engine in a simulated :class:`paxos.Node`."""
 
-    def __init__(self, owner: SimCluster, replica: Replica, handle: SimEngine) -> None:
+    def __init__(self, owner: SimCluster, replica: SimReplica, handle: SimEngine) -> None:
         self.owner = owner
         self.replica = replica
         self.handle = handle
@@ -282,7 +282,7 @@ class SimCluster:
         self._began = 0
         self.closed = False
         self._releases: dict[tuple[str, int], list[type]] = {}  # by kind and state machine: the classes so far
-        self._with_copies: list[type] = []  # the classes that this cluster has given copies
+        self._with_copies: list[type] = []  # the classes to which this cluster has attached frozen copies
         direct, drifts, below = self._below(nodes, options)
         below["allow_half_done"] = allow_half_done
         self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, links=links, **below)
@@ -402,7 +402,7 @@ class SimCluster:
 
     # -- when the process of a node starts or ends
 
-    def _started(self, replica: Replica) -> None:
+    def _started(self, replica: SimReplica) -> None:
         if replica.group is None or replica.handle is None:
             return
         process = _Process(self, replica, replica.handle)
@@ -411,7 +411,7 @@ class SimCluster:
         self.connections.started(replica.id, self._nodes[replica.id])
         self.loop.wake()
 
-    def _cut_off(self, replica: Replica) -> None:
+    def _cut_off(self, replica: SimReplica) -> None:
         """Closes the Node object of an ended process. If the test is still waiting for calls at this node, these calls
         fail."""
         process, node = self._processes.pop(replica.id, None), self._nodes.pop(replica.id, None)
@@ -443,7 +443,7 @@ class SimCluster:
 
         self.cluster.watchers[id(root)].checked(wake_for, [None])
 
-    def _note_failure(self, replicas: Sequence[Replica]) -> None:
+    def _note_failure(self, replicas: Sequence[SimReplica]) -> None:
         """Remembers the first error of a state machine. Each turn of the event loop runs this twice, so it avoids calls."""
         listens = self.cluster.on_alarm is not None
         for replica in replicas:
@@ -454,7 +454,7 @@ class SimCluster:
                 elif not listens and (calls := group.applier.failed_calls).raised and (failed := calls.first_error()):
                     self._fail(replica, failed[2])
 
-    def _fail(self, replica: Replica, error: BaseException) -> None:
+    def _fail(self, replica: SimReplica, error: BaseException) -> None:
         if self._failure is not None:
             return
         if isinstance(error, AssertionError):
@@ -471,7 +471,7 @@ class SimCluster:
         if error is not None:
             raise error
 
-    def _holders(self, group: int) -> list[Replica]:
+    def _holders(self, group: int) -> list[SimReplica]:
         """The nodes that must have the state of a group."""
         living = self._living()
         if group == 0:
@@ -541,10 +541,10 @@ class SimCluster:
         each node."""
         return sum(len(values) for history in self.cluster.histories.values() for values, _ in history)
 
-    def _up(self) -> list[Replica]:
+    def _up(self) -> list[SimReplica]:
         return [replica for replica in self.cluster.replicas if replica.id in self._nodes]
 
-    def _replica(self, node: int) -> Replica:
+    def _replica(self, node: int) -> SimReplica:
         if node not in range(1, len(self.cluster.replicas) + 1):
             raise ConfigError(f"there is no node {node}; there are 1 to {len(self.cluster.replicas)}")
         return self.cluster.replicas[node - 1]
@@ -597,7 +597,7 @@ class SimCluster:
             byte, stalls, loses all further bytes, or delivers its requests up to 20 seconds after the client has left it.
             These faults end after the first ``seconds`` simulated seconds, or at :meth:`settle`.
         :param link: the link that all connections of this client share. Without it, bytes cost no time.
-        :raises ConfigError: there is no such node, ``breaks`` is no chance, or ``link`` is no :class:`Link`.
+        :raises ConfigError: there is no such node, ``breaks`` is not a probability, or ``link`` is not a :class:`Link`.
         :raises NotAvailable: no node could be reached within ``timeout`` seconds.
         """
         if not isinstance(breaks, int | float) or not 0 <= breaks <= 1:
@@ -775,7 +775,7 @@ class SimCluster:
         until = self.loop.time() + within
         compared: set[int] = (
             set()
-        )  # busy groups are rarely level all at once, so each one is compared in its own moment
+        )  # busy groups have rarely all caught up at once, so each one is compared as soon as it has
         while True:
             behind = {0: ""}
             if self.leader() is not None and self._compare_if_level(0):
@@ -793,7 +793,7 @@ class SimCluster:
             self._check(node)
         return living
 
-    def _living(self) -> list[Replica]:
+    def _living(self) -> list[SimReplica]:
         """All nodes except those that cannot start because their log is damaged. This happens only in a cluster of one
         node."""
         return [r for r in self.cluster.replicas if r.damaged is None]

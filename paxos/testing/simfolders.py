@@ -20,11 +20,11 @@ Image: TypeAlias = dict[str, bytes | None]
 
 #: A folder in memory. A sync takes no time there.
 MEMORY: Final = "/dev/shm"
-#: A loss of power goes back to one of at most so many earlier images.
+#: A loss of power goes back to one of at most this many earlier images.
 IMAGES: Final = 4
 #: The instances between two images. Most seeds lose few commits, and some lose many.
 GAPS: Final = (1, 2, 4, 16, 48)
-#: Each further so many bytes of a state add one instance to the gap, so that a large state is seldom copied.
+#: The gap grows by one instance per this many bytes of state, so that a large state is seldom copied.
 BYTES_PER_INSTANCE: Final = 1 << 17
 
 
@@ -51,7 +51,7 @@ def put_image(directory: Path, image: Image) -> None:
 
 
 class TemporaryFolder:
-    """A folder in TMPDIR, or else in memory. It goes at ``remove``, or with this object."""
+    """A folder in TMPDIR, or else in memory. It is deleted by ``remove``, or when this object is freed."""
 
     def __init__(self) -> None:
         in_memory = "TMPDIR" not in os.environ and os.access(MEMORY, os.W_OK | os.X_OK)
@@ -64,7 +64,7 @@ def _remove(path: Path, owner: int) -> None:
         shutil.rmtree(path)
 
 
-class Folder:
+class SimFolder:
     """The data directory of one simulated machine. It exists only when a state machine needs it.
 
     The content of a folder at any earlier moment is a state that a loss of power may leave. So this class keeps some images of

@@ -64,13 +64,13 @@ def events(cluster: Cluster, faults: Faults) -> Iterator[dict[str, Any]]:
         yield _slice(FAULTS, f"{name} (node {node})", since, until, {"node": node})
 
 
-def _track(number: int, name: str, place: int) -> dict[str, Any]:
+def _track(number: int, name: str, position: int) -> dict[str, Any]:
     return {
         "ph": "M",
         "pid": PROCESS,
         "tid": number,
         "name": "thread_name",
-        "args": {"name": name, "sort_index": place},
+        "args": {"name": name, "sort_index": position},
     }
 
 

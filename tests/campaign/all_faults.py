@@ -4,24 +4,24 @@ from __future__ import annotations
 
 from campaign.contradictory_logs import contradict
 from campaign.forged_frames import FORGED
-from paxos.testing.cluster import Replica
+from paxos.testing.cluster import SimReplica
 from paxos.testing.faults import Fault, Faults
 
 
 class AllFaults(Faults):
     """Also causes the faults of ``CAMPAIGN_ONLY``."""
 
-    def _falsify(self, replica: Replica, fault: Fault) -> bool:
+    def _falsify(self, replica: SimReplica, fault: Fault) -> bool:
         return self._forged(replica, fault) if fault.kind == "forged" else self._contradict(replica, fault)
 
-    def _contradict(self, replica: Replica, fault: Fault) -> bool:
+    def _contradict(self, replica: SimReplica, fault: Fault) -> bool:
         self.cluster.crash(replica)
         if not contradict(self.world.folder(replica.index), fault.number):
             return False
         self.contradicted.add(replica.id)
         return True
 
-    def _forged(self, replica: Replica, fault: Fault) -> bool:
+    def _forged(self, replica: SimReplica, fault: Fault) -> bool:
         """Sends a frame from FORGED to a node. The frame must not change the state of the node."""
         others = [other for other in self.cluster.replicas if other is not replica]
         if not others:

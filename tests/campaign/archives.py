@@ -25,7 +25,7 @@ from paxos.offline.backups.archive_catalog import Catalog
 from paxos.offline.backups.archive_reader import ArchiveSource
 from paxos.offline.moments import Moment, wall_at
 from paxos.offline.stopped_node import silent
-from paxos.testing.cluster import EPOCH, SECOND, Cluster, Replica, Violation
+from paxos.testing.cluster import EPOCH, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.simarchive import SimStore
 
 __all__ = ["Archives", "archiving", "has_archive", "is_listed"]
@@ -99,7 +99,7 @@ class Archives:
             first = dice.randint(cluster.now, end)
             outages.append((nodes, range(first, first + int(dice.uniform(0, seconds) * SECOND))))
 
-        def fails(replica: Replica, method: str) -> bool:
+        def fails(replica: SimReplica, method: str) -> bool:
             away = any(replica in nodes and cluster.now in times for nodes, times in outages)
             failed = cluster.now < end and (away or dice.random() < chance)
             self.hits["failed requests"] += failed

@@ -17,7 +17,7 @@ from paxos.offline.backups.backup_reader import _Copy
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.offline.stopped_node import silent
 from paxos.remote.client.admin_calls import ask
-from paxos.remote.client.link import Target
+from paxos.remote.client.link import TargetGroup
 from paxos.remote.rpc.verbs import VERBS
 from paxos.testing import SimCluster
 from paxos.testing.cluster import Violation
@@ -30,7 +30,7 @@ NAME: Final = "back"
 
 async def call(client: Client, verb: str, seconds: float, /, **arguments: object) -> Any:
     done = client._link.loop.create_future()
-    ask(client._link, done, Target(), verb, seconds, VERBS[verb].encode(arguments))
+    ask(client._link, done, TargetGroup(), verb, seconds, VERBS[verb].encode(arguments))
     return await done
 
 

@@ -20,7 +20,7 @@ from paxos.api.group import Group
 from paxos.api.node import Node
 from paxos.config import NodeOptions
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, Refused
-from paxos.testing.cluster import Replica, Violation
+from paxos.testing.cluster import SimReplica, Violation
 from paxos.testing.simcluster import SimCluster
 
 __all__ = ["FIRST", "MAX_VALUE", "PART", "SERVED_WITHIN", "Caller", "Callers", "CallersCluster"]
@@ -66,12 +66,12 @@ class CallersCluster(SimCluster):
             self._note_dropped(replica)
         return self._dropped.get(group, 0)
 
-    def _note_dropped(self, replica: Replica) -> None:
+    def _note_dropped(self, replica: SimReplica) -> None:
         for side in replica.groups.running.values() if replica.up else ():
             begin = side.applier.machines.system.events.begin
             self._dropped[side.name] = max(self._dropped.get(side.name, 0), begin)
 
-    def _cut_off(self, replica: Replica) -> None:
+    def _cut_off(self, replica: SimReplica) -> None:
         self._note_dropped(replica)
         super()._cut_off(replica)
 

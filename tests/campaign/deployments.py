@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from campaign.ledgers import Entry, Release
 from campaign.table_ledgers import ADDED
 from paxos.errors import NotAvailable, OutcomeUnknown, Refused, UnknownVersion, VersionRefused
-from paxos.testing.cluster import Replica, Violation
+from paxos.testing.cluster import SimReplica, Violation
 
 if TYPE_CHECKING:
     from campaign.service import ServiceCluster
@@ -135,10 +135,10 @@ class Deployments:
     async def _try_upgrade(self, timeout: float) -> int:
         return await self._sim.node(self._shuffled()[0].id).admin.upgrade(timeout=timeout)
 
-    def _shuffled(self) -> list[Replica]:
+    def _shuffled(self) -> list[SimReplica]:
         return self._dice.sample(self._sim.cluster.replicas, len(self._sim.cluster.replicas))
 
-    def _restart(self, replica: Replica, release: Release) -> None:
+    def _restart(self, replica: SimReplica, release: Release) -> None:
         self._seen.add(release.number)
         self._sim.install(replica.id, release)
         self._sim.faults.reopen(replica)
@@ -149,7 +149,7 @@ class Deployments:
 
     # -- with frozen copies
 
-    async def _deploy(self, release: int, replicas: Sequence[Replica]) -> None:
+    async def _deploy(self, release: int, replicas: Sequence[SimReplica]) -> None:
         for replica in replicas:
             await self._pause()
             self._restart(replica, Release(release))
@@ -216,7 +216,7 @@ class Deployments:
                     self._hits["copies added"] += 1
 
 
-def _needs_copies(replica: Replica) -> bool:
+def _needs_copies(replica: SimReplica) -> bool:
     if not replica.up or replica.group is None:
         return False
     errors = [replica.runtime.cluster.deployment.refusal, *(group.error for group in replica.groups.running.values())]

@@ -10,7 +10,7 @@ from contextlib import closing
 from campaign.workload import Registers
 from paxos.errors import ChangeRefused, NotAvailable, OutcomeUnknown
 from paxos.node.founding import form_cluster
-from paxos.testing.cluster import Cluster, Replica, Violation
+from paxos.testing.cluster import Cluster, SimReplica, Violation
 
 
 class Inits:
@@ -59,7 +59,7 @@ class Inits:
                 replica.start()
         self.wait(1)
 
-    def lose(self, replicas: list[Replica]) -> None:
+    def lose(self, replicas: list[SimReplica]) -> None:
         for replica in replicas:
             if replica.up:
                 self.cluster.crash(replica)

@@ -15,12 +15,12 @@ from typing import Any
 from campaign.callback import Callback
 from campaign.workload import Client, Workload
 from paxos.errors import Fenced, KeyReused, PaxosError, ResultNotKept
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.outcome import Outcome, required_key
 from paxos.group.system.records import SYSTEM
 from paxos.group.system.system_machine import SystemMachine
 from paxos.node.calls.keyed import abandon, execute
-from paxos.testing.cluster import MS, Replica, Violation
+from paxos.testing.cluster import MS, SimReplica, Violation
 
 __all__ = ["KeyClient", "judge_tables"]
 
@@ -28,7 +28,7 @@ __all__ = ["KeyClient", "judge_tables"]
 class _InLoop:
     """Makes a call share its batch, as a call with asyncio does. The callbacks of the node stand for the event loop."""
 
-    def __init__(self, call: Callback, at: Replica) -> None:
+    def __init__(self, call: Callback, at: SimReplica) -> None:
         self.done, self.set_result, self.set_exception = call.done, call.set_result, call.set_exception
         self.call_soon = at.runtime.tasks.background.soon
 
@@ -49,7 +49,7 @@ class KeyClient(Client):
         self.abandoning = False  # whether this client has begun to abandon the key
 
     def _call(
-        self, do: Callable[[Replica, Callback], None], then: Callable[[Any], None], failed: Callable[[Any], None]
+        self, do: Callable[[SimReplica, Callback], None], then: Callable[[Any], None], failed: Callable[[Any], None]
     ) -> None:
         """Begins a call at a random running node. If no node runs, tries again later."""
         if self.workload.over:
@@ -80,15 +80,15 @@ class KeyClient(Client):
         self.abandoning = False
         self.attempt()
 
-    def _side(self, at: Replica) -> Group:
+    def _side(self, at: SimReplica) -> GroupRuntime:
         side = at.side(self.workload.group)
         assert side is not None, "the caller has chosen a node that runs the group"
         return side
 
-    def _execute(self, key: bytes, value: bytes, at: Replica, call: Callback) -> None:
+    def _execute(self, key: bytes, value: bytes, at: SimReplica, call: Callback) -> None:
         execute(at.runtime, self._side(at), _InLoop(call, at), value, None, key, self.timeout, self.machine)
 
-    def _abandon(self, key: bytes, at: Replica, call: Callback) -> None:
+    def _abandon(self, key: bytes, at: SimReplica, call: Callback) -> None:
         abandon(at.runtime, self._side(at), call, key, self.timeout)
 
     def attempt(self) -> None:
@@ -164,7 +164,7 @@ class KeyClient(Client):
         self.call.give_up()
 
 
-def judge_tables(replicas: Iterable[Replica], group: int = 0) -> None:
+def judge_tables(replicas: Iterable[SimReplica], group: int = 0) -> None:
     """Checks that the tables of keys, callers and parts of these nodes agree. The nodes must have caught up."""
     first: tuple[int, object] | None = None
     for replica in replicas:

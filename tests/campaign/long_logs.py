@@ -14,7 +14,7 @@ from typing import Final
 from paxos.api.node import Node
 from paxos.errors import DiskFull, PaxosError, Refused
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
-from paxos.testing.cluster import Cluster, Replica, Violation
+from paxos.testing.cluster import Cluster, SimReplica, Violation
 from paxos.testing.simbackground import hang_while
 from paxos.testing.simcluster import SimCluster
 
@@ -41,7 +41,7 @@ TRIMMED_WITHIN: Final = 70
 VALUES: Final = [bytes(500)] * 60
 
 
-def logs_over_budget(cluster: Cluster, replicas: Iterable[Replica]) -> str:
+def logs_over_budget(cluster: Cluster, replicas: Iterable[SimReplica]) -> str:
     """Describes the logs of running nodes that exceed their budget. The text is empty if there are none."""
     return "; ".join(
         f"the log of node {replica.id} has {size} bytes, {TRIMMED_WITHIN} s after the last fault; its budget is "

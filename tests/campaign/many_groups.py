@@ -21,9 +21,9 @@ from campaign.sites import round_trips
 from campaign.workload import LARGEST_BURST, Probe, Workload
 from paxos.config import Tuning
 from paxos.errors import PaxosError, Refused
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupRow
-from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
+from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.faults import Faults
 
 __all__ = ["KIND", "Majorities", "ManyGroups", "groups_of"]
@@ -64,7 +64,7 @@ class Majorities:
         if self.faults.rotten:
             self.no_rot_until = self.cluster.now + 3 * SECOND
 
-    def _may_rot(self, replica: Replica) -> bool:
+    def _may_rot(self, replica: SimReplica) -> bool:
         """Whether this node may lose its log now. Afterwards, a majority of each group must still have theirs."""
         lost = {*self.faults.rotten, replica.id}
         sets = [*self.asked, *(row.voters for row in self.cluster.rows().values())]
@@ -79,7 +79,7 @@ class Majorities:
             and all(self._survives(side, lost) for each in self.cluster.replicas for side in each.sides.values())
         )
 
-    def _survives(self, side: Group, lost: Collection[int]) -> bool:
+    def _survives(self, side: GroupRuntime, lost: Collection[int]) -> bool:
         """Whether a majority of a group still have their logs. While voters are replaced, the table of groups does not say
         who they are."""
         voters = [member for member in side.members.now.members if member.role == "voter"]
@@ -92,7 +92,7 @@ class Majorities:
         return 2 * len(here) > len(voters) or not voters
 
 
-def least_window(cluster: Cluster, replicas: Sequence[Replica]) -> int:
+def least_window(cluster: Cluster, replicas: Sequence[SimReplica]) -> int:
     """The smallest number of instances that a leader may have in flight."""
     return min(
         int((cluster.options | cluster.own.get(each.id, {})).get("window", Tuning().window)) for each in replicas
@@ -147,7 +147,7 @@ class ManyGroups:
             wait = int(self.dice.expovariate(1 / self.gap)) + MS
         self.cluster.world.call_at(self.cluster.now + wait, self._make_or_drop)
 
-    def _make(self, replica: Replica, name: str) -> None:
+    def _make(self, replica: SimReplica, name: str) -> None:
         voters = None
         assert replica.group is not None
         members = sorted(set(replica.group.members.now.voters).difference(self.faults.rotten))
@@ -160,7 +160,7 @@ class ManyGroups:
         except PaxosError:
             self.hits["refused"] += 1
 
-    def _drop(self, replica: Replica, row: GroupRow) -> None:
+    def _drop(self, replica: SimReplica, row: GroupRow) -> None:
         try:
             replica.runtime.cluster.drop_group(Callback(partial(self._hit, "dropped")), row.name, 2.0)
         except PaxosError:
@@ -198,7 +198,7 @@ class ManyGroups:
         load.start()
         return load
 
-    def process_ended(self, replica: Replica) -> None:
+    def process_ended(self, replica: SimReplica) -> None:
         """Tells all clients that the process of this node has ended."""
         for load in self.loads.values():
             load.process_ended(replica)
@@ -232,7 +232,7 @@ class ManyGroups:
             f"{ ({id_: row.voters for id_, row in table.rows.items()}) }"
         )
 
-    def peace(self, replicas: Sequence[Replica]) -> None:
+    def peace(self, replicas: Sequence[SimReplica]) -> None:
         """Checks that all groups work on these nodes. They have applied the same instances of the first group."""
         self._update_clients()
         rows = dict(self.cluster.rows())
@@ -268,7 +268,7 @@ class ManyGroups:
         for load in self.loads.values():
             load.finish()
 
-    def _hosts(self, group: int, replicas: Sequence[Replica]) -> list[Replica]:
+    def _hosts(self, group: int, replicas: Sequence[SimReplica]) -> list[SimReplica]:
         """Those of the nodes that must vote in a group."""
         row = self.cluster.rows().get(group)
         newest = self.cluster.newest()
@@ -277,7 +277,7 @@ class ManyGroups:
         voters = newest.group.members.now.voters if row.everywhere else row.hosts
         return [replica for replica in replicas if replica.id in voters]
 
-    def serve(self, replicas: Sequence[Replica]) -> None:
+    def serve(self, replicas: Sequence[SimReplica]) -> None:
         """Checks that each group answers proposals while all is calm, even if it sleeps."""
         for id_ in sorted(self.cluster.rows().keys() & self.loads.keys()):  # without a group that was made only now
             replica = self.dice.choice(self._hosts(id_, replicas))
@@ -295,10 +295,10 @@ class ManyGroups:
                     f"{self._states(id_, replicas)}"
                 )
 
-    def _refused(self, group: int, replica: Replica, error: PaxosError) -> None:
+    def _refused(self, group: int, replica: SimReplica, error: PaxosError) -> None:
         raise Violation(f"a proposal at node {replica.id} in group {group} was refused while all was calm: {error!r}")
 
-    def judge(self, replicas: Sequence[Replica]) -> None:
+    def judge(self, replicas: Sequence[SimReplica]) -> None:
         """Checks all answers of all groups, also of dropped ones."""
         for load in self.loads.values():
             load.judge()
@@ -307,7 +307,7 @@ class ManyGroups:
             self.cluster.run_until(partial(self.cluster.level, self._hosts(id_, replicas), id_), LEVEL_WITHIN)
             judge_tables(self._hosts(id_, replicas), id_)
 
-    def _states(self, group: int, replicas: Sequence[Replica]) -> str:
+    def _states(self, group: int, replicas: Sequence[SimReplica]) -> str:
         texts = []
         for replica in replicas:
             side = replica.side(group)

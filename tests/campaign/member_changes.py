@@ -30,10 +30,10 @@ from paxos.group.members.member_table import (
     VOTER,
     ChangeKind,
     MembershipChange,
+    MembershipTable,
     Row,
-    Table,
 )
-from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
+from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.faults import Faults
 
 __all__ = ["ASKED_FOR", "Moves", "Operator"]
@@ -56,7 +56,7 @@ class Moves:
         self.destroys = self.dice.choice([0.0, 0.5, 1.0])
         self.been: set[int] = set()  # nodes that have become members after their disk was last wiped
         self.end = 0
-        self.asked: list[Table] = []  # the most recently proposed tables; each of them may still be chosen
+        self.asked: list[MembershipTable] = []  # the most recently proposed tables; each of them may still be chosen
         faults.limit_rot(self._may_rot, changing_members=True)
 
     def begin(self, seconds: float) -> None:
@@ -67,7 +67,7 @@ class Moves:
     def _change_if_settled(self) -> None:
         leader = self.cluster.leader()
         if leader is not None and leader.handle is not None and not self.faults.over:
-            table = Table.decode(leader.handle.group(0).membership())
+            table = MembershipTable.decode(leader.handle.group(0).membership())
             self.been |= {row.node for row in table.rows if row.node and (row.inc_hi or row.inc_lo)}
             # Ignore a leader with an outdated table. A node that is missing in this table may be a member again.
             if leader.status().chosen > table.in_force and table.version == self._newest().version:
@@ -77,7 +77,7 @@ class Moves:
             wait = 1 + int(self.dice.expovariate(1 / self.gap))
             self.cluster.world.call_at(self.cluster.now + wait, self._change_if_settled)
 
-    def _change(self, leader: Replica, table: Table) -> None:
+    def _change(self, leader: SimReplica, table: MembershipTable) -> None:
         """Asks the leader for a random change."""
         rows = self._draw(table)
         if rows is not None and leader.handle is not None:
@@ -86,7 +86,7 @@ class Moves:
 
     # -- after a change is in force
 
-    def _settled(self, table: Table) -> None:
+    def _settled(self, table: MembershipTable) -> None:
         """Updates the configured list of nodes after a change of the membership, as an operator would.
 
         Also destroys the disks of some nodes that are no longer members.
@@ -97,7 +97,7 @@ class Moves:
             if replica.id not in present and replica.id in self.been and self.dice.random() < self.destroys:
                 self._destroy(replica)
 
-    def _destroy(self, replica: Replica) -> None:
+    def _destroy(self, replica: SimReplica) -> None:
         self.hits["destroyed"] += 1
         self.been.discard(replica.id)
         self.faults.contradicted.discard(replica.id)
@@ -108,12 +108,12 @@ class Moves:
         self.cluster.wipe(replica)
         self.cluster.world.call_at(self.cluster.now + 20 * MS, lambda: self.faults.revive(replica))
 
-    def _restart(self, replica: Replica) -> None:
+    def _restart(self, replica: SimReplica) -> None:
         """Restarts a node that was never a member, so that it gets the present list of nodes."""
         if replica.up and replica.id not in self.been:
             self.cluster.crash(replica)
 
-    def _fresh(self, replica: Replica) -> bool:
+    def _fresh(self, replica: SimReplica) -> bool:
         """Whether a node has not become a member since its disk was last wiped. Only such a node may be added."""
         if replica.id in self.been:
             return False
@@ -129,14 +129,14 @@ class Moves:
         incarnation = (row.inc_hi, row.inc_lo)
         return incarnation != (0, 0) and self.cluster.world.incarnation(row.node - 1) == incarnation
 
-    def _may_rot(self, replica: Replica) -> bool:
+    def _may_rot(self, replica: SimReplica) -> bool:
         """Whether this node may lose its log now.
 
         After the loss, a majority of the present voters must still have their logs. The same holds for each set of
         voters that may replace the present voters.
         """
         membership = self._membership()
-        newest, before = Table.decode(membership), HEAD.unpack_from(membership)[-1]
+        newest, before = MembershipTable.decode(membership), HEAD.unpack_from(membership)[-1]
         lost = {*self.faults.rotten, replica.id}
         tables = [newest, *self.asked]
         if any(row.node == replica.id and row.role == LEARNER for table in tables for row in table.rows):
@@ -150,7 +150,7 @@ class Moves:
         well = [row for row in voters if self._here(row) and row.node not in self.faults.rotten]
         return 2 * len(well) > len(voters)
 
-    def _draw(self, table: Table) -> list[Row] | None:
+    def _draw(self, table: MembershipTable) -> list[Row] | None:
         dice = self.dice
         rows = list(table.rows)
         kind = dice.choice(["add", "add", "remove", "set", "set", "role", "replace", "address"])
@@ -216,8 +216,8 @@ class Moves:
         )
         return newest.group(0).membership()
 
-    def _newest(self) -> Table:
-        return Table.decode(self._membership())
+    def _newest(self) -> MembershipTable:
+        return MembershipTable.decode(self._membership())
 
     def versions(self) -> int:
         """The number of membership changes that were chosen."""
@@ -235,7 +235,7 @@ class Moves:
         return [row.node for row in self._newest().rows if row.node and (
             row.role == LEAVING or ((row.role == LEARNER or not (row.inc_hi or row.inc_lo)) and self._comes(row)))]  # fmt: skip
 
-    def peace(self) -> list[Replica]:
+    def peace(self) -> list[SimReplica]:
         """Waits until all changes of the membership are complete, and returns the members.
 
         Other nodes need not catch up.
@@ -249,7 +249,7 @@ class Moves:
         rows = {row.node: row for row in self._newest().rows if row.node}
         return [r for r in self.cluster.replicas if r.id in rows and self._comes(rows[r.id])]
 
-    def voters(self) -> list[Replica]:
+    def voters(self) -> list[SimReplica]:
         """The members that have a vote."""
         voters = self._newest().voters
         return [replica for replica in self.cluster.replicas if replica.id in voters]
@@ -272,19 +272,19 @@ class Operator(Moves):
             row = table.find(replica.id)
             # A replacement waits for its new node, and an upgrade waits for all members.
             awaited = newest is not None and (
-                replica.id in newest.groups.table.leaving.values() or bool(newest.groups.first.agreed.versions.rows)
+                replica.id in newest.groups.table.leaving.values() or bool(newest.groups.first.agreed.versions.entries)
             )
             if (
                 replica.up
                 and awaited
                 and row is not None
                 and not self._here(row)
-                and replica.runtime.cluster.place.removed
+                and replica.runtime.cluster.own_membership.removed
             ):
                 self.cluster.world.configured = [row.node for row in table.rows if row.node]
                 self._destroy(replica)
 
-    def _change(self, leader: Replica, table: Table) -> None:
+    def _change(self, leader: SimReplica, table: MembershipTable) -> None:
         dice = self.dice
         voters = sorted(table.voters)
         fresh = [

@@ -32,7 +32,7 @@ from paxos.node.backups.backup_stream import BackupStream
 from paxos.offline import group_in_archive, list_archive
 from paxos.offline.backups.restore import restore
 from paxos.offline.moments import Moment
-from paxos.testing.cluster import SECOND, Disk, Replica, Violation
+from paxos.testing.cluster import SECOND, Disk, SimReplica, Violation
 from paxos.testing.faults import GROUPS
 
 __all__ = ["restore_archive", "run_with_restore"]
@@ -95,7 +95,7 @@ def restore_archive(sim: ServiceCluster, service: Service, archives: Archives) -
     archives.hits["new clusters"] += 1
 
 
-def _backup(sim: ServiceCluster, replica: Replica, service: asyncio.Task[None]) -> bytes:
+def _backup(sim: ServiceCluster, replica: SimReplica, service: asyncio.Task[None]) -> bytes:
     """Makes a partial backup at a node. The simulation runs whenever the backup waits. Raises PaxosError."""
     sim.node(replica.id)  # raises NotAvailable if the node is down
     process = replica.handle

@@ -59,7 +59,7 @@ from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.checkpoints.progress import HANGS
 from paxos.group.leader_calls import hand_over
 from paxos.native.log._recovery import recover
-from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation, quiet
+from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation, quiet
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw, fewest
 from paxos.testing.simlinks import Links
 
@@ -521,7 +521,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archiv
         )
         groups.begin(plan.seconds)
 
-    def ended(replica: Replica) -> None:
+    def ended(replica: SimReplica) -> None:
         workload.process_ended(replica)
         if groups is not None:
             groups.process_ended(replica)
@@ -577,7 +577,7 @@ def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
     workload.bursts, workload.timeouts = 0, (5.0,)
     workload.paddings = 0, 0, 5000, dice.choice([20_000, 150_000])
 
-    def ended(replica: Replica) -> None:
+    def ended(replica: SimReplica) -> None:
         workload.process_ended(replica)
         faults.ended(replica)
 
@@ -616,7 +616,7 @@ def _reopen_if_asked(faults: Faults, alarm: Alarm) -> None:
 
 def _recovers(
     cluster: Cluster, faults: Faults, workload: Workload, moves: Moves | None, groups: ManyGroups | None
-) -> list[Replica]:
+) -> list[SimReplica]:
     """Ends the faults and checks that the cluster recovers. Returns the members whose logs are not damaged.
 
     Each of these members must get a result for a proposal. All of them must apply the same instances.
@@ -651,13 +651,13 @@ def _recovers(
 
 def _peace(
     cluster: Cluster, faults: Faults, workload: Workload, moves: Moves | None, groups: ManyGroups | None
-) -> list[Replica]:
+) -> list[SimReplica]:
     """Like ``_recovers``. Then checks that each node can again do all that it could before the faults."""
     living = _recovers(cluster, faults, workload, moves, groups)
     _reported(cluster, living)
     _scrubbed(cluster, faults, living)
 
-    def voters() -> list[Replica]:
+    def voters() -> list[SimReplica]:
         return living if moves is None else [replica for replica in moves.voters() if replica in living]
 
     def voiceless() -> list[int]:
@@ -693,7 +693,7 @@ def _peace(
     return [replica for replica in living if replica.damaged is None]
 
 
-def _backlog(cluster: Cluster, replicas: Sequence[Replica]) -> float:
+def _backlog(cluster: Cluster, replicas: Sequence[SimReplica]) -> float:
     """The seconds that the thinnest link needs for the values that some node has not applied. 0 without links."""
     if not cluster.links:
         return 0
@@ -704,7 +704,7 @@ def _backlog(cluster: Cluster, replicas: Sequence[Replica]) -> float:
     return size / min(link.rate for link in cluster.links.values())
 
 
-def _reported(cluster: Cluster, replicas: Sequence[Replica]) -> None:
+def _reported(cluster: Cluster, replicas: Sequence[SimReplica]) -> None:
     """Checks that each node gives up a checkpoint that hangs, and raises an alarm."""
     makers = [(replica, replica.maker, replica.group) for replica in replicas if replica.maker]
     hanging = [each for each in makers if each[1].hanging]
@@ -728,19 +728,19 @@ class _Calls:
         self._cluster = cluster
         self._workload = workload
         self._when = when
-        self._waiting: list[tuple[str, Replica, int]] = []
+        self._waiting: list[tuple[str, SimReplica, int]] = []
 
     @property
     def open(self) -> int:
         return len(self._waiting)
 
     @staticmethod
-    def _lost(call: tuple[str, Replica, int]) -> bool:
+    def _lost(call: tuple[str, SimReplica, int]) -> bool:
         """Whether the node has restored a checkpoint since the call. It then does not learn the results before it."""
         _, replica, restored = call
         return replica.restored != restored
 
-    def begin(self, replica: Replica, reads: bool = False) -> None:
+    def begin(self, replica: SimReplica, reads: bool = False) -> None:
         name = f"a {'read' if reads else 'proposal'} at node {replica.id}"
         entry = name, replica, replica.restored
 
@@ -763,7 +763,7 @@ class _Calls:
         except Refused as error:
             refused(error)
 
-    def answered(self, seconds: float, replicas: Sequence[Replica]) -> None:
+    def answered(self, seconds: float, replicas: Sequence[SimReplica]) -> None:
         """Checks that all calls end within this time from now on."""
         begun = self._cluster.now
         if self._cluster.run_until(lambda: not self._waiting, seconds):
@@ -778,13 +778,13 @@ class _Calls:
             raise Violation(f"{self._when}, {', '.join(names)} took {took:.0f} ms: {_states(replicas)}")
 
 
-def _truncated(replicas: Sequence[Replica]) -> bool:
+def _truncated(replicas: Sequence[SimReplica]) -> bool:
     """Whether a node still has to learn values that another node has deleted already, because of log_hold=0."""
     statuses = [replica.status() for replica in replicas if replica.group is not None]
     return bool(min(status.chosen for status in statuses) < max(status.first_instance for status in statuses))
 
 
-def _serves(cluster: Cluster, workload: Workload, replicas: Sequence[Replica]) -> None:
+def _serves(cluster: Cluster, workload: Workload, replicas: Sequence[SimReplica]) -> None:
     """Checks that each node answers proposals and reads at once while all is calm, and refuses nothing."""
     cluster.run(CALM)
     calls = _Calls(cluster, workload, "while all was calm")
@@ -799,7 +799,7 @@ def _serves(cluster: Cluster, workload: Workload, replicas: Sequence[Replica]) -
         meter.judge_elections()
 
 
-def _makes_checkpoints(cluster: Cluster, replicas: Sequence[Replica]) -> None:
+def _makes_checkpoints(cluster: Cluster, replicas: Sequence[SimReplica]) -> None:
     """Checks that no earlier fault still keeps a node from making checkpoints. Its log would fill the disk."""
 
     def unable() -> list[int]:
@@ -812,7 +812,7 @@ def _makes_checkpoints(cluster: Cluster, replicas: Sequence[Replica]) -> None:
         cluster.run(0.1)  # to look after each event would take longer than the events
 
 
-def _takes_over(cluster: Cluster, workload: Workload, replica: Replica, replicas: Sequence[Replica]) -> None:
+def _takes_over(cluster: Cluster, workload: Workload, replica: SimReplica, replicas: Sequence[SimReplica]) -> None:
     """Checks that a node can still lead. The other nodes would hide a node that never leads again.
 
     The nodes must also answer the proposals that are made while the leadership moves.
@@ -834,7 +834,7 @@ def _takes_over(cluster: Cluster, workload: Workload, replica: Replica, replicas
     raise Violation(f"node {replica.id} cannot take over the leadership within {LED_WITHIN} s when all is calm")
 
 
-def _scrubbed(cluster: Cluster, faults: Faults, replicas: Sequence[Replica]) -> None:
+def _scrubbed(cluster: Cluster, faults: Faults, replicas: Sequence[SimReplica]) -> None:
     """Checks that the scrubs have found and repaired all damage to running nodes, and have raised no false alarms."""
     if not cluster.node_options.tuning.scrub_rate:
         return
@@ -854,7 +854,7 @@ def _scrubbed(cluster: Cluster, faults: Faults, replicas: Sequence[Replica]) -> 
     raise Violation(f"the logs of nodes {rotten()} are still damaged on disk {SCRUBBED_WITHIN} s after the last fault")
 
 
-def _states(replicas: Sequence[Replica]) -> str:
+def _states(replicas: Sequence[SimReplica]) -> str:
     return "; ".join(
         f"node {r.id} is down ({r.error})"
         if r.group is None

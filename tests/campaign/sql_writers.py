@@ -29,8 +29,8 @@ from paxos import SnapshotWriter, Tuning
 from paxos.api.group import Group
 from paxos.errors import DamagedState, NotAvailable, OutcomeUnknown, Refused
 from paxos.sql.database import Database
-from paxos.sql.page_store import Reader
-from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Change, Outcome, WriteLock, following, pack
+from paxos.sql.page_store import PageReader
+from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Change, WriteLock, WriteOutcome, following, pack
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
@@ -274,7 +274,7 @@ class SqlWriters:
             raise NotAvailable("the node has replaced its store")
         pages: list[bytes] = []
         try:
-            with closing(Reader(Path(os.fsdecode(path)))) as store:
+            with closing(PageReader(Path(os.fsdecode(path)))) as store:
                 serving, position, base, root = store.look()
                 if not serving or position < write_lock.position:
                     raise DamagedState("the store does not serve, or has lost its head")
@@ -347,8 +347,8 @@ class SqlWriters:
                 history.tried(onto, State(state.position + 1, tuple(pages.values()), base))
             if (
                 outcome := await self._write(partial(handle.execute, command, timeout=2), history, onto)
-            ) != Outcome.DONE:
-                if outcome == Outcome.MISFIT and not misfits:
+            ) != WriteOutcome.DONE:
+                if outcome == WriteOutcome.MISFIT and not misfits:
                     raise Violation(f"the changes of a writer that has read position {state.position} do not fit")
                 self.hits[f"writes that are {outcome.name}"] += 1
                 return False
@@ -360,7 +360,7 @@ class SqlWriters:
 
     async def _write(
         self, execute: Callable[[], Awaitable[tuple[int, WriteLock]]], history: History, name: bytes
-    ) -> Outcome:
+    ) -> WriteOutcome:
         while True:
             try:
                 outcome, write_lock = await execute()
@@ -368,10 +368,10 @@ class SqlWriters:
                 history.refused(name)
                 raise
             history.heard(write_lock)
-            if outcome != Outcome.AGAIN:
-                if outcome != Outcome.DONE:
+            if outcome != WriteOutcome.AGAIN:
+                if outcome != WriteOutcome.DONE:
                     history.refused(name)
-                return Outcome(outcome)
+                return WriteOutcome(outcome)
 
     # -- after the last fault
 

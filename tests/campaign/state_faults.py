@@ -10,7 +10,7 @@ from pathlib import Path
 
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.marks import NEVER_COMPARED, REPAIRS
-from paxos.testing.cluster import Replica, Violation
+from paxos.testing.cluster import SimReplica, Violation
 from paxos.testing.faults import GROUPS
 from paxos.testing.simcluster import SimCluster
 from paxos.testing.simfolders import Image, image_of, put_image
@@ -71,26 +71,26 @@ class StateFaults:
                 if (replica.folder.path / place).parent not in self._hit and not reason.startswith(NEVER_COMPARED):
                     raise Violation(f"node {replica.id} has set {place} aside, although no fault has hit it: {reason}")
 
-    def _lose_power(self, replica: Replica, state: Path) -> None:
+    def _lose_power(self, replica: SimReplica, state: Path) -> None:
         self._sim.cluster.crash(replica, power=True)
 
-    def _lose_power_everywhere(self, replica: Replica, state: Path) -> None:
+    def _lose_power_everywhere(self, replica: SimReplica, state: Path) -> None:
         for each in self._sim.cluster.replicas:
             if each.up:
                 self._lose_power(each, state)
 
-    def _hinder(self, replica: Replica, state: Path) -> None:
+    def _hinder(self, replica: SimReplica, state: Path) -> None:
         self._dice.choice(self._harmless)(state, self._dice)
 
-    def _damage(self, replica: Replica, state: Path) -> None:
+    def _damage(self, replica: SimReplica, state: Path) -> None:
         """Damages a state while its node runs."""
-        self._damaged[key := (state, self._sim.cluster.world.life(replica.index))] += 1
+        self._damaged[key := (state, self._sim.cluster.world.run_number(replica.index))] += 1
         if self._damaged[key] < REPAIRS:  # the process may have begun with a damaged state
             self._hit.add(state.parent)
             self._spoil(state, self._dice)
             self._hits["states damaged"] += 1
 
-    def _exchange(self, replica: Replica, state: Path) -> None:
+    def _exchange(self, replica: SimReplica, state: Path) -> None:
         """Ends a node, and gives it no state, or that of another time, node, group or cluster."""
         self._sim.cluster.crash(replica)
         of_group = [each for each in self.seen if replica.folder.path / each[0] == state]

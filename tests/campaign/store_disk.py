@@ -43,7 +43,9 @@ class StoreDisk:
 
     def _process(self, folder: Path) -> tuple[Path, int]:
         cluster = self.sim.cluster
-        lives = [cluster.world.life(each.index) for each in cluster.replicas if each.folder.path in folder.parents]
+        lives = [
+            cluster.world.run_number(each.index) for each in cluster.replicas if each.folder.path in folder.parents
+        ]
         return folder, lives[0] if lives else -1
 
     def damage(self, folder: Path, dice: random.Random) -> None:

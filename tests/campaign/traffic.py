@@ -10,7 +10,7 @@ from typing import Final
 from campaign.callback import Callback
 from campaign.sites import round_trips
 from paxos.errors import PaxosError, Refused
-from paxos.testing.cluster import SECOND, Cluster, Replica, Violation
+from paxos.testing.cluster import SECOND, Cluster, SimReplica, Violation
 
 __all__ = ["Loop", "Meter", "judge_burst"]
 
@@ -29,7 +29,14 @@ class Loop:
     """
 
     def __init__(
-        self, replica: Replica, *, size: int = 0, callers: int = 1, seconds: float = 0, pause: float = 0, group: int = 0
+        self,
+        replica: SimReplica,
+        *,
+        size: int = 0,
+        callers: int = 1,
+        seconds: float = 0,
+        pause: float = 0,
+        group: int = 0,
     ) -> None:
         self._replica, self._size, self._pause, self._group = replica, size, pause, group
         self._cluster = replica.cluster
@@ -117,7 +124,7 @@ class Meter:
                 )
 
 
-def judge_burst(cluster: Cluster, dice: random.Random, replicas: Sequence[Replica]) -> Counter[str]:
+def judge_burst(cluster: Cluster, dice: random.Random, replicas: Sequence[SimReplica]) -> Counter[str]:
     """Proposes many bytes at once at one node of a calm cluster, while all nodes read. Returns what it has judged."""
     total, callers = dice.choice([200_000, 400_000]), dice.choice([1, 4, 40])
     writer, ballots = dice.choice(replicas), cluster.world.ballots

@@ -17,7 +17,7 @@ from campaign.callback import Callback
 from campaign.sites import round_trips
 from paxos.errors import PartialOutcome, PaxosError, Refused
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
-from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation
+from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
 
 __all__ = ["LARGEST_BURST", "Client", "Probe", "Registers", "Workload", "machine_for"]
 
@@ -108,7 +108,7 @@ class Client:
 
     def __init__(self, workload: Workload) -> None:
         self.workload = workload
-        self.to: Replica | None = None  # the node of the newest call
+        self.to: SimReplica | None = None  # the node of the newest call
         self.call = Callback()
         self.call.give_up()  # no call is under way yet
 
@@ -121,7 +121,7 @@ class Client:
         """Begins the next operation."""
         raise NotImplementedError
 
-    def process_ended(self, replica: Replica) -> None:
+    def process_ended(self, replica: SimReplica) -> None:
         """Handles the end of a node's process. If a call was under way at this node, it gets no answer."""
         if self.to is replica and not self.call.settled:
             self.call.give_up()
@@ -226,7 +226,7 @@ class PlainClient(Client):
 class Probe:
     """Checks that a node can serve clients: proposes values at this node until one of them gets a result."""
 
-    def __init__(self, workload: Workload, replica: Replica) -> None:
+    def __init__(self, workload: Workload, replica: SimReplica) -> None:
         self.workload = workload
         self.replica = replica
         self.answered = False
@@ -340,12 +340,12 @@ class Workload:
         """Returns a random time to wait before a client's next operation, in ns."""
         return int(self.dice.expovariate(1 / self.mean))
 
-    def running(self, dice: random.Random) -> Replica | None:
+    def running(self, dice: random.Random) -> SimReplica | None:
         """Returns a random node that runs the group, or None if there is none."""
         up = [replica for replica in self.cluster.replicas if replica.side(self.group) is not None]
         return dice.choice(up) if up else None
 
-    def process_ended(self, replica: Replica) -> None:
+    def process_ended(self, replica: SimReplica) -> None:
         """Tells all clients that the process of this node has ended."""
         for client in self.clients:
             client.process_ended(replica)

@@ -26,7 +26,7 @@ from nodes import DEADLINE, book, story, until
 from paxos.cli import main
 from paxos.kv import KvServer, KvStateMachine
 from paxos.offline import restore
-from paxos.remote.client.link import Call, Link, Target
+from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.server.backups import BackupSender
 
 PAXOS = [sys.executable, "-m", "paxos"]
@@ -49,7 +49,7 @@ async def service(path: Path) -> AsyncIterator[tuple[str, redis.asyncio.Redis]]:
 
 
 @asynccontextmanager
-async def large_node(path: Path) -> AsyncIterator[tuple[paxos.Node, Link]]:
+async def large_node(path: Path) -> AsyncIterator[tuple[paxos.Node, ClientLink]]:
     """Yields a node whose backup has several parts, and a link to it."""
     at = book(1)[1]
     async with paxos.Node.open(path, node_id=1, cluster=book(1), state_machine=Journal, serve=at, **SMALL) as node:
@@ -58,8 +58,8 @@ async def large_node(path: Path) -> AsyncIterator[tuple[paxos.Node, Link]]:
             yield node, client._link
 
 
-async def backup(link: Link, words: str) -> bytes:
-    link.begin(Call(part := asyncio.Future(), Target(), "BACKUP", DEADLINE, (DEADLINE, *words.split()), True))
+async def backup(link: ClientLink, words: str) -> bytes:
+    link.begin(Call(part := asyncio.Future(), TargetGroup(), "BACKUP", DEADLINE, (DEADLINE, *words.split()), True))
     return await backup(link, "NEXT") if isinstance(await part, list) else part.result()
 
 

@@ -20,7 +20,7 @@ from paxos.cli.app import run
 from paxos.machine.choice import Choice
 from paxos.machine.deploy.frozen import copies_of, folder_of
 from paxos.machine.deploy.source import source_of
-from paxos.offline.deploy.freezing import Series
+from paxos.offline.deploy.freezing import CopySeries
 from paxos.testing import SimCluster, frozen_copies
 from projects import MART, Project, project_in
 
@@ -160,7 +160,7 @@ def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) 
     assert written() == ["shop_0001", "shop_0002", "shop_0003"]
     shop = project.load()
     one, two, three = (each.checksum for each in copies_of(shop))
-    prune, needs = Series(shop()).prune, "{} needs the copies from shop_000{} on".format
+    prune, needs = CopySeries(shop()).prune, "{} needs the copies from shop_000{} on".format
     assert [*prune(["other"], {})] == ["the cluster runs none of the copies, so all stay"]
     assert [*prune([three, one], {"b": [two]})] == [needs("the cluster", 1), needs("b", 2)]
     assert [*prune([three], {"b": ["other"]})][1:] == ["no copy has the code of b, so it may need all copies"]
@@ -280,7 +280,7 @@ def test_an_old_state_does_not_pass_over_a_pruned_conversion(project: Project, f
         project.edit(old, new)
         freeze()
     shop = project.load()
-    list(Series(shop()).prune([copies_of(shop)[-1].checksum], {}))
+    list(CopySeries(shop()).prune([copies_of(shop)[-1].checksum], {}))
     assert written() == ["shop_0003"]
     with pytest.raises(paxos.SchemaDiffers, match="has not had upgrade_from_1"):
         start()

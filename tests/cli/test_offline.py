@@ -312,10 +312,10 @@ def test_log_prints_selected_records_and_instances() -> None:
         $ inspect log 1 --instance 3 --hex
         instance 3: accepted, not known to be chosen; accept at log/0000000000000001.seg, offset 8920
           ballot=3.2 incarnation=~ chosen=3 chain=~ kind=batch values=1 bytes=41
-          place 0, checksum ~: value of node 1, state machine 0, 5 bytes: 6e65776572
+          index 0, checksum ~: value of node 1, state machine 0, 5 bytes: 6e65776572
         instance 3: an older value; accept at log/0000000000000001.seg, offset 8784
           ballot=2.1 incarnation=~ chosen=3 chain=~ kind=batch values=1 bytes=39
-          place 0, checksum ~: value of node 1, state machine 0, 3 bytes: 6f6c64
+          index 0, checksum ~: value of node 1, state machine 0, 3 bytes: 6f6c64
         `paxos inspect history --from 3 --to 3` decodes the commands of a chosen instance
         $ inspect log 1 --instance 4  # 1
         instance 4: only 3 instances are known to be chosen, and this node has accepted no value for it

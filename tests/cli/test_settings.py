@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import paxos
-from paxos.cli.run_settings import KEYS, Settings, load
+from paxos.cli.run_settings import KEYS, RunSettings, load
 from sources import TOP
 
 
@@ -20,7 +20,7 @@ def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("etc").mkdir()
 
 
-def read(text: str, **flags: str) -> Settings:
+def read(text: str, **flags: str) -> RunSettings:
     Path("etc/node.toml").write_text(text)
     return load(Path("etc/node.toml"), flags)
 
@@ -115,7 +115,7 @@ def test_only_unknown_variables_are_refused(monkeypatch: pytest.MonkeyPatch) -> 
             own += re.findall(r'environ(?:\.get\(|\[)"(PAXOS_\w+)', file.read_text())
     for name in own:
         monkeypatch.setenv(name, "1")
-    assert load(None) == Settings()
+    assert load(None) == RunSettings()
     monkeypatch.setenv("PAXOS_REDIS_PORT", "6379")
     with pytest.raises(paxos.ConfigError, match=r"PAXOS_REDIS_PORT\. The nearest known one is PAXOS_REDIS_"):
         load(None)

@@ -45,9 +45,11 @@ class RolledBack(Exception):
 
 
 def give_up_early() -> None:
-    assert session.PART_TIME > session._PATIENCE > GIVES_UP
+    assert session.PART_TIME > session._NODE_TIMEOUT > GIVES_UP
     session.PART_TIME = write_lock.PART_TIME = GIVES_UP
-    session.Session.patience = property(lambda _: GIVES_UP, lambda *_: None)  # whatever the timeout of a connection is
+    session.SqlSession.node_timeout = property(
+        lambda _: GIVES_UP, lambda *_: None
+    )  # whatever the timeout of a connection is
 
 
 class Sql(Caller):

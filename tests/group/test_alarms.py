@@ -28,7 +28,13 @@ from paxos.cli.run_process import opened
 from paxos.errors import WAS_REMOVED, DamagedCheckpoint
 from paxos.group.checkpoints.scrub import Scrub
 from paxos.group.checks.divergence import MARK_AGAIN
-from paxos.native.engine.engine_events import ChainsDiffer, LeaderChanged, LeadershipChosen, LogLine, MembershipChanged
+from paxos.native.engine.engine_events import (
+    ChainsDiffer,
+    LeaderChanged,
+    LeadershipChosen,
+    LogMessage,
+    MembershipChanged,
+)
 from paxos.native.protocol._codec import checksum
 from paxos.testing.cluster import Cluster as SimulatedNodes
 from paxos.testing.simcluster import SimCluster
@@ -162,8 +168,8 @@ class Poisoned(Journal):
 @pytest.mark.parametrize(
     ("event", "alarm"),
     [
-        (LogLine(logging.ERROR, "no room", "disk-full"), paxos.Alarm("disk-full", "no room", 1)),
-        (LogLine(logging.CRITICAL, "it is empty", "log-lost"), paxos.Alarm("log-lost", "it is empty", 1)),
+        (LogMessage(logging.ERROR, "no room", "disk-full"), paxos.Alarm("disk-full", "no room", 1)),
+        (LogMessage(logging.CRITICAL, "it is empty", "log-lost"), paxos.Alarm("log-lost", "it is empty", 1)),
         (ChainsDiffer(0, 40, 2), paxos.Alarm("values-differ", "values differ between nodes", 1, instance=40)),
         (
             chosen(0, b"poison"),
@@ -176,7 +182,7 @@ class Poisoned(Journal):
                 checksum=f"{checksum(b'poison'):08x}",
             ),
         ),
-        (LogLine(logging.ERROR, "only a line of the log", None), None),
+        (LogMessage(logging.ERROR, "only a line of the log", None), None),
     ],
 )
 def test_each_engine_event_raises_the_right_alarm(

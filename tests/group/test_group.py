@@ -23,11 +23,11 @@ from handles import submit
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms, kind_of
 from paxos.errors import ValueTooLarge
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.leader_calls import hand_over, set_lease
 from paxos.group.system.records import KeyLimit, Skip
 from paxos.group.system.skip_list import ValueId
-from paxos.native.engine.engine_events import AppliedAhead, Chosen, ChunkFailed, LeaderChanged, LogLine
+from paxos.native.engine.engine_events import AppliedAhead, Chosen, ChunkFailed, LeaderChanged, LogMessage
 from paxos.native.engine.engine_status import Recovered
 from paxos.native.log._segments import LogStore
 from paxos.native.network._engine import Engine
@@ -69,7 +69,7 @@ def test_a_hand_over_that_happens_during_the_call_is_not_missed() -> None:
     ids=["lease", "lease, same leader", "transfer", "resign, same leader"],
 )
 def test_a_call_at_the_leader_ends_when_another_leadership_begins(
-    call: Callable[[Group, Any], None], leader: int, kind: type[paxos.PaxosError], words: str
+    call: Callable[[GroupRuntime, Any], None], leader: int, kind: type[paxos.PaxosError], words: str
 ) -> None:
     g = group(Script())
     g.leadership.heard(1, True)
@@ -87,7 +87,7 @@ def test_a_call_at_the_leader_ends_when_another_leadership_begins(
 class HandledAtOnce:
     """The lock of a group. After each release, the applying thread handles all events before the caller goes on."""
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: GroupRuntime) -> None:
         self.group = group
         self.lock = threading.Lock()
 
@@ -110,7 +110,7 @@ class HandledAtOnce:
     ],
     ids=["value", "values", "record", "skip"],
 )
-def test_a_result_that_arrives_during_the_call_is_not_lost(call: Callable[[Group, Any], None]) -> None:
+def test_a_result_that_arrives_during_the_call_is_not_lost(call: Callable[[GroupRuntime, Any], None]) -> None:
     class Fast(Script):
         def submit(self, machine: int, values: Sequence[bytes], deadline_ns: int) -> int:
             self.events = [[Chosen(0, 0, 7, [(machine, list(values))], [(1, 0, 0, len(values))])]]
@@ -413,11 +413,13 @@ def test_a_value_too_large_for_an_old_log_does_not_end_the_process(make_engines:
     c.propose(1, os.urandom(1 << 20))
     c.until(lambda: c.running[3].group(0).status().frames_refused["length"] > 0)
     c.until(
-        lambda: any(isinstance(event, LogLine) and event.alarm for event in c.events[3])
+        lambda: any(isinstance(event, LogMessage) and event.alarm for event in c.events[3])
     )  # the status may be newer than the events
     assert [len(v) for v in c.values(1)] == [1 << 20]
     assert c.values(3) == []
-    assert [event.alarm for event in c.events[3] if isinstance(event, LogLine) and event.alarm] == ["value-too-large"]
+    assert [event.alarm for event in c.events[3] if isinstance(event, LogMessage) and event.alarm] == [
+        "value-too-large"
+    ]
     assert kind_of("value-too-large") == "bug", "no node makes such a log"
 
 
@@ -588,7 +590,7 @@ def test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance() -> No
         def recovered(self) -> Recovered:
             return Recovered(formed=True, signature="", first_instance=0, chosen=3)
 
-    def started(known: int) -> tuple[Group, Formed]:
+    def started(known: int) -> tuple[GroupRuntime, Formed]:
         script = Formed()
         script.start = lambda applied: known  # type: ignore[attr-defined]
         g = group(script, Durable)

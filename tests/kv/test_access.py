@@ -58,7 +58,7 @@ def test_each_command_has_a_category() -> None:
 
 
 def test_nobody_runs_a_command_without_a_category(monkeypatch: pytest.MonkeyPatch) -> None:
-    new = command_table.Command(1, 2, "", lambda session, words: command_table.LOCAL_OK)
+    new = command_table.CommandSpec(1, 2, "", lambda session, words: command_table.LOCAL_OK)
     monkeypatch.setitem(COMMANDS, b"NEW", new)
     monkeypatch.setitem(COMMANDS, b"COMMAND", replace(COMMANDS[b"COMMAND"], handler=new.handler))
     assert codes(None, "NEW, COMMAND NEW, MULTI, NEW, EXEC") == "NOPERM ERR ok NOPERM EXECABORT"

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.kv._order import Order, place_of
+from paxos.kv._order import Order, scan_position
 from paxos.kv.patterns import compiled
 
 
@@ -55,7 +55,7 @@ def test_an_order_releases_its_keys() -> None:
 
 def test_the_places_never_change() -> None:
     """Otherwise a cursor would miss keys at a node of another release."""
-    assert [place_of(key) for key in (b"", b"a", b"foobar")] == [0x811C9DC5, 0xE40C292C, 0xBF9CF968]
+    assert [scan_position(key) for key in (b"", b"a", b"foobar")] == [0x811C9DC5, 0xE40C292C, 0xBF9CF968]
 
 
 @given(st.lists(st.sampled_from(["a", "b", "*", "?", "[ab]", "[b-c]", "."]), max_size=6), st.text("abc.\n", max_size=6))

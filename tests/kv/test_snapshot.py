@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from paxos.kv import KvStateMachine, MalformedSnapshot, UnsupportedSnapshot
 from paxos.kv import values as v
 from paxos.kv.elements import Elements
-from paxos.kv.snapshot_format import VERSION, State, write_snapshot
+from paxos.kv.snapshot_format import VERSION, KvState, write_snapshot
 
 
 class Narrow:
@@ -211,7 +211,7 @@ def test_another_snapshot_version_is_named_in_the_error(version: int) -> None:
 
 def test_small_values_share_a_piece_and_large_ones_fill_one() -> None:
     out = Narrow()
-    write_snapshot(out, State(7, {b"k": Elements([bytes(10)] * 100000), b"l": bytes(3 << 20)}))
+    write_snapshot(out, KvState(7, {b"k": Elements([bytes(10)] * 100000), b"l": bytes(3 << 20)}))
     assert out.largest == 3 << 20  # one large value is one piece
     machine = restored(out.stream.getvalue())
     assert machine.read(v.encode_key(v.OP_LLEN, b"k")) == 100000

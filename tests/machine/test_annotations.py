@@ -11,7 +11,7 @@ from urllib.parse import urldefrag, urlparse, urlsplit
 import pytest
 
 from paxos.machine.codec._objects import attributes
-from paxos.machine.deploy.schema import Schema, _places
+from paxos.machine.deploy.schema import Schema, _entries
 from paxos.machine.replicated import state_in
 from paxos.recipes.leader import _check_job
 
@@ -48,7 +48,7 @@ def load(monkeypatch: pytest.MonkeyPatch) -> Load:
 def schema(module: Any) -> Schema:
     machine = module.Shop()
     machine._paxos_check()
-    return dict(_places(state_in(machine)))
+    return dict(_entries(state_in(machine)))
 
 
 @pytest.mark.parametrize(

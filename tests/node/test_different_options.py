@@ -9,7 +9,7 @@ import pytest
 import paxos
 from campaign.callback import Callback
 from paxos.errors import ValueTooLarge
-from paxos.testing.cluster import MS, Cluster, Replica
+from paxos.testing.cluster import MS, Cluster, SimReplica
 
 
 class Sizes(paxos.StateMachine):
@@ -23,7 +23,7 @@ class Sizes(paxos.StateMachine):
         return len(self.sizes)
 
 
-def propose(cluster: Cluster, replica: Replica, value: bytes, seconds: float = 2) -> object:
+def propose(cluster: Cluster, replica: SimReplica, value: bytes, seconds: float = 2) -> object:
     """Proposes a value at a node, and returns its result."""
     results: list[object] = []
     replica.submit(Callback(results.append, results.append), value)
@@ -38,7 +38,7 @@ def formed(own: dict[int, dict[str, Any]], **options: Any) -> Cluster:
     return cluster
 
 
-def lead(cluster: Cluster, replica: Replica) -> None:
+def lead(cluster: Cluster, replica: SimReplica) -> None:
     """Makes a node the leader."""
     for other in cluster.replicas:
         if other is not replica and other.handle is not None:

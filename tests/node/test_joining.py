@@ -23,7 +23,7 @@ from campaign.workload import Registers
 from nodes import DEADLINE, Journal, book
 from paxos.config import Options, parse_address
 from paxos.errors import WrongDirectory
-from paxos.group.members.member_table import ChangeKind, Table
+from paxos.group.members.member_table import ChangeKind, MembershipTable
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import NodeRemoved
 from paxos.group.tasks.children import environment
@@ -162,7 +162,7 @@ def test_a_node_takes_neither_the_id_nor_the_address_of_a_member(site: Site) -> 
 @pytest.mark.proof
 def test_a_node_with_join_forms_no_cluster(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever an earlier answer was: all members that it has named may be empty by now."""
-    monkeypatch.setattr("paxos.node.open_node.has_place", lambda *arguments, **more: True)
+    monkeypatch.setattr("paxos.node.open_node.has_joined", lambda *arguments, **more: True)
     site.open(1, join=5).close()
     site.open(1, join=5).close()
     assert not site.open(1, join=5).status().formed
@@ -200,8 +200,8 @@ def test_a_removed_node_joins_with_its_old_volume_after_add(site: Site, away: bo
     assert site.files("3/removed/001") == old
 
 
-def copied(directory: Path) -> Table:
-    return Table.decode((directory / "checkpoints/members").read_bytes()[4:])
+def copied(directory: Path) -> MembershipTable:
+    return MembershipTable.decode((directory / "checkpoints/members").read_bytes()[4:])
 
 
 @pytest.mark.proof

@@ -118,7 +118,7 @@ def test_every_folder_of_the_package_is_a_layer() -> None:
         ("native/protocol/_codec.pyx", "    import paxos.native.log._python_files"),
         ("group/group.py", "def f():\n    from paxos.node import groups"),
         ("group/group.py", "from ..api.node import Node"),
-        ("remote/server/backups.py", "from paxos.remote.client.link import Link"),
+        ("remote/server/backups.py", "from paxos.remote.client.link import ClientLink"),
         ("testing/cluster.py", "from paxos import cli"),
     ],
 )

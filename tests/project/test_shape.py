@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import ast
 import graphlib
+import re
+from collections import Counter
 from collections.abc import Mapping
 from functools import cache
 
@@ -35,6 +37,8 @@ NO_PARTS = {
     "paxos.machine.samples": {"walk", "self._walk"},  # its native part
     "paxos.group.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
 }
+#: The names of several classes, and the number of these classes. Each class is public, or its name is part of a message.
+SHARED_NAMES = {"Diverged": 2, "Report": 3}
 
 Modules = Mapping[str, ast.Module]
 
@@ -195,6 +199,15 @@ def test_an_assignment_to_another_part_is_found(use: str) -> None:
     assert foreign_assignments(planted(a="class A:\n def f(self):\n  self.x = 0", b=use))
 
 
+# -- names of classes
+
+
+def test_no_two_classes_share_a_name() -> None:
+    texts = [path.read_text() for pattern in ("*.py", "*.pyx") for path in (TOP / "paxos").rglob(pattern)]
+    counts = Counter(name for text in texts for name in re.findall(r"^(?:cdef )?class ([A-Z]\w*)", text, re.MULTILINE))
+    assert {name: count for name, count in counts.items() if count > 1} == SHARED_NAMES
+
+
 # -- size
 
 
@@ -227,7 +240,6 @@ def test_one_function_builds_nodes_and_one_builds_groups() -> None:
         (node.func.id, name)
         for name, tree in package().items()
         for node in nodes(tree)
-        if isinstance(node, ast.Call) and getattr(node.func, "id", "") in ("NodeRuntime", "Group", "Groups")
-        if name != "paxos.api.group"  # its class Group is the public handle
+        if isinstance(node, ast.Call) and getattr(node.func, "id", "") in ("NodeRuntime", "GroupRuntime", "Groups")
     }
     assert {name for _, name in builders} == {"paxos.node.assemble"}

@@ -498,10 +498,10 @@ cdef class KnownStarts:
         memset(&frame, 0, sizeof(Frame))
         frame.sender = 2
         frame.position = position
-        starts_greeted(&self.starts, NULL, &self.starts.rows[0])
+        starts_greeted(&self.starts, NULL, &self.starts.entries[0])
         starts_heard(&self.starts, NULL, &frame)
 
     def known(self):
         """Returns the newest known start."""
-        cdef const Start *start = &self.starts.rows[0]
+        cdef const Start *start = &self.starts.entries[0]
         return start.restart_count, start.number, start.began, start.position

@@ -6,7 +6,7 @@ from libc.string cimport memcpy
 from paxos.native.engine._groups cimport groups_add
 from paxos.native.engine._log_backlog cimport log_backlog, log_record
 from paxos.native.engine._round cimport host_free
-from paxos.native.engine._state cimport Group, Host
+from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.log._segments cimport LogStore
 from paxos.native.protocol._types cimport Effect, Value, value_new, value_unref
 
@@ -14,7 +14,7 @@ from paxos.native.protocol._types cimport Effect, Value, value_new, value_unref
 cdef class GroupWriter:
     """Writes records to a log, like an engine with one group."""
     cdef Host host
-    cdef Group *group
+    cdef HostedGroup *group
     cdef LogStore log
 
     def __cinit__(self, LogStore log not None):

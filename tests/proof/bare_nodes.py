@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from paxos.group.members.member_table import HEAD, ROW, VOTER, Row, Table
+from paxos.group.members.member_table import HEAD, ROW, VOTER, MembershipTable, Row
 from paxos.native.engine.engine_events import Chosen
 from paxos.testing._sim import SimEngine, World
 
@@ -68,7 +68,11 @@ class Nodes:
     def make(self, group: int, *nodes: int, but: int = 0) -> None:
         """Makes a group on these nodes, except ``but``. At the first call, they all are its first members."""
         if group not in self.first:
-            rows = [row for row in Table.decode(self.handles[nodes[0]].group(0).membership()).rows if row.node in nodes]
+            rows = [
+                row
+                for row in MembershipTable.decode(self.handles[nodes[0]].group(0).membership()).rows
+                if row.node in nodes
+            ]
             self.first[group] = HEAD.pack(1, len(rows), 0, 0, 0, 0, 0, 0, 0, (1 << len(rows)) - 1) + b"".join(
                 ROW.pack(row.node, VOTER, row.inc_hi, row.inc_lo, 0, 0, 0) for row in rows
             )
@@ -84,9 +88,9 @@ class Nodes:
         self.submit(node, group, value)
         self.until(lambda: value in self.values[node, group])
 
-    def change(self, group: int, change: Callable[[Table], tuple[Row, ...]]) -> None:
+    def change(self, group: int, change: Callable[[MembershipTable], tuple[Row, ...]]) -> None:
         """Changes the members of one group, and waits until the change is chosen."""
         leader = self.handles[self.leader(group)].group(group)
-        table = Table.decode(leader.membership())
+        table = MembershipTable.decode(leader.membership())
         leader.change_members(replace(table, rows=change(table)).change())
-        self.until(lambda: Table.decode(leader.membership()).version > table.version)
+        self.until(lambda: MembershipTable.decode(leader.membership()).version > table.version)

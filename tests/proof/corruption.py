@@ -34,7 +34,7 @@ from paxos.native.engine.known_members import COPY
 from paxos.native.log._recovery import recover
 from paxos.offline import StoppedNode, verify
 from paxos.testing._simdisk import SimDataDir
-from paxos.testing.cluster import SECOND, Cluster, Replica
+from paxos.testing.cluster import SECOND, Cluster, SimReplica
 
 __all__ = ["ALONE", "TOGETHER", "Damage", "Outcome", "Scene", "campaign", "scan"]
 
@@ -144,7 +144,7 @@ class Scene:
             states = [r.status() if r.up else r.error for r in self.cluster.replicas]
             raise AssertionError(f"not within {seconds} simulated s: {what}; {states}")
 
-    def put(self, replica: Replica, count: int) -> None:
+    def put(self, replica: SimReplica, count: int) -> None:
         """Proposes this many values one after the other, and waits until each of them is chosen."""
         for _ in range(count):
             self.count += 1

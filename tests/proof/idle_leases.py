@@ -15,12 +15,12 @@ from campaign.leases import DRIFT
 from campaign.workload import Registers
 from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over, set_lease
-from paxos.testing.cluster import MS, SECOND, Cluster, Replica
+from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica
 
 __all__ = ["idle", "main"]
 
 
-def _start(replica: Replica) -> None:
+def _start(replica: SimReplica) -> None:
     if not replica.up:
         replica.start()
 

@@ -346,7 +346,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "damage-cut-as-torn",
         "13: damage to acknowledged data is cut off like a torn tail",
         "native/log/_recovery.pyx:_judge",
-        "        if k.durable > place:\n",
+        "        if k.durable > position:\n",
         "        if False:\n",
         1500,
     ),
@@ -392,7 +392,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         3000,
         "log",
         more=(
-            ("native/log/_recovery.pyx:_judge", "        if k.durable > place:\n", "        if False:\n"),
+            ("native/log/_recovery.pyx:_judge", "        if k.durable > position:\n", "        if False:\n"),
             (
                 "native/log/_recovery.pyx:recovery_step",
                 "    if r.previous != k.chain:\n        return STALE_CHAIN\n",

@@ -154,7 +154,7 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "52: a lock that was free counts its tokens from 1 again",
         "recipes/lock.py:_give",
         "claim, self._token",
-        "claim, line.token + 1",
+        "claim, lock.token + 1",
     ),
     _lock(
         "newest-waiter-first",
@@ -167,7 +167,7 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "next-holder-not-told",
         "liveness: a waiter does not hear that it has the lock",
         "recipes/lock.py:_hand_over",
-        "self.emit(_topic(claim), Grant(line.token, entry.number))",
+        "self.emit(_topic(claim), Grant(lock.token, entry.number))",
         "pass",
     ),
     _lock(

@@ -11,7 +11,7 @@ __all__ = ["CLIENTS"]
 CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-forgets-its-attempt",
-        "39: the link does not hear of an attempt on the line",
+        "39: the link does not hear of an attempt on the direct connection",
         "remote/client/write_attempts.py:go_on_after",
         "call, sent\n",
         "None\n",
@@ -19,7 +19,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "line-renames-a-batch",
-        "39: the link repeats a batch of the line under a new number",
+        "39: the link repeats a batch of the direct connection under a new number",
         "remote/client/write_attempts.py:go_on_after",
         "self._made =",
         "self.close()\n        self._made =",
@@ -27,7 +27,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "line-refused-at-close",
-        "39: close refuses a write that the line has sent",
+        "39: close refuses a write that the direct connection has sent",
         "remote/client/link_thread.py:resume",
         "call.changes",
         "False",
@@ -35,7 +35,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "line-to-another-cluster",
-        "39: the line leads to another cluster than the link",
+        "39: the direct connection leads to another cluster than the link",
         "remote/client/direct.py:connect",
         "node.signature != self.wire.cluster or ",
         "",
@@ -43,15 +43,15 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "line-stays-behind",
-        "39: the line stays at a node that the link has left",
+        "39: the direct connection stays at a node that the link has left",
         "remote/client/direct.py:_take",
-        "line.wire is not self._link.wire or not line.wire.open",
+        "conn.wire is not self._link.wire or not conn.wire.open",
         "False",
         hunt="test remote/client/test_direct.py::test_a_read_goes_on_at_the_next_node",
     ),
     Mutant(
         "line-forgets-its-cluster",
-        "39: a call of the line is repeated in a restored cluster",
+        "39: a call of the direct connection is repeated in a restored cluster",
         "remote/client/link.py:resume",
         "sent.moves",
         "None",

@@ -75,10 +75,10 @@ DEPLOYMENTS = (
     Mutant(
         "leave-outlasts-its-start",
         "38: accept-code lets much later code replay old values",
-        "node/cluster/deploy/schema_guard.py:_end_needless_leave",
+        "node/cluster/deploy/schema_guard.py:_end_needless_permission",
         "accepted.version - 1",
         "accepted.version",
-        hunt=_TEST + "a_start_with_the_old_code_takes_the_leave_back",
+        hunt=_TEST + "a_start_with_the_old_code_takes_the_permission_back",
     ),
     Mutant(
         "accepted-code-replays-earlier-values",

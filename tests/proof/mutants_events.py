@@ -60,7 +60,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "events-not-in-the-schema",
         "48: code with other classes of events is accepted",
-        "machine/deploy/schema.py:_places",
+        "machine/deploy/schema.py:_entries",
         "for shape in rules.events.values()",
         "for shape in ()",
         hunt="test group/events/test_history.py::test_the_events_belong_to_the_schema",

@@ -334,7 +334,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "replaced-copy-leads-alone",
         "10: an incarnation that the first group has replaced leads a group in which it is the only voter",
         "native/engine/_groups.pyx:group_stand",
-        " and not (g.id != 0 and _lost_place(h))",
+        " and not (g.id != 0 and _lost_membership(h))",
         "",
         hunt="test node/cluster/test_names.py::test_a_copy_of_a_replaced_incarnation_does_not_lead_a_group_alone",
     ),

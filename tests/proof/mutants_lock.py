@@ -35,7 +35,7 @@ LOCK: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "lost-turn-is-trusted",
-        "52: a waiter relies on a turn that it had before it joined the line again",
+        "52: a waiter relies on a turn that it had before it joined the queue again",
         "recipes/lock.py:_wait",
         " and grant.number == self._number",
         "",
@@ -107,7 +107,7 @@ LOCK: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "cancelled-claim-stays",
-        "liveness: a cancelled waiter does not leave the line",
+        "liveness: a cancelled waiter does not leave the queue",
         "recipes/lock.py:take",
         "elif self._may_exist(error):",
         "elif isinstance(error, LockBusy):",

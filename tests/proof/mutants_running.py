@@ -67,7 +67,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "failure-stores-no-checksums",
         "19: a failed group forgets the checksums of its last results",
         "node/checks/shutdown_checksums.py:_follow",
-        "change is Change.FAIL",
+        "change is StateChange.FAIL",
         "False",
         hunt="test group/checks/test_checks.py::test_a_hidden_change_undoes_no_acknowledged_write",
     ),

@@ -11,9 +11,9 @@ __all__ = ["SEEDS"]
 SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-is-missing-at-the-leader",
-        "73: a node without the seed leads",
-        "group/life_cycle/state.py:await_seed",
-        "self._awaits_seed = waits",
+        "73: a node without the initial checkpoint leads",
+        "group/life_cycle/state.py:await_initial_checkpoint",
+        "self._awaits_checkpoint = waits",
         "pass",
         hunt="test offline/backups/test_restore_group_simulated.py::test_a_late_node_never_shows_the_empty_state",
     ),
@@ -43,7 +43,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "seed-comes-twice",
-        "73: a group takes a second seed",
+        "73: a group takes a second initial checkpoint",
         "node/cluster/restore_group.py:offer",
         "restore.offered = True",
         "pass",
@@ -51,7 +51,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "seed-opens-early",
-        "73: the group opens while only one node has the seed",
+        "73: the group opens while only one node has the initial checkpoint",
         "node/cluster/restore_group.py:finish",
         "if running.applied < start:",
         "if False:",
@@ -76,7 +76,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-is-missing-in-a-read",
         "73: a late node shows the empty state",
-        "node/cluster/groups.py:_lacks_seed",
+        "node/cluster/groups.py:_lacks_initial_checkpoint",
         "group.applied + 1 < row.start",
         "False",
         hunt="test offline/backups/test_restore_group_simulated.py::test_a_late_node_never_shows_the_empty_state",

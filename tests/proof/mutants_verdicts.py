@@ -166,7 +166,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "added-attribute-not-recorded",
         "38: a replay across an upgrade gives a new attribute another value",
         "group/system/deploy/initial.py:initial_checksums",
-        "new[place] != old.get(place)",
+        "new[key] != old.get(key)",
         "not old",
         hunt="test node/cluster/deploy/test_initial.py::test_a_replay_across_an_upgrade_compares_only_new_attributes",
     ),

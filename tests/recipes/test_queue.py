@@ -23,7 +23,7 @@ from cancelling import at_every_await, cancel_at
 from marks import proofs
 from nodes import book
 from paxos.recipes import Counts, DeadLetter, Dict, Lock, Queue
-from paxos.recipes.jobs import AT_ONCE, TICKET_LIFE
+from paxos.recipes.jobs import AT_ONCE, TICKET_LIFETIME
 from paxos.testing import SimCluster, simulate
 from process_cluster import wait_until
 
@@ -128,7 +128,7 @@ def test_the_state_machine_follows_a_model(steps: list[tuple[str, str, int, int,
         elif kind == "void":
             machine.void_ticket(queue, name, unsure := seconds == 3)
             waiting.pop(name, None)
-            model.void |= {name: model.now + TICKET_LIFE} if unsure else {}
+            model.void |= {name: model.now + TICKET_LIFETIME} if unsure else {}
             if held is not None:
                 model.offer(held, 0).attempts -= 1
                 model.jobs = {held: model.jobs[held]} | model.jobs
@@ -163,7 +163,7 @@ def test_the_state_machine_follows_a_model(steps: list[tuple[str, str, int, int,
                 assert (machine.wake_at() or math.inf) <= model.now + 0.21, "the next worker is called soon"
     for id_, job in model.jobs.items():
         assert machine.delete_job(job.queue, id_)
-    pass_time(machine, model.now + TICKET_LIFE)
+    pass_time(machine, model.now + TICKET_LIFETIME)
     assert is_empty(machine._jobs)
 
 

@@ -17,8 +17,8 @@ import pytest
 import paxos
 from bare_database import Stage, page
 from paxos.sql import MayBeCommitted, NotCommitted, Unavailable, file
-from paxos.sql.protocol import ZEROS, Outcome
-from paxos.sql.session import Session
+from paxos.sql.protocol import ZEROS, WriteOutcome
+from paxos.sql.session import SqlSession
 from sql_site import in_child
 from stored_pages import damage_page
 
@@ -54,10 +54,10 @@ def test_each_difference_keeps_sessions_apart(
     stage: Stage, difference: dict[str, Any], clients: int, same_lock: bool
 ) -> None:
     given = dict.fromkeys(("address", "group", "user", "password", "tls_ca", "tls_cert", "tls_key"), "a")
-    one, other = Session(**given), Session(**given | difference)
+    one, other = SqlSession(**given), SqlSession(**given | difference)
     assert (len(stage.clients), one._shared is other._shared) == (clients, same_lock)
     stage.sent()
-    assert (Session(**given)._shared, stage.sent()) == (one._shared, "")
+    assert (SqlSession(**given)._shared, stage.sent()) == (one._shared, "")
 
 
 def test_each_option_of_a_connection_reaches_its_client(stage: Stage) -> None:
@@ -66,24 +66,24 @@ def test_each_option_of_a_connection_reaches_its_client(stage: Stage) -> None:
     assert stage.clients == [("unix:s", options | {"tls_ca": "ca"})]
     for wrong in (0.09, 86401, "2"):
         with pytest.raises(paxos.ConfigError, match="lock_timeout"):
-            Session("unix:s", "shop", lock_timeout=wrong)
+            SqlSession("unix:s", "shop", lock_timeout=wrong)
 
 
 def test_two_threads_that_connect_at_once_keep_one_client(stage: Stage) -> None:
     def overtaken(address: str) -> object:
         patch.undo()
-        others.append(Session(address, "shop"))
+        others.append(SqlSession(address, "shop"))
         return SimpleNamespace(close=closed.set)
 
     others, closed = [], threading.Event()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(paxos, "connect_sync", overtaken)
-        assert Session("unix:s", "shop")._shared is others[0]._shared
+        assert SqlSession("unix:s", "shop")._shared is others[0]._shared
     assert closed.is_set()
 
 
 def test_only_an_unused_session_goes_on_to_a_new_group_with_its_name(stage: Stage) -> None:
-    reader, writer, unused = (Session("unix:s", "shop") for _ in range(3))
+    reader, writer, unused = (SqlSession("unix:s", "shop") for _ in range(3))
     assert stage.sent() == "stale machine, stale locate"  # a stale reader needs no majority
     reader.locate(True)
     writer.take_write_lock(stage.bare.write_lock.base)
@@ -97,7 +97,7 @@ def test_only_an_unused_session_goes_on_to_a_new_group_with_its_name(stage: Stag
     unused.locate(False)
     unused.locate(True)
     assert stage.sent() == "locate, stale machine, machine, stale locate, locate, stale locate, locate"
-    assert Session("unix:s", "shop")._shared is unused._shared is not reader._shared
+    assert SqlSession("unix:s", "shop")._shared is unused._shared is not reader._shared
 
 
 # -- commits
@@ -105,7 +105,7 @@ def test_only_an_unused_session_goes_on_to_a_new_group_with_its_name(stage: Stag
 
 @pytest.mark.parametrize("halved", [False, True])
 def test_only_a_doubt_about_its_last_part_puts_a_large_commit_in_doubt(stage: Stage, halved: bool) -> None:
-    each, base = Session("unix:s", "shop"), stage.bare.write_lock.base
+    each, base = SqlSession("unix:s", "shop"), stage.bare.write_lock.base
     changes = [(number, ZEROS, page(number)) for number in range(4)]
     assert each.take_write_lock(base)
     for last in (False, True):
@@ -125,15 +125,15 @@ def test_only_a_doubt_about_its_last_part_puts_a_large_commit_in_doubt(stage: St
 
 
 def test_a_commit_is_halved_down_to_one_page(stage: Stage) -> None:
-    each = Session("unix:s", "shop")
+    each = SqlSession("unix:s", "shop")
     stage.faults["write"] = [paxos.errors.ValueTooLarge(f"{pages} pages") for pages in (4, 2, 1, 0)]
     with pytest.raises(NotCommitted, match="1 pages"):
         each.commit(stage.bare.write_lock.base, 4, [])
 
 
 def test_a_commit_fills_holes_and_sends_only_the_pages_that_count(stage: Stage) -> None:
-    each, bare = Session("unix:s", "shop"), stage.bare
-    assert bare.write({0: page(0)}, 1) is Outcome.DONE  # the session has not heard of this
+    each, bare = SqlSession("unix:s", "shop"), stage.bare
+    assert bare.write({0: page(0)}, 1) is WriteOutcome.DONE  # the session has not heard of this
     stage.sent()
     bare.machine._spent = 1 << 20  # the next instance is full
     base = each.commit(bare.write_lock.base, 6, [(number, ZEROS, page(number)) for number in (2, 3, 6)])
@@ -330,7 +330,7 @@ def test_a_call_does_not_get_the_error_of_a_connection_that_it_encloses(stage: S
 
 def test_only_the_main_thread_gets_an_interruption_through_a_plain_connection() -> None:
     def reaches(error: BaseException) -> bool:
-        return contextvars.Context().run(file.File.failed, None, error, 1)
+        return contextvars.Context().run(file.DatabaseFile.failed, None, error, 1)
 
     with ThreadPoolExecutor(1) as pool:
         assert not pool.submit(reaches, SystemExit()).result()

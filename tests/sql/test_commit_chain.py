@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from paxos.sql import MayBeCommitted, NotCommitted, file, session, write_lock
-from paxos.sql.commit_chain import Chain
-from paxos.sql.session import Session
+from paxos.sql.commit_chain import CommitChain
+from paxos.sql.session import SqlSession
 from process_cluster import DEADLINE, wait_until
 from sql_site import Site
 
@@ -31,8 +31,8 @@ def run(site: Site, guests: list[str], send: Callable[[Any], bytes] = lambda com
         except (sqlite3.Error, Interrupt) as error:
             return type(error)
 
-    def start_guests(host: Session, _: int) -> bool:
-        site.patch.setattr(Session, "has_guests", lambda *_: False)
+    def start_guests(host: SqlSession, _: int) -> bool:
+        site.patch.setattr(SqlSession, "has_guests", lambda *_: False)
         places = host._shared.write_locks._places
         for db, sql in zip(dbs[2:], guests, strict=True):
             futures.append(threads.submit(execute, db, sql))
@@ -40,17 +40,17 @@ def run(site: Site, guests: list[str], send: Callable[[Any], bytes] = lambda com
         return True
 
     def commit(*arguments: Any) -> bytes:
-        site.patch.setattr(Session, "commit", real)
+        site.patch.setattr(SqlSession, "commit", real)
         assert dbs[0].execute("select v from t").fetchall() == [(0,)]
         assert not any(future.done() and future.result() is not Interrupt for future in futures)
         return send(lambda: real(*arguments))
 
-    dbs, futures, real = [site.connect(check_same_thread=False) for _ in range(2 + len(guests))], [], Session.commit
+    dbs, futures, real = [site.connect(check_same_thread=False) for _ in range(2 + len(guests))], [], SqlSession.commit
     dbs[0].executescript("create table t (v unique); insert into t values (0); create table u (v)")
     for name in ("_GATHER", "LONG"):
         site.patch.setattr(write_lock, name, DEADLINE)
-    site.patch.setattr(Session, "has_guests", start_guests)
-    site.patch.setattr(Session, "commit", commit)
+    site.patch.setattr(SqlSession, "has_guests", start_guests)
+    site.patch.setattr(SqlSession, "commit", commit)
     with ThreadPoolExecutor() as threads:
         results = [execute(dbs[1], ADD), *(future.result(DEADLINE) for future in futures)]
     ((value,),) = {db.execute("select sum(v) from t").fetchone() for db in dbs}
@@ -100,7 +100,7 @@ def test_other_writes_commit_alone(site: Site, sql: str) -> None:
 
 
 def test_a_late_guest_commits_alone(site: Site) -> None:
-    def late(locks: Any, who: object, chain: Chain, *arguments: Any) -> bytes:
+    def late(locks: Any, who: object, chain: CommitChain, *arguments: Any) -> bytes:
         locks.end(who)
         wait_until(lambda: locks._chain is None, "the chain has ended")
         return real(locks, who, chain, *arguments)
@@ -113,22 +113,22 @@ def test_a_late_guest_commits_alone(site: Site) -> None:
 def test_guests_run_again_after_an_interrupt_before_the_chain_is_sent(site: Site) -> None:
     def gather(*arguments: Any) -> None:
         real(*arguments)
-        site.patch.setattr(Session, "commit", commit)
+        site.patch.setattr(SqlSession, "commit", commit)
         raise Interrupt
 
-    real, commit = write_lock.WriteLocks.gather, Session.commit
+    real, commit = write_lock.WriteLocks.gather, SqlSession.commit
     site.patch.setattr(write_lock.WriteLocks, "gather", gather)
     assert run(site, [ADD, ADD]) == ([Interrupt, 1, 1], 2)
 
 
 def test_an_interrupted_guest_leaves_the_others_alone(site: Site) -> None:
     def add(*arguments: Any) -> None:
-        site.patch.setattr(Chain, "add", real)
+        site.patch.setattr(CommitChain, "add", real)
         real(*arguments)
         raise Interrupt
 
-    real = Chain.add
-    site.patch.setattr(Chain, "add", add)
+    real = CommitChain.add
+    site.patch.setattr(CommitChain, "add", add)
     assert run(site, [ADD, ADD]) == ([1, Interrupt, 1], 3)
 
 
@@ -141,16 +141,16 @@ def test_an_interrupt_at_the_end_of_a_wait_stops_the_write(site: Site) -> None:
     holder, db = site.connect(), site.connect()
     db.executescript("create table t (v); insert into t values (0)")
     holder.execute("begin immediate")
-    site.patch.setattr(Session, "wait_for_write_lock", wait)
+    site.patch.setattr(SqlSession, "wait_for_write_lock", wait)
     with pytest.raises(Interrupt):
         db.execute(ADD)
     assert db.execute("select v from t").fetchall() == [(0,)]
 
 
 def test_an_invitation_ends_with_its_statement(site: Site) -> None:
-    def interrupt(self: file.File) -> bool:
+    def interrupt(self: file.DatabaseFile) -> bool:
         if self.invited:
-            site.patch.setattr(file.File, "start_reading", real)
+            site.patch.setattr(file.DatabaseFile, "start_reading", real)
             raise Interrupt
         return real(self)
 
@@ -159,19 +159,24 @@ def test_an_invitation_ends_with_its_statement(site: Site) -> None:
             guest.execute(ADD)
         guest.execute("insert into u values (2)")  # its first read lock only looks for the new table
 
-    def start_guest(sender: Session, _: int) -> bool:
-        site.patch.setattr(Session, "has_guests", lambda *_: False)
+    def start_guest(sender: SqlSession, _: int) -> bool:
+        site.patch.setattr(SqlSession, "has_guests", lambda *_: False)
         futures.append(threads.submit(write_twice))
         return bool(wait_until(sender._shared.write_locks.next_guest, "the guest waits"))
 
     site.patch.setattr(file, "_TRUSTED", 0)
-    host, guest, futures, real = site.connect(), site.connect(check_same_thread=False), [], file.File.start_reading
+    host, guest, futures, real = (
+        site.connect(),
+        site.connect(check_same_thread=False),
+        [],
+        file.DatabaseFile.start_reading,
+    )
     guest.execute("create table t (v)")
     host.execute("create table u (v)")
     for name in ("_GATHER", "LONG"):
         site.patch.setattr(write_lock, name, DEADLINE)
-    site.patch.setattr(file.File, "start_reading", interrupt)
-    site.patch.setattr(Session, "has_guests", start_guest)
+    site.patch.setattr(file.DatabaseFile, "start_reading", interrupt)
+    site.patch.setattr(SqlSession, "has_guests", start_guest)
     with ThreadPoolExecutor() as threads:
         host.execute("insert into u values (1)")
         futures[0].result(DEADLINE)
@@ -183,6 +188,6 @@ def test_greenlets_share_no_commit(site: Site) -> None:
     db = site.connect()
     db.executescript("create table t (v); insert into t values (0)")
     site.patch.setattr(write_lock.WriteLocks, "next_guest", lambda _, asked=None: object() if asked is None else None)
-    site.patch.setattr(Session, "commit_chain", lambda *_: pytest.fail("a chain has begun"))
+    site.patch.setattr(SqlSession, "commit_chain", lambda *_: pytest.fail("a chain has begun"))
     site.patch.setattr(session, "has_greenlets", lambda: True)
     assert db.execute(ADD).rowcount == 1

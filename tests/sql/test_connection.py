@@ -32,8 +32,8 @@ from nodes import DEADLINE, book
 from paxos.offline import restore
 from paxos.sql import Database, MayBeCommitted, NotCommitted, Unavailable, file, session, write_lock
 from paxos.sql.open_stores import Seat
-from paxos.sql.page_store import Reader, Store
-from paxos.sql.session import Session
+from paxos.sql.page_store import PageReader, PageStore
+from paxos.sql.session import SqlSession
 from process_cluster import wait_until
 from sql_site import LONG, Site, in_child
 from stored_pages import damage_page, read_slot, slots_of, write_slot
@@ -138,7 +138,7 @@ def test_a_signal_after_a_failed_commit_does_not_make_it_a_success(site: Site) -
 
     db = table(site)
     site.fail_commits()
-    site.patch.setattr(file.File, "failed", interrupt)
+    site.patch.setattr(file.DatabaseFile, "failed", interrupt)
     with pytest.raises(KeyboardInterrupt):
         db.execute(INSERT)
     assert values(db) == []
@@ -201,7 +201,7 @@ def test_a_plain_connection_has_its_reason_in_last_error(site: Site) -> None:
 
 @pytest.mark.proof
 def test_an_attached_file_that_fails_after_the_commit_is_named(site: Site, tmp_path: Path) -> None:
-    db, commit = table(site), Session.commit
+    db, commit = table(site), SqlSession.commit
 
     def fill_the_disk(*arguments: Any) -> bytes:
         base = commit(*arguments)
@@ -209,7 +209,7 @@ def test_an_attached_file_that_fails_after_the_commit_is_named(site: Site, tmp_p
         return base
 
     def child() -> None:
-        site.patch.setattr(Session, "commit", fill_the_disk)
+        site.patch.setattr(SqlSession, "commit", fill_the_disk)
         db.execute("attach ? as plain", (str(tmp_path / "plain"),))
         db.executescript(f"create table plain.u (v); begin; {INSERT}; insert into u values (zeroblob(100000))")
         with pytest.raises(MayBeCommitted, match="not in an attached file"):
@@ -234,7 +234,7 @@ def test_an_error_of_the_library_gets_advice_for_sql(error: Exception, advice: s
 
 @pytest.mark.proof
 def test_a_cluster_that_has_not_formed_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session, "_PATIENCE", 0)
+    monkeypatch.setattr(session, "_NODE_TIMEOUT", 0)
     address = f"unix:{tmp_path}/s"
     with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(3), kinds={"sql": Database}, serve=address):
         try:
@@ -274,17 +274,19 @@ def test_only_a_linearizable_read_sends_a_message(site: Site) -> None:
     assert values(stale) == [1]
     writer.execute(INSERT)
     asked: list[bool] = []
-    locate = Session.locate
-    site.patch.setattr(Session, "locate", lambda self, stale, lease=False: asked.append(stale) or locate(self, stale))
+    locate = SqlSession.locate
+    site.patch.setattr(
+        SqlSession, "locate", lambda self, stale, lease=False: asked.append(stale) or locate(self, stale)
+    )
     assert (values(stale), asked) == ([1, 2], [])
     assert (values(writer), asked) == ([1, 2], [False])
 
 
 def test_a_reader_waits_until_the_store_has_the_position(site: Site) -> None:
     db = table(site, 1)
-    site.patch.setattr(Session, "pause", lambda *_: False)
-    locate = Session.locate
-    site.patch.setattr(Session, "locate", lambda self, stale, lease=False: locate(self, stale)._replace(position=2))
+    site.patch.setattr(SqlSession, "pause", lambda *_: False)
+    locate = SqlSession.locate
+    site.patch.setattr(SqlSession, "locate", lambda self, stale, lease=False: locate(self, stale)._replace(position=2))
     with pytest.raises(Unavailable, match="is behind"):
         values(db)
 
@@ -295,8 +297,8 @@ def test_a_stale_reader_never_goes_back_in_time(site: Site, tmp_path: Path) -> N
     old = shutil.copy(store(site), tmp_path)
     db.execute(INSERT)
     db._paxos_gate.main.trusted_until = 0
-    site.patch.setattr(Session, "pause", lambda *_: False)
-    site.patch.setattr(Session, "locate", lambda _, stale, lease=False: session.Location(old, 1 if stale else 2))
+    site.patch.setattr(SqlSession, "pause", lambda *_: False)
+    site.patch.setattr(SqlSession, "locate", lambda _, stale, lease=False: session.Location(old, 1 if stale else 2))
     with pytest.raises(Unavailable, match="is behind"):
         values(db)
 
@@ -307,7 +309,7 @@ def test_a_writer_with_an_open_cursor_cannot_commit_equal_bytes_to_an_old_state(
     cursor = db.execute("select v from t")
     db.execute("update t set v = 3")
     other.execute("update t set v = 2")
-    site.patch.setattr(Session, "take_write_lock", lambda *_: True)  # it has not heard that the write lock is over
+    site.patch.setattr(SqlSession, "take_write_lock", lambda *_: True)  # it has not heard that the write lock is over
     with pytest.raises(NotCommitted, match="has changed"):
         db.execute("update t set v = 3")
     cursor.close()
@@ -318,8 +320,8 @@ def test_a_stale_writer_at_a_slow_node_cannot_commit_equal_bytes(site: Site, tmp
     other = table(site, 1)
     old = shutil.copy(store(site), tmp_path)
     other.execute("update t set v = 2")
-    site.patch.setattr(Session, "locate", lambda *_: session.Location(old, 1))
-    site.patch.setattr(Session, "take_write_lock", lambda *_: True)  # it has not heard that the write lock is over
+    site.patch.setattr(SqlSession, "locate", lambda *_: session.Location(old, 1))
+    site.patch.setattr(SqlSession, "take_write_lock", lambda *_: True)  # it has not heard that the write lock is over
     for trusted in 0, 1e6:
         site.patch.setattr(file, "_TRUSTED", trusted)
         with pytest.raises(NotCommitted, match="has changed"):
@@ -334,8 +336,8 @@ def test_a_stale_reader_notices_a_closed_node(site: Site) -> None:
     db = table(site, 1, reads="stale")
     site.node.close()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Session, "pause", lambda *_: False)
-        patch.setattr(Session, "locate", no_answer)
+        patch.setattr(SqlSession, "pause", lambda *_: False)
+        patch.setattr(SqlSession, "locate", no_answer)
         with pytest.raises(Unavailable, match="no answer"):
             values(db)
     site.start()
@@ -356,8 +358,8 @@ def test_a_stale_reader_lets_go_of_a_dropped_database(site: Site) -> None:
 def test_a_stale_reader_asks_its_node_from_time_to_time(site: Site) -> None:
     site.patch.setattr(file, "_TRUSTED", 0.01)
     db = table(site, 1, reads="stale")
-    site.patch.setattr(Session, "pause", lambda *_: False)
-    site.patch.setattr(Session, "locate", no_answer)
+    site.patch.setattr(SqlSession, "pause", lambda *_: False)
+    site.patch.setattr(SqlSession, "locate", no_answer)
 
     def notices() -> bool:
         with contextlib.suppress(Unavailable):
@@ -412,7 +414,7 @@ def test_a_damaged_page_is_an_error_until_it_is_repaired(site: Site) -> None:
 
 def test_a_damaged_page_does_not_reach_the_log(site: Site) -> None:
     db = table(site, "a")
-    site.patch.setattr(Session, "report_damage", lambda _, number: reported.append(number))
+    site.patch.setattr(SqlSession, "report_damage", lambda _, number: reported.append(number))
     reported: list[int] = []
     damage_page(store(site), 1)
     with pytest.raises(NotCommitted, match=r"page 1 .* is damaged"):
@@ -422,8 +424,8 @@ def test_a_damaged_page_does_not_reach_the_log(site: Site) -> None:
 
 def test_a_damaged_head_is_reported(site: Site) -> None:
     db = table(site, "a")
-    site.patch.setattr(Session, "pause", lambda *_: False)
-    site.patch.setattr(Session, "report_damage", lambda _, number: reported.append(number))
+    site.patch.setattr(SqlSession, "pause", lambda *_: False)
+    site.patch.setattr(SqlSession, "report_damage", lambda _, number: reported.append(number))
     reported: list[int] = []
     write_slot(store(site), 0)
     with pytest.raises(Unavailable, match="malformed"):
@@ -446,7 +448,7 @@ def test_a_reader_makes_the_node_repair_a_store_that_only_its_descriptor_still_h
     site: Site, fault: str, process: int
 ) -> None:
     site.patch.setattr(Seat, "age", lambda _: None)  # an idle store would lose its descriptor
-    site.patch.setattr(Store, "scrub", lambda *_: None)
+    site.patch.setattr(PageStore, "scrub", lambda *_: None)
     db, path = table(site, 1), Path(store(site))
     old = path.read_bytes()
     db.execute(INSERT)
@@ -487,11 +489,11 @@ def test_a_writer_waits_for_its_timeout(site: Site) -> None:
 
 
 def test_a_waiting_writer_makes_no_reads(site: Site) -> None:
-    holder, waiter, locate, reads = table(site), site.connect(1, timeout=0.02), Session.locate, []
+    holder, waiter, locate, reads = table(site), site.connect(1, timeout=0.02), SqlSession.locate, []
     for module, name in ((file, "_TRUSTED"), (write_lock, "_GONE"), (write_lock, "_COMING")):
         site.patch.setattr(module, name, DEADLINE)
     holder.execute("begin immediate")
-    site.patch.setattr(Session, "locate", lambda *arguments: reads.append(0) or locate(*arguments))  # type: ignore[func-returns-value]
+    site.patch.setattr(SqlSession, "locate", lambda *arguments: reads.append(0) or locate(*arguments))  # type: ignore[func-returns-value]
     with pytest.raises(sqlite3.OperationalError, match="database is locked"):
         waiter.execute("begin immediate")
     assert len(reads) == 1
@@ -508,8 +510,8 @@ def test_a_silent_holder_does_not_lengthen_the_timeout(site: Site) -> None:
 
 def during_commits(site: Site, work: Callable[[], object]) -> list[object]:
     """The garbage collector and signal handlers may run in any call of the layer. The list grows with each commit."""
-    commit, commits = Session.commit, []
-    site.patch.setattr(Session, "commit", lambda *given: (commits.append(work()), commit(*given))[1])
+    commit, commits = SqlSession.commit, []
+    site.patch.setattr(SqlSession, "commit", lambda *given: (commits.append(work()), commit(*given))[1])
     return commits
 
 
@@ -537,12 +539,12 @@ def test_a_connection_ends_if_a_cursor_dies_during_a_commit_that_fails(site: Sit
     """SQLite has taken the commit for done, so it would keep the schema of the transaction."""
     other, db = table(site, 1, 1, 1), plain(site)
     db.executescript("begin; create table lost (v)")
-    cursors, commit = [db.execute("select v from t")], Session.commit
+    cursors, commit = [db.execute("select v from t")], SqlSession.commit
     site.fail_commits()
     during_commits(site, cursors.clear)
     with pytest.raises(sqlite3.OperationalError):
         db.commit()
-    site.patch.setattr(Session, "commit", commit)
+    site.patch.setattr(SqlSession, "commit", commit)
     other.execute("create table kept (v)")
     with pytest.raises(sqlite3.OperationalError):
         db.execute("insert into lost values (1)")
@@ -623,7 +625,7 @@ def test_ctrl_c_ends_a_wait(site: Site, ours: bool) -> None:
     holder = table(site)
     waiter = site.connect(timeout=1e4) if ours else site.closing(sqlite3.connect(site.uri(), timeout=1e4, uri=True))
     holder.execute("begin immediate")
-    site.patch.setattr(Session, "wait_for_write_lock", lambda *_: signal.raise_signal(signal.SIGINT))
+    site.patch.setattr(SqlSession, "wait_for_write_lock", lambda *_: signal.raise_signal(signal.SIGINT))
 
     def insert() -> None:
         with contextlib.suppress(sqlite3.OperationalError):
@@ -647,8 +649,8 @@ def test_a_blocked_event_loop_is_named(site: Site) -> None:
     async def main() -> None:
         values(db)
 
-    site.patch.setattr(Session, "pause", lambda *_: False)
-    site.patch.setattr(Session, "locate", no_answer)
+    site.patch.setattr(SqlSession, "pause", lambda *_: False)
+    site.patch.setattr(SqlSession, "locate", no_answer)
     with pytest.raises(Unavailable, match="blocked an event loop"):
         asyncio.run(main())
 
@@ -658,7 +660,7 @@ def test_a_blocked_event_loop_is_named(site: Site) -> None:
 
 def read_locks(path: str) -> bool:
     """Whether a reader keeps the node from overwriting its state."""
-    with contextlib.closing(Reader(Path(path))) as reader:
+    with contextlib.closing(PageReader(Path(path))) as reader:
         return bool(reader.pins())
 
 

@@ -29,7 +29,7 @@ from paxos.sql.protocol import (
     MOST_WAITERS,
     PAGE,
     ZEROS,
-    Outcome,
+    WriteOutcome,
     following,
     pack,
     topic,
@@ -81,10 +81,10 @@ class Model(RuleBasedStateMachine):
             base, onto, parts, new = self.open.pop(owner)
             size, before = None if parts[1:] else len(new), self.copies[0].write_lock
             outcome, write_lock = self.run("write", owner, onto, parts[0], size, keep)
-            if outcome == Outcome.AGAIN:
+            if outcome == WriteOutcome.AGAIN:
                 self.open[owner] = base, onto, parts, new
-            elif outcome != Outcome.DONE:
-                assert outcome != Outcome.MISFIT
+            elif outcome != WriteOutcome.DONE:
+                assert outcome != WriteOutcome.MISFIT
                 assert (onto, before.holder) != (self.base, owner)
             elif size is None:
                 self.open[owner] = base, following(onto, parts[0], None), parts[1:], new
@@ -157,8 +157,8 @@ def test_a_large_transaction_ends_in_each_way_with_a_recovery_at_each_step(size:
 def test_a_commit_is_applied_only_to_the_state_that_its_writer_has_read(bare: Bare) -> None:
     """The two writers change different pages, so only the base can tell."""
     base, late = bare.write_lock.base, pack([(1, page(1), page(3))])
-    assert bare.write({0: page(2)}, 2) is Outcome.DONE
-    assert bare.run("write", 1, base, late, 2, False)[0] == Outcome.OUTDATED
+    assert bare.write({0: page(2)}, 2) is WriteOutcome.DONE
+    assert bare.run("write", 1, base, late, 2, False)[0] == WriteOutcome.OUTDATED
     assert bare.pages() == [page(2), page(1)]
 
 
@@ -173,7 +173,7 @@ def test_a_base_names_the_history_and_the_epoch(bare: Bare) -> None:
 
     before = bare.run("take", 1, 2.0)
     bare.machine.paxos.epoch = 5
-    assert bare.run("write", 1, before.base, pack([]), 2, False)[0] == Outcome.OUTDATED
+    assert bare.run("write", 1, before.base, pack([]), 2, False)[0] == WriteOutcome.OUTDATED
     assert bare.write_lock.holder == 0
     assert seen_in(bare.path).base == bare.write_lock.base
 
@@ -185,10 +185,10 @@ def test_a_large_transaction_counts_at_once_and_later_commits_go_on_top(bare: Ba
     for number, size in enumerate([None] * 4 + [5]):
         assert bare.pages() == old
         packed = pack([(number, old[number], new[number])])
-        assert bare.run("write", 1, onto, packed, size, False)[0] == Outcome.DONE
+        assert bare.run("write", 1, onto, packed, size, False)[0] == WriteOutcome.DONE
         onto = following(onto, packed, size)
     assert bare.pages() == new
-    assert bare.write({4: page(20)}, 5) is Outcome.DONE
+    assert bare.write({4: page(20)}, 5) is WriteOutcome.DONE
     assert (bare.pages(), bare.machine.wake_at()) == ([*new[:4], page(20)], None)
 
 
@@ -231,17 +231,17 @@ def test_a_write_that_does_not_fit_is_refused_and_changes_nothing(bare: Bare) ->
         assert tracemalloc.get_traced_memory()[1] < 4 << 20
     finally:
         tracemalloc.stop()
-    assert outcomes == {Outcome.MISFIT}
+    assert outcomes == {WriteOutcome.MISFIT}
     assert (bare.write_lock.base, bare.pages()) == before
-    assert bare.run("write", 1, before[0], good, 3, False)[0] == Outcome.DONE
+    assert bare.run("write", 1, before[0], good, 3, False)[0] == WriteOutcome.DONE
 
 
 def test_an_instance_does_a_bounded_amount_of_work(bare: Bare) -> None:
     outcomes = [bare.machine.write(1, bare.write_lock.base, pack([]), 2, False)[0] for _ in range(100)]
-    assert outcomes.count(Outcome.DONE) == 4
-    assert outcomes[-1] == Outcome.AGAIN
+    assert outcomes.count(WriteOutcome.DONE) == 4
+    assert outcomes[-1] == WriteOutcome.AGAIN
     bare.commit()
-    assert bare.write({}, 2) is Outcome.DONE
+    assert bare.write({}, 2) is WriteOutcome.DONE
 
 
 def test_the_queue_is_bounded_and_takes_only_sound_numbers(bare: Bare) -> None:
@@ -266,7 +266,7 @@ def test_the_queue_is_bounded_and_takes_only_sound_numbers(bare: Bare) -> None:
 
 def test_true_in_place_of_a_number_leaves_a_state_that_can_be_read(bare: Bare) -> None:
     bare.run("take", True, True)
-    assert bare.write({0: page(2)}, True) == Outcome.DONE
+    assert bare.write({0: page(2)}, True) == WriteOutcome.DONE
     bare.reopen()
     assert _located(bare.machine.locate())[1].size == 1
 
@@ -282,12 +282,12 @@ def test_turns_come_in_order_and_an_idle_database_wants_no_instance(bare: Bare) 
         bare.run("take", owner, 2.0)
     bare.advance(1.9)  # the time of the holder has begun only with the first waiter
     assert (bare.write_lock.holder, bare.write_lock.queue) == (1, (2, 3))
-    assert bare.write({0: page(2)}, 2, owner=2) is Outcome.NO_WRITE_LOCK
+    assert bare.write({0: page(2)}, 2, owner=2) is WriteOutcome.NO_WRITE_LOCK
     assert bare.run("write", 1, bare.write_lock.base, pack([]), 2, True)[1].holder == 1
-    assert bare.write({0: page(2)}, 2, owner=1) is Outcome.DONE
+    assert bare.write({0: page(2)}, 2, owner=1) is WriteOutcome.DONE
     assert (bare.write_lock.holder, bare.write_lock.queue) == (2, (3,))
     assert bare.run("leave", 2).holder == 3
-    assert bare.write({0: page(3)}, 2, owner=3) is Outcome.DONE
+    assert bare.write({0: page(3)}, 2, owner=3) is WriteOutcome.DONE
     assert (bare.write_lock.holder, bare.machine.wake_at()) == (3, None)
     holders = [write_lock.holder for _, write_lock in bare.machine.paxos.emitted]
     assert list(dict.fromkeys(holders)) == [1, 2, 3]
@@ -334,7 +334,7 @@ def test_the_parts_of_a_dead_writer_go_away(bare: Bare, alone: bool) -> None:
     bare.run("take", 1, 2.0)
     packed = pack([(1, page(1), page(7)), (2, ZEROS, page(8))])
     base = bare.write_lock.base
-    assert bare.run("write", 1, base, packed, None, False)[0] == Outcome.DONE
+    assert bare.run("write", 1, base, packed, None, False)[0] == WriteOutcome.DONE
     assert bare.pages() == [page(0), page(1)]
     bare.advance(20)
     assert bare.write_lock.holder == 1  # its next part may be on a thin link
@@ -344,7 +344,7 @@ def test_the_parts_of_a_dead_writer_go_away(bare: Bare, alone: bool) -> None:
     assert bare.machine._store.upload == page_store.EMPTY
     assert bare.machine.wake_at() is None
     bare.run("take", 1, 2.0)
-    assert bare.run("write", 1, following(base, packed, None), pack([]), 3, False)[0] == Outcome.OUTDATED
+    assert bare.run("write", 1, following(base, packed, None), pack([]), 3, False)[0] == WriteOutcome.OUTDATED
 
 
 # -- the store
@@ -439,8 +439,8 @@ def test_writers_without_a_turn_lose_no_update_under_faults(seed: int) -> None:
         await group.execute(Database.write(1, write_lock.base, first, None, True))
         onto = following(write_lock.base, first, None)
         outcome, _ = await group.execute(Database.write(1, onto, pack(changes[2:]), 3, True))
-        assert outcome != Outcome.MISFIT
-        if outcome == Outcome.DONE:
+        assert outcome != WriteOutcome.MISFIT
+        if outcome == WriteOutcome.DONE:
             acknowledged.append(write_lock.position + 1)
 
     async def writer(client: paxos.Client) -> None:

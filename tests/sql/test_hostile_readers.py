@@ -16,7 +16,7 @@ import paxos
 from bare_database import Bare, page
 from paxos.kernel import share_byte
 from paxos.sql import Unavailable, _tree
-from paxos.sql.page_store import Reader
+from paxos.sql.page_store import PageReader
 from paxos.sql.protocol import PAGE, pack
 from sql_site import Site
 
@@ -50,7 +50,7 @@ def test_pins_hold_a_bounded_room_and_the_oldest_lose_it(bare: Bare) -> None:
         readers = []
         for seed in range(120):
             rewrite(bare, seed)
-            reader = stack.enter_context(contextlib.closing(Reader(bare.path)))
+            reader = stack.enter_context(contextlib.closing(PageReader(bare.path)))
             readers.append((reader, reader.look()[3], page(seed) * SIZE))
             pin_newest(hostile)
         assert bare.path.stat().st_size < (RESERVE + 10 * SIZE) * PAGE
@@ -76,7 +76,7 @@ def test_the_pins_of_the_node_outlast_all_others(bare: Bare) -> None:
 def test_one_reader_keeps_a_large_database_that_shrinks_and_changes(bare: Bare) -> None:
     size = 60 * SIZE
     rewrite(bare, 1, size)
-    with contextlib.closing(Reader(bare.path)) as reader:
+    with contextlib.closing(PageReader(bare.path)) as reader:
         root = reader.look()[3]
         bare.machine.write(1, bare.write_lock.base, pack([]), 1, False)
         for seed in range(2, 60):
@@ -101,7 +101,7 @@ def test_a_flood_of_locks_costs_a_commit_few_calls(bare: Bare, monkeypatch: pyte
             bare.write({0: page(seed)}, 2)
         assert 0 < len(calls) <= 21
         monkeypatch.setattr(_tree, "thread_time", lambda: 0.0)
-        with contextlib.closing(Reader(bare.path)) as reader:
+        with contextlib.closing(PageReader(bare.path)) as reader:
             assert reader.pins(10_000) == [*range(9999, 7999, -2)]
 
 

@@ -20,7 +20,7 @@ import pytest
 import paxos.sql
 from nodes import DEADLINE
 from paxos.sql import NotCommitted
-from paxos.sql.session import Session
+from paxos.sql.session import SqlSession
 from sql_site import Site, in_child
 
 Connect = Callable[[], sqlite3.Connection]
@@ -173,11 +173,11 @@ def test_a_child_does_not_wait_for_a_thread_of_its_parent(site: Site, place: str
         db.close()
         assert rows(site.connect()) == ROWS
 
-    db, commit, parent = table(site, check_same_thread=False), Session.commit, os.getpid()
+    db, commit, parent = table(site, check_same_thread=False), SqlSession.commit, os.getpid()
     inside, done = threading.Event(), threading.Event()
     readers: list[Any] = [db.execute("select v from t"), db.blobopen("b", "v", 1, readonly=True)]
     db.create_function("four", 0, wait if place == "function" else lambda: 4)
-    site.patch.setattr(Session, "commit", lambda *given: wait() and commit(*given))
+    site.patch.setattr(SqlSession, "commit", lambda *given: wait() and commit(*given))
     with ThreadPoolExecutor(1) as pool:
         writing = pool.submit(db.execute, "insert into t values (four())")
         try:

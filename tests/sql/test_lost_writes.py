@@ -10,7 +10,7 @@ import msgspec
 
 from paxos import Tuning
 from paxos.sql.database import Database
-from paxos.sql.page_store import AT_ONCE, Reader
+from paxos.sql.page_store import AT_ONCE, PageReader
 from paxos.sql.protocol import PAGE, ZEROS, WriteLock, pack
 from paxos.testing import SimCluster
 
@@ -30,7 +30,7 @@ def test_the_scrub_finds_damage_and_repairs_keep_one_old_store() -> None:
         await sim.start(1)
         for repairs in 1, 2, 3:
             path, _ = await locate()
-            with closing(Reader(path)) as reader, path.open("r+b") as file:
+            with closing(PageReader(path)) as reader, path.open("r+b") as file:
                 slots = 0, *reader.path(reader.look()[3], AT_ONCE)[1:]  # the head, an inner block, a page
                 file.seek(slots[repairs - 1] * PAGE)
                 file.write(ZEROS)
@@ -38,7 +38,7 @@ def test_the_scrub_finds_damage_and_repairs_keep_one_old_store() -> None:
             assert (await sim.node(1).status()).scrub_damage == repairs
             old = sim.cluster.replicas[0].folder.path.glob("set-aside/*/state/*.db")
             assert sorted(int(each.parents[1].name) for each in old) == [1, 1 + repairs]
-        with closing(Reader((await locate())[0])) as reader:
+        with closing(PageReader((await locate())[0])) as reader:
             assert reader.read(reader.look()[3], 0, 300) == b"x" * 300 * PAGE
 
     with closing(SimCluster(Database, nodes=1, tuning=Tuning(scrub_rate=4 << 20))) as sim:

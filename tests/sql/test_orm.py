@@ -456,7 +456,7 @@ with transaction.atomic(), pytest.raises(sqlite3.OperationalError, match="locked
 def create(): Order.objects.create(key="lost", seat=2)
 for error in (paxos.sql.NotCommitted("no"), paxos.sql.MayBeCommitted("perhaps")):
     def commit(*_): raise error
-    paxos.sql.session.Session.commit = commit
+    paxos.sql.session.SqlSession.commit = commit
     for write in (create, transaction.atomic(create), Order.objects.all().delete):
         with pytest.raises(OperationalError) as raised:
             write()

@@ -22,8 +22,8 @@ from bare_database import Bare, page
 from paxos.group.system.folders import is_full_disk
 from paxos.sql import page_store, protocol
 from paxos.sql._tree import hash64
-from paxos.sql.page_store import Reader, Store
-from paxos.sql.protocol import PAGE, ZEROS, Outcome, following, pack, unpack
+from paxos.sql.page_store import PageReader, PageStore
+from paxos.sql.protocol import PAGE, ZEROS, WriteOutcome, following, pack, unpack
 from paxos.sql.session import _located
 from paxos.sql.store_file import StoreFile
 from stored_pages import damage_page, read_slot, seen_in, slots_of, write_slot
@@ -33,9 +33,9 @@ def upload(bare: Bare, numbers: range, size: int | None = None) -> None:
     """Sends pages as the first part of a large transaction, and commits it if there is a size."""
     base, old = bare.run("take", 1, 2.0).base, dict(enumerate(bare.pages()))
     packed = pack([(number, old.get(number, ZEROS), page(bare.instance)) for number in numbers])
-    assert bare.run("write", 1, base, packed, None, True)[0] == Outcome.DONE
+    assert bare.run("write", 1, base, packed, None, True)[0] == WriteOutcome.DONE
     if size is not None:
-        assert bare.run("write", 1, following(base, packed, None), pack([]), size, True)[0] == Outcome.DONE
+        assert bare.run("write", 1, following(base, packed, None), pack([]), size, True)[0] == WriteOutcome.DONE
 
 
 # -- docs/internals/sql-format.md
@@ -66,7 +66,7 @@ def test_the_bytes_are_those_of_the_reference(tmp_path: Path) -> None:
     bare.commit()
     bare.run("leave", 1)
     assert bare.machine.marks() == [(2, b"mark"), (3, b"mark")]
-    assert [*Outcome] == [0, 1, 2, 3, 4, 5]
+    assert [*WriteOutcome] == [0, 1, 2, 3, 4, 5]
     bare.machine.close_files()
 
 
@@ -97,14 +97,14 @@ def test_a_lack_of_memory_is_no_result(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_parts_need_a_holder_and_go_on_in_ascending_order(bare: Bare) -> None:
     onto = bare.write_lock.base
-    assert bare.run("write", 1, onto, pack([]), None, True)[0] == Outcome.NO_WRITE_LOCK
+    assert bare.run("write", 1, onto, pack([]), None, True)[0] == WriteOutcome.NO_WRITE_LOCK
     assert not any([bare.run("take", 1, 2.0).busy, bare.run("renew", 1, True).busy, bare.run("take", 2, 2.0).busy])
     assert not any([bare.run("renew", 2, True).busy, bare.run("take", 1, 2.0).busy])
     bare.run("renew", 1, True)
     for packed in (pack([(n, page(n), ZEROS) for n in (0, 1)]), pack([])):
         assert bare.run("write", 1, onto, packed, None, False)[1].busy
         onto = following(onto, packed, None)
-        assert bare.run("write", 1, onto, pack([(1, page(1), ZEROS)]), None, False)[0] == Outcome.MISFIT
+        assert bare.run("write", 1, onto, pack([(1, page(1), ZEROS)]), None, False)[0] == WriteOutcome.MISFIT
     assert not bare.run("write", 1, onto, pack([]), 2, True)[1].busy
     assert bare.run("write", 1, onto, pack([]), 2, False)[1].holder == 1  # only a commit hands the lock on
     assert bare.pages() == [ZEROS, ZEROS]
@@ -146,13 +146,13 @@ class Watched(StoreFile):
 
 
 @pytest.fixture
-def store(bare: Bare) -> Store:
+def store(bare: Bare) -> PageStore:
     bare.machine._opener = Watched
     bare.reopen()
     return bare.machine._store
 
 
-def test_a_loss_of_power_at_any_step_leaves_a_whole_state(bare: Bare, store: Store, tmp_path: Path) -> None:
+def test_a_loss_of_power_at_any_step_leaves_a_whole_state(bare: Bare, store: PageStore, tmp_path: Path) -> None:
     dice, states, file, reached = random.Random(1), {1: bare.pages()}, store._file, set()
     (after := tmp_path / "after").mkdir()
     for count in range(150):
@@ -163,13 +163,13 @@ def test_a_loss_of_power_at_any_step_leaves_a_whole_state(bare: Bare, store: Sto
         (copy := after / store.path.name).write_bytes(file.synced[: dice.choice([None, file.size()])])
         for offset, data in dice.sample(file.writes, len(file.writes) // 2):
             write_slot(copy, offset // PAGE, data[: dice.choice([512, PAGE, PAGE])])
-        with contextlib.closing(Store(copy, Watched)) as again:
+        with contextlib.closing(PageStore(copy, Watched)) as again:
             reached.add(instance := again.marks()[-1][0])
             assert seen_in(copy).pages == states[instance]
     assert len(reached) > 10
 
 
-def test_a_small_commit_writes_three_slots_and_soon_uses_them_again(bare: Bare, store: Store) -> None:
+def test_a_small_commit_writes_three_slots_and_soon_uses_them_again(bare: Bare, store: PageStore) -> None:
     store._file.writes.clear()
     for seed in range(200):
         bare.write({0: page(seed)}, 2)
@@ -188,7 +188,7 @@ def test_marks_of_any_size_outlast_syncs_and_restarts(bare: Bare) -> None:
         assert bare.machine.marks() == marks[oldest - 2 : instance - 1]
 
 
-def test_a_damaged_part_does_not_reach_a_checkpoint(bare: Bare, store: Store) -> None:
+def test_a_damaged_part_does_not_reach_a_checkpoint(bare: Bare, store: PageStore) -> None:
     upload(bare, range(2))
     write_slot(bare.path, store._slots.path(store.upload, 1)[-1])
     with pytest.raises(paxos.DamagedState):
@@ -217,7 +217,9 @@ def test_a_restore_whose_head_is_lost_is_no_empty_database(bare: Bare) -> None:
         bare.reopen()
 
 
-def test_a_full_disk_is_neither_a_result_nor_damage(bare: Bare, store: Store, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_full_disk_is_neither_a_result_nor_damage(
+    bare: Bare, store: PageStore, caplog: pytest.LogCaptureFixture
+) -> None:
     store._file.write = Mock(side_effect=OSError(errno.ENOSPC, "full"))
     with pytest.raises(OSError, match="full") as caught:
         bare.write({0: page(5)}, 2)
@@ -226,7 +228,7 @@ def test_a_full_disk_is_neither_a_result_nor_damage(bare: Bare, store: Store, ca
     assert "not closed in order" in caplog.text
 
 
-def test_a_failed_sync_fails_the_next_instance_and_is_not_repeated(bare: Bare, store: Store) -> None:
+def test_a_failed_sync_fails_the_next_instance_and_is_not_repeated(bare: Bare, store: PageStore) -> None:
     store._file.sync = Mock(side_effect=[OSError(errno.EIO, "broken"), None, None])
     bare.write({0: page(5)}, 2)
     assert store.release()
@@ -236,7 +238,7 @@ def test_a_failed_sync_fails_the_next_instance_and_is_not_repeated(bare: Bare, s
     assert bare.pages() == [page(0), page(1)]
 
 
-def test_a_failed_sync_is_logged_at_once(bare: Bare, store: Store, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failed_sync_is_logged_at_once(bare: Bare, store: PageStore, caplog: pytest.LogCaptureFixture) -> None:
     store._file.sync = Mock(side_effect=OSError(errno.EIO, "broken"))
     bare.write({0: page(5)}, 2)
     assert store.release()
@@ -266,7 +268,7 @@ def test_each_long_reader_costs_one_copy_and_outlasts_a_restart(bare: Bare) -> N
         for seed in range(90):
             bare.write(dict.fromkeys(range(20), page(seed)), 20)
             if seed % 30 == 0:
-                reader = stack.enter_context(contextlib.closing(Reader(bare.path)))
+                reader = stack.enter_context(contextlib.closing(PageReader(bare.path)))
                 readers.append((reader, reader.look()[3], page(seed) * 20))
             if seed == 70:
                 assert bare.path.stat().st_size < (4 * 21 + 60) * PAGE
@@ -282,12 +284,12 @@ def test_a_reader_pins_only_a_state_that_is_still_published(bare: Bare) -> None:
                 bare.write({0: page(bare.instance)}, 1)
             return data
 
-    with contextlib.closing(Reader(bare.path, Slow)) as reader:
+    with contextlib.closing(PageReader(bare.path, Slow)) as reader:
         assert reader.read(reader.look()[3], 0, 1) == page(49)
 
 
 @pytest.mark.parametrize("busy", [False, True])
-def test_the_file_shrinks_with_the_database(bare: Bare, store: Store, busy: bool) -> None:
+def test_the_file_shrinks_with_the_database(bare: Bare, store: PageStore, busy: bool) -> None:
     for first in range(0, 800, 200):
         bare.write({n: page(n) for n in range(first, first + 200)}, first + 200)
     with contextlib.closing(store.reader()):
@@ -316,7 +318,7 @@ def test_the_file_shrinks_with_the_database(bare: Bare, store: Store, busy: bool
     assert bare.pages() == pages
 
 
-def test_only_a_few_idle_stores_shrink_at_a_time(bare: Bare, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_few_idle_stores_shrink_at_a_time(bare: Bare, store: PageStore, monkeypatch: pytest.MonkeyPatch) -> None:
     for seed in range(20):
         bare.write({0: page(seed)}, 2)
     for most in (0, 16):

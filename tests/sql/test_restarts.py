@@ -66,7 +66,7 @@ def test_a_missing_right_gets_one_attempt(stage: Stage) -> None:
 
 def test_the_error_of_a_real_client_says_that_the_node_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paxos, "connect_sync", partial(paxos.connect_sync, timeout=0.05))
-    monkeypatch.setattr("paxos.sql.session._PATIENCE", 0.1)
+    monkeypatch.setattr("paxos.sql.session._NODE_TIMEOUT", 0.1)
     with pytest.raises(Unavailable, match=r"the node is down .*/no/body"):
         paxos.sql.connect(f"unix:{tmp_path}/no/body", "shop")
 

@@ -14,7 +14,7 @@ from nodes import DEADLINE
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.tasks.messages import RoomLeft
 from paxos.node.status.room_to_grow import RESERVE, Room
-from paxos.sql.protocol import PAGE, ZEROS, Outcome, following, pack
+from paxos.sql.protocol import PAGE, ZEROS, WriteOutcome, following, pack
 from process_cluster import wait_until
 from sql_site import Site
 
@@ -86,10 +86,10 @@ def test_a_small_commit_does_not_ask_for_room(stage: Stage) -> None:
 
 def test_the_nodes_enforce_the_quota(bare: Bare) -> None:
     bare.machine.paxos.quota = 3 * PAGE
-    assert bare.write({2: page(2), 3: page(3)}, 4) is Outcome.OVER_QUOTA
-    assert bare.write({2: page(2)}, 3) is Outcome.DONE
+    assert bare.write({2: page(2), 3: page(3)}, 4) is WriteOutcome.OVER_QUOTA
+    assert bare.write({2: page(2)}, 3) is WriteOutcome.DONE
     onto = bare.run("take", 1, 2.0).base
-    for number, outcome in (3, Outcome.DONE), (4, Outcome.OVER_QUOTA):
+    for number, outcome in (3, WriteOutcome.DONE), (4, WriteOutcome.OVER_QUOTA):
         packed = pack([(number, ZEROS, page(number))])
         assert bare.run("write", 1, onto, packed, None, True)[0] == outcome
         onto = following(onto, packed, None)

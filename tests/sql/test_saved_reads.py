@@ -16,7 +16,7 @@ import pytest
 
 import paxos.sql
 from paxos.sql import MayBeCommitted, Unavailable, file, request, request_block
-from paxos.sql.session import Session
+from paxos.sql.session import SqlSession
 from process_cluster import DEADLINE, wait_until
 from sql_nodes import SqlNodes
 from sql_site import Site, in_child
@@ -26,12 +26,12 @@ class Calls:
     """Notes the reads with which transactions begin."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
-        def locate(session: Session, stale: bool, lease: bool = False) -> Any:
+        def locate(session: SqlSession, stale: bool, lease: bool = False) -> Any:
             self.made += [] if stale else ["lease" if lease else "barrier"]
             return real(session, stale, lease)
 
-        real, self.made = Session.locate, []
-        patch.setattr(Session, "locate", locate)
+        real, self.made = SqlSession.locate, []
+        patch.setattr(SqlSession, "locate", locate)
         patch.setattr(file, "_TRUSTED", 1e6)
 
     def of(self, db: sqlite3.Connection, sql: str = "select * from t", *parameters: object) -> list[str]:
@@ -88,16 +88,16 @@ def test_an_error_of_a_lone_write_comes_from_a_confirmed_state(site: Site, calls
 
 
 def test_an_outdated_lone_write_runs_again_unseen(site: Site, calls: Calls, caplog: pytest.LogCaptureFixture) -> None:
-    def overtaken(session: Session, *arguments: Any) -> bytes:
-        site.patch.setattr(Session, "commit", real)
+    def overtaken(session: SqlSession, *arguments: Any) -> bytes:
+        site.patch.setattr(SqlSession, "commit", real)
         session.release_write_lock()
         other.execute("insert into t values (null)")
         return real(session, *arguments)
 
-    db, other, real = connect(site), connect(site), Session.commit
-    site.patch.setattr(Session, "commit", overtaken)
+    db, other, real = connect(site), connect(site), SqlSession.commit
+    site.patch.setattr(SqlSession, "commit", overtaken)
     assert db.execute("update t set v = 7").rowcount == 1  # its first run changes no page
-    site.patch.setattr(Session, "commit", overtaken)
+    site.patch.setattr(SqlSession, "commit", overtaken)
     assert db.execute("insert into t values (last_insert_rowid())").lastrowid == 3
     assert db.execute("select v from t order by rowid").fetchall() == [(7,), (None,), (0,)]
     assert "has failed" not in caplog.text
@@ -242,7 +242,7 @@ def test_the_lease_of_a_paused_or_killed_node_ends(tmp_path: Path, monkeypatch: 
         with monkeypatch.context() as patch, contextlib.ExitStack() as paused:
             nodes.running[1].send_signal(signal.SIGSTOP)
             paused.callback(nodes.running[1].send_signal, signal.SIGCONT)
-            patch.setattr(Session, "locate", no_answer)
+            patch.setattr(SqlSession, "locate", no_answer)
             with pytest.raises(Unavailable, match="no answer"):
                 wait_until(lambda: calls.of(db), "the lease ends")
         lease(60)

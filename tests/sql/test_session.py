@@ -19,7 +19,7 @@ from paxos.metrics import Collector
 from paxos.node.cluster.groups import Groups
 from paxos.sql import Database, MayBeCommitted, NotCommitted, session, write_lock
 from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS
-from paxos.sql.session import Session
+from paxos.sql.session import SqlSession
 from process_cluster import wait_until
 from scraping import figure
 from sql_site import LONG, Site, in_child
@@ -31,7 +31,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(write_lock, "_ATTEMPT", DEADLINE)
 
 
-def view(each: Session) -> tuple[bytes, list[bytes]]:
+def view(each: SqlSession) -> tuple[bytes, list[bytes]]:
     """Returns the base and the pages, as a reader finds them."""
     location = each.locate(False)
     seen = seen_in(location.path)
@@ -40,14 +40,14 @@ def view(each: Session) -> tuple[bytes, list[bytes]]:
     return seen.base, seen.pages
 
 
-def begin(each: Session) -> tuple[bytes, list[bytes]]:
+def begin(each: SqlSession) -> tuple[bytes, list[bytes]]:
     """Does what SQLite does for BEGIN IMMEDIATE."""
     while not each.take_write_lock((seen := view(each))[0]):
         each.wait_for_write_lock(0.1)
     return seen
 
 
-def increase(each: Session) -> int:
+def increase(each: SqlSession) -> int:
     base, pages = begin(each)
     old = pages[0] if pages else ZEROS
     count = int.from_bytes(old, "little") + 1
@@ -81,7 +81,7 @@ def test_a_turn_is_refused_only_while_another_transaction_is_under_way(site: Sit
 
 
 def test_writers_of_several_processes_and_threads_lose_nothing(site: Site) -> None:
-    def work(each: Session) -> list[int]:
+    def work(each: SqlSession) -> list[int]:
         return [increase(each) for _ in range(15)]
 
     with ThreadPoolExecutor(6) as pool:
@@ -96,7 +96,7 @@ def test_the_connections_of_a_process_get_their_turns_in_order(site: Site) -> No
     base, _ = begin(first)
     write_locks = first._shared.write_locks
 
-    def wait_and_write(each: Session) -> int:
+    def wait_and_write(each: SqlSession) -> int:
         assert not each.take_write_lock(base)
         each.wait_for_write_lock(DEADLINE)
         return increase(each)
@@ -300,9 +300,9 @@ def test_a_session_needs_a_node_that_holds_its_group(tmp_path: Path) -> None:
         stack.callback(session.disconnect)
         one.create_group("shop", kind="sql", voters=[1], timeout=DEADLINE)
         with pytest.raises(paxos.NotAvailable, match=r"shop.*\[1\]"):
-            Session(f"unix:{tmp_path}/2.s", "shop")
+            SqlSession(f"unix:{tmp_path}/2.s", "shop")
         one.create_group("both", kind="sql", timeout=DEADLINE).wait_ready(DEADLINE)
-        assert [increase(Session(f"unix:{tmp_path}/{id_}.s", "both", lock_timeout=LONG)) for id_ in (2, 1, 2)] == [
+        assert [increase(SqlSession(f"unix:{tmp_path}/{id_}.s", "both", lock_timeout=LONG)) for id_ in (2, 1, 2)] == [
             1,
             2,
             3,
@@ -312,9 +312,9 @@ def test_a_session_needs_a_node_that_holds_its_group(tmp_path: Path) -> None:
 def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.node.create_group("other", kind="other")
     with pytest.raises(paxos.ConfigError, match="the one address"):
-        Session([site.address], "shop")  # type: ignore[arg-type]
+        SqlSession([site.address], "shop")  # type: ignore[arg-type]
     with pytest.raises(paxos.ConfigError, match="lock_timeout"):
-        Session(site.address, "shop", lock_timeout=0)
+        SqlSession(site.address, "shop", lock_timeout=0)
     with pytest.raises(paxos.UnknownGroup, match="shoop"):
         site.session(group="shoop")
     with pytest.raises(paxos.ConfigError, match=r"of the kind 'other' .* is no paxos\.sql\.Database"):

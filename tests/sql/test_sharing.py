@@ -27,7 +27,7 @@ from paxos.cli.app import cli
 from paxos.cli.run_settings import load
 from paxos.group.system.shared_folders import SharedFolder, prepare_shared
 from paxos.sql import Database, Unavailable, presence, session
-from paxos.sql.session import Session
+from paxos.sql.session import SqlSession
 from process_cluster import wait_until
 from sql_nodes import SqlNodes
 from sql_site import Site, in_child
@@ -292,15 +292,15 @@ def test_a_flood_of_locks_on_a_folder_leaves_time_for_other_work(top: Path, monk
     pauses: list[float] = []
     monkeypatch.setattr(presence, "byte_is_locked", lambda _, owner: looks.append(owner))
     monkeypatch.setattr(presence, "thread_time", lambda: len(looks) * 0.015)
-    line = [presence.Watched(owner, 1, presence._site(str(top)), 2.0, 1.0, False) for owner in range(256)]
+    line = [presence.WatchedOwner(owner, 1, presence._site(str(top)), 2.0, 1.0, False) for owner in range(256)]
     presence.Watcher(lambda: ([str(top)], line), lambda pause, _: pauses.append(pause), lambda *_: bool).wake()
     assert (len(looks), pauses) == (2, [pytest.approx(0.3)])
 
 
 def test_reads_under_a_lease_use_the_link(site: Site) -> None:
     site.node.group("shop").admin.set_lease(1, DEADLINE)
-    asked, locate = [], Session.locate
-    site.patch.setattr(Session, "locate", lambda *arguments: asked.append(1) or locate(*arguments))
+    asked, locate = [], SqlSession.locate
+    site.patch.setattr(SqlSession, "locate", lambda *arguments: asked.append(1) or locate(*arguments))
     with connect(folder_of(site), reads="lease") as db:
 
         def is_local() -> bool:
@@ -365,7 +365,7 @@ def test_another_user_is_told_which_right_it_lacks(site: Site) -> None:
 @pytest.mark.mounts
 @pytest.mark.proof
 def test_a_container_is_told_which_mount_it_lacks(site: Site) -> None:
-    site.patch.setattr(session.Session, "pause", lambda *_: False)
+    site.patch.setattr(session.SqlSession, "pause", lambda *_: False)
     hide = f"mount -t tmpfs tmpfs {site.path}"
     as_other([GROUP], refused(Path("/mnt"), "mount the folder of its socket at /mnt"), hide)
     only_socket = f"mount -t tmpfs tmpfs /mnt && touch /mnt/sock && mount --bind {folder_of(site)}/sock /mnt/sock"

@@ -13,22 +13,22 @@ import paxos
 from bare_database import Stage
 from paxos.sql import database, file, session, write_lock
 from paxos.sql.protocol import PAGE, PART_TIME, ZEROS, pack
-from paxos.sql.session import Session
+from paxos.sql.session import SqlSession
 
 OTHER = 7  # the owner of another process
 
 
-def sessions(stage: Stage, count: int = 1, **options: float) -> list[Session]:
-    made = [Session("unix:s", "shop", **options) for _ in range(count)]
+def sessions(stage: Stage, count: int = 1, **options: float) -> list[SqlSession]:
+    made = [SqlSession("unix:s", "shop", **options) for _ in range(count)]
     stage.sent()
     return made
 
 
-def take(stage: Stage, each: Session) -> bool:
+def take(stage: Stage, each: SqlSession) -> bool:
     return each.take_write_lock(stage.bare.write_lock.base)
 
 
-def holder(stage: Stage, **options: float) -> Session:
+def holder(stage: Stage, **options: float) -> SqlSession:
     (each,) = sessions(stage, **options)
     assert take(stage, each)
     stage.sleep(100)
@@ -44,7 +44,7 @@ def other_commits(stage: Stage) -> None:
     stage.run("write", OTHER, stage.bare.write_lock.base, pack([]), stage.bare.write_lock.size, True)
 
 
-def waiter(stage: Stage, **options: float) -> Session:
+def waiter(stage: Stage, **options: float) -> SqlSession:
     """Returns a session that a long transaction of another process has just refused."""
     (each,) = sessions(stage, **options)
     other_asks(stage)
@@ -54,7 +54,7 @@ def waiter(stage: Stage, **options: float) -> Session:
     return each
 
 
-def commit(stage: Stage, each: Session) -> None:
+def commit(stage: Stage, each: SqlSession) -> None:
     size = stage.bare.write_lock.size
     each.commit(stage.bare.write_lock.base, size + 1, [(size, ZEROS, b"x" * PAGE)])
 
@@ -324,12 +324,12 @@ def test_a_lone_write_needs_no_read_after_a_short_wait_and_waits_only_once(stage
 def test_only_an_open_connection_that_was_refused_takes_over_the_sleep_of_sqlite(stage: Stage) -> None:
     """Otherwise SQLite waits for an attached file, and must sleep by itself."""
     stage.connect().execute("begin immediate")
-    assert not file.File.wait_for_write_lock(0.001)
+    assert not file.DatabaseFile.wait_for_write_lock(0.001)
     refused = stage.connect(timeout=0)
     with pytest.raises(sqlite3.OperationalError, match="locked"):
         refused.execute("begin immediate")
     refused.close()
-    assert not file.File.wait_for_write_lock(0.001)
+    assert not file.DatabaseFile.wait_for_write_lock(0.001)
 
 
 # -- faults

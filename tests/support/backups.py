@@ -8,7 +8,7 @@ import msgspec
 
 from paxos import Tuning
 from paxos.group.backups.backup_format import END, MAGIC, BackupHead, Framer, GroupHead
-from paxos.group.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
+from paxos.group.checkpoints.manifest import UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.native.protocol._codec import checksum
 from paxos.offline.log_records import membership_bytes
 
@@ -25,7 +25,7 @@ def bodies(
     signature: bytes = bytes(16),
 ) -> list[bytes]:  # fmt: skip
     """The records of a backup with one group: head, group, manifest, piece, end."""
-    entry = Entry(machine, path, len(data), len(data), UNCOMPRESSED, checksum(data), (checksum(data),))
+    entry = ManifestEntry(machine, path, len(data), len(data), UNCOMPRESSED, checksum(data), (checksum(data),))
     heads = BackupHead(signature.hex(), 1, 0.0, 0), GroupHead(0, "", "saved")
     return [*map(msgspec.json.encode, heads), Manifest(instance, 7, signature, members, (entry,)).encode(), data, END]
 

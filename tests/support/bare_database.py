@@ -16,7 +16,7 @@ import pytest
 
 import paxos
 from paxos.sql import Database, database, file, presence, session, write_lock
-from paxos.sql.protocol import PAGE, ZEROS, Outcome, WriteLock, pack
+from paxos.sql.protocol import PAGE, ZEROS, WriteLock, WriteOutcome, pack
 from stored_pages import seen_in
 
 START = float(1 << 30)  # later than the real clock, by which the compiled code ends the trust of a stale reader
@@ -52,10 +52,10 @@ class Bare:
     def write_lock(self) -> WriteLock:
         return self.machine._write_lock()
 
-    def write(self, pages: dict[int, bytes], size: int, owner: int = 1) -> Outcome:
+    def write(self, pages: dict[int, bytes], size: int, owner: int = 1) -> WriteOutcome:
         old = dict(enumerate(self.pages()))
         packed = pack([(number, old.get(number, ZEROS), new) for number, new in pages.items()])
-        return Outcome(self.run("write", owner, self.write_lock.base, packed, size, False)[0])
+        return WriteOutcome(self.run("write", owner, self.write_lock.base, packed, size, False)[0])
 
     @property
     def path(self) -> Path:

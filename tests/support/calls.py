@@ -6,14 +6,14 @@ from collections.abc import Callable
 
 from campaign.callback import Callback
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
-from paxos.testing.cluster import Cluster, Replica
+from paxos.testing.cluster import Cluster, SimReplica
 
 
 class Call:
     """A proposal and its outcome."""
 
     def __init__(
-        self, replica: Replica, value: bytes, timeout: float = 5.0, seen: Callable[[], None] | None = None
+        self, replica: SimReplica, value: bytes, timeout: float = 5.0, seen: Callable[[], None] | None = None
     ) -> None:
         self.result: object = None
         self.error: BaseException | None = None
@@ -32,7 +32,7 @@ class Call:
         self.error = error
 
 
-def leader_of(cluster: Cluster) -> Replica:
+def leader_of(cluster: Cluster) -> SimReplica:
     assert cluster.run_until(lambda: cluster.leader() is not None, 20)
     leader = cluster.leader()
     assert leader is not None

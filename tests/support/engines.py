@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from paxos.group.members.member_table import HEAD, ROW, VOTER
-from paxos.native.engine.engine_events import Chosen, ChunkFailed, Event, LogLine
+from paxos.native.engine.engine_events import Chosen, ChunkFailed, EngineEvent, LogMessage
 from paxos.native.network._engine import Engine
 from ports import free_ports
 
@@ -29,7 +29,7 @@ class Engines:
         self.options = SMALL | options
         self.addresses = {i + 1: ("127.0.0.1", port) for i, port in enumerate(free_ports(count))}
         self.running: dict[int, Engine] = {}
-        self.events: dict[int, list[Event]] = {}
+        self.events: dict[int, list[EngineEvent]] = {}
         self.incarnations: dict[int, int] = {}  # of the first start of each node
 
     def open(self, node: int, **options: Any) -> Engine:
@@ -133,7 +133,7 @@ class Engines:
         return result
 
     def logs(self, node: int) -> str:
-        return "\n".join(e.text for e in self.events[node] if isinstance(e, LogLine))
+        return "\n".join(e.text for e in self.events[node] if isinstance(e, LogMessage))
 
     def propose(self, node: int, *values: bytes, machine: int = 0, silent: Iterable[int] = (), group: int = 0) -> None:
         """Submits the values, and waits until this node has delivered them."""

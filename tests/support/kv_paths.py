@@ -55,7 +55,7 @@ def _applied(values: Sequence[bytes]) -> object:
         query = encode_key(OP_GET, key)
         fast = read_gets([query], one._data, one._deadlines)
         assert fast is None or (key not in one._deadlines and fast == [one._get(query)])
-    return results, one._state, one._used, list(one._data), one._by_place.page(0, len(one))
+    return results, one._state, one._used, list(one._data), one._by_position.page(0, len(one))
 
 
 def compare_machines(values: Sequence[bytes]) -> None:

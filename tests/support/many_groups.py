@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from paxos.errors import PaxosError, StorageError
-from paxos.group.members.member_table import HEAD, ROW, VOTER, Table, true_from
+from paxos.group.members.member_table import HEAD, ROW, VOTER, MembershipTable, true_from
 from paxos.native.engine.engine_events import Chosen, ChunkFailed, FellBehind, ReadAnswer
 from paxos.testing._sim import SimEngine, World
 
@@ -120,7 +120,7 @@ class ManyGroups:
 
     @staticmethod
     def _names(members: bytes) -> set[str]:
-        return {str(row.node) for row in Table.decode(members).rows}
+        return {str(row.node) for row in MembershipTable.decode(members).rows}
 
     def _drop(self, node: Node, group: int, life: int) -> None:
         if node.handle is not None and node.life == life and node.applied.pop(group, None) is not None:
@@ -237,7 +237,9 @@ class ManyGroups:
     def _make(self) -> None:
         """Creates a group with at least three voters."""
         leader = self._leader(0)
-        rows = [row for row in Table.decode(leader.membership()).rows if row.node] if leader is not None else []
+        rows = (
+            [row for row in MembershipTable.decode(leader.membership()).rows if row.node] if leader is not None else []
+        )
         if len(self.voters) > 7 or not all(row.inc_hi for row in rows) or not rows:
             return
         chosen = self.dice.sample(rows, self.dice.randrange(3, len(rows) + 1))
@@ -267,7 +269,7 @@ class ManyGroups:
                 return False
             if not all(state.votes for state in states):
                 return False
-            table = Table.decode(views[0].membership())
+            table = MembershipTable.decode(views[0].membership())
             if len(table.voters) < 3 or table.pending(states[0].chosen):
                 return False
         return self.world.now - self.changed_at > 3 * SECOND
@@ -279,7 +281,7 @@ class ManyGroups:
             return
         self.changed_at = self.world.now
         self.count["changes of voters"] += 1
-        table = Table.decode(leader.membership())
+        table = MembershipTable.decode(leader.membership())
         node = self.dice.choice(sorted(table.voters))
         rows = tuple(replace(row, role=LEARNER) if row.node == node else row for row in table.rows)
         leader.change_members(replace(table, rows=rows).change())

@@ -13,7 +13,7 @@ from paxos import Tuning
 from paxos.alarm import Alarms
 from paxos.config import Options
 from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.native.engine.engine_events import Chosen
 from paxos.native.engine.engine_status import Recovered
 from paxos.node.assemble import assemble
@@ -170,13 +170,13 @@ def node(
     return made
 
 
-def group(script: Script, machine: Any = Journal, alarms: Alarms | None = None, **options: Any) -> Group:
+def group(script: Script, machine: Any = Journal, alarms: Alarms | None = None, **options: Any) -> GroupRuntime:
     """Returns the first group of a new node. ``script.runtime`` is this node."""
     script.runtime = node(script, machine, alarms, **options)
     return script.runtime.first
 
 
-def drain(group: Group) -> None:
+def drain(group: GroupRuntime) -> None:
     """Lets the node of a group take the next events."""
     script: Any = group.engine
     script.runtime.drain()

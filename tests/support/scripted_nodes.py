@@ -15,7 +15,7 @@ import hiredis
 import msgspec
 import pytest
 
-from paxos.remote.client.link import Link, Target
+from paxos.remote.client.link import ClientLink, TargetGroup
 from paxos.remote.client.remote import RemoteGroup
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity
 from paxos.remote.rpc.login import Login
@@ -42,7 +42,7 @@ class Sent:
     group: bytes
     name: str
     timeout: float
-    words: list[bytes]
+    args: list[bytes]
 
     def answer(self, *reply: object) -> None:
         """Sends a result or an error, and perhaps the id of the group."""
@@ -61,11 +61,11 @@ class Socket:
         assert self.open
         self.writes += 1
         (reader := hiredis.Reader()).feed(data)
-        for _, number, group, name, timeout, *words in iter(reader.gets, False):
+        for _, number, group, name, timeout, *args in iter(reader.gets, False):
             greeting = self.net.nodes[self.node]
             if name != b"HELLO" or greeting is None:
                 seconds = round(float(timeout.split()[0]), 3)
-                self.net.sent.append(Sent(self, int(number), group, name.decode(), seconds, words))
+                self.net.sent.append(Sent(self, int(number), group, name.decode(), seconds, args))
             else:
                 self.reply([int(number), msgspec.json.encode(greeting) if type(greeting) is Identity else greeting])
 
@@ -128,10 +128,12 @@ class Net(asyncio.BaseEventLoop):
 
     # -- for the test
 
-    def connect(self, nodes: str = "a", patience: float = 0, **login: str) -> Link:
+    def connect(self, nodes: str = "a", step_timeout: float = 0, **login: str) -> ClientLink:
         """Makes ``link``. Each letter names a node."""
         self.nodes = dict.fromkeys(nodes, FIRST)
-        self.link = self.inside(Link, [f"{node}:1" for node in nodes], ClusterIdentity(), Login(**login), patience)
+        self.link = self.inside(
+            ClientLink, [f"{node}:1" for node in nodes], ClusterIdentity(), Login(**login), step_timeout
+        )
         return self.link
 
     def inside(self, function: Callable[..., Any], *arguments: object) -> Any:
@@ -142,8 +144,8 @@ class Net(asyncio.BaseEventLoop):
 
         return self.run_until_complete(call())
 
-    def group(self, target: Target | None = None) -> RemoteGroup:
-        return RemoteGroup(self.link, target or Target())
+    def group(self, target: TargetGroup | None = None) -> RemoteGroup:
+        return RemoteGroup(self.link, target or TargetGroup())
 
     def advance(self, seconds: float = 0) -> None:
         self.run_until_complete(asyncio.sleep(seconds))

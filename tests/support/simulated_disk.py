@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 from calls import Call
 from paxos.errors import DiskFull
-from paxos.testing.cluster import Cluster, Replica
+from paxos.testing.cluster import Cluster, SimReplica
 
 ACCEPT = 6
 
 
-def work(cluster: Cluster, at: Replica, until: Callable[[], bool], size: int = 4000, most: int = 400) -> int:
+def work(cluster: Cluster, at: SimReplica, until: Callable[[], bool], size: int = 4000, most: int = 400) -> int:
     """Proposes until the condition holds, and returns how many proposals succeeded."""
     answered = 0
     for number in range(most):
@@ -27,7 +27,7 @@ def work(cluster: Cluster, at: Replica, until: Callable[[], bool], size: int = 4
     raise AssertionError(f"not after {most} proposals")
 
 
-def fill(cluster: Cluster, replica: Replica) -> None:
+def fill(cluster: Cluster, replica: SimReplica) -> None:
     """Fills the disk of a node, and waits until the node has noticed."""
     cluster.world.disk(replica.index, full=True)
     other = next(each for each in cluster.replicas if each is not replica and each.up)

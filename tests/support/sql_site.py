@@ -19,7 +19,7 @@ import paxos.sql
 from nodes import DEADLINE, book
 from paxos.sql import Database, session, write_lock
 from paxos.sql.protocol import WriteLock, following, summary_of
-from paxos.sql.session import Session
+from paxos.sql.session import SqlSession
 
 C = TypeVar("C", bound=sqlite3.Connection)
 LONG = 500.0  # no turn runs out during a test
@@ -40,7 +40,7 @@ class Site:
         self.alarms: list[paxos.Alarm] = []
         self.stack = contextlib.ExitStack()
         self.patch = self.stack.enter_context(pytest.MonkeyPatch.context())
-        self.patch.setattr(session, "_PATIENCE", DEADLINE)
+        self.patch.setattr(session, "_NODE_TIMEOUT", DEADLINE)
         self.patch.setattr(write_lock, "_SILENT", DEADLINE)
         self.start()
         self.node.create_group("shop", kind="sql", timeout=DEADLINE)
@@ -51,8 +51,8 @@ class Site:
             **self._options,
         )  # fmt: skip
 
-    def session(self, process: int = 0, group: str = "shop") -> Session:
-        return Session(self.address, group, lock_timeout=LONG + process)
+    def session(self, process: int = 0, group: str = "shop") -> SqlSession:
+        return SqlSession(self.address, group, lock_timeout=LONG + process)
 
     def uri(self, group: str = "shop", **options: Any) -> str:
         return paxos.sql.uri(self.address, group, lock_timeout=LONG, **options)
@@ -71,7 +71,7 @@ class Site:
         def commit(*_: object) -> None:
             raise error or paxos.sql.NotCommitted("not committed: the test says so")
 
-        self.patch.setattr(Session, "commit", commit)
+        self.patch.setattr(SqlSession, "commit", commit)
 
     def summaries(self) -> list[str]:
         """Returns a list that gets the summary of each later commit."""

@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-from paxos.sql.page_store import Reader
+from paxos.sql.page_store import PageReader
 from paxos.sql.protocol import PAGE
 
 
@@ -19,14 +19,14 @@ class Seen(NamedTuple):
 
 def seen_in(path: str | Path) -> Seen:
     """Returns what a reader finds."""
-    with closing(Reader(Path(path))) as reader:
+    with closing(PageReader(Path(path))) as reader:
         serving, position, base, root = reader.look()
         return Seen(serving, position, base, [reader.read(root, number, 1) for number in range(root[2])])
 
 
 def slots_of(path: str | Path, number: int) -> list[int]:
     """Returns the slots from the root down to a page, if there is such a page."""
-    with closing(Reader(Path(path))) as reader:
+    with closing(PageReader(Path(path))) as reader:
         root = reader.look()[3]
         return reader.path(root, number) if number < root[2] else []
 

@@ -20,7 +20,7 @@ from paxos import Leader
 from paxos.errors import ConfigError, StorageError
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.testing._sim import World
-from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Replica, Violation
+from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, SimReplica, Violation
 from paxos.testing.faults import ENDS, GROUPS, KINDS, Fault, Faults
 from proof import logs
 from sources import TOP
@@ -166,7 +166,7 @@ def make_registers(request: pytest.FixtureRequest) -> object:
     return make
 
 
-def write(replica: Replica, value: bytes, seconds: float) -> None:
+def write(replica: SimReplica, value: bytes, seconds: float) -> None:
     call = Call(replica, value, seconds)
     assert replica.cluster.run_until(call.done, seconds)
     assert call.error is None
@@ -451,7 +451,7 @@ def test_a_process_may_end_itself_only_if_a_fault_permits_it(  # type: ignore[no
     Call(leader, b"set:k:1:")
     cluster.run(3)
     assert leader.up, "the node was started again"
-    assert cluster.world.life(leader.index) == 2
+    assert cluster.world.run_number(leader.index) == 2
     monkeypatch.setitem(ENDS, "writing the log failed", ())
     cluster.world.disk(leader.index, fails=True)
     Call(leader, b"set:k:2:")
@@ -484,7 +484,7 @@ def test_faults_restart_the_nodes_that_they_stop(make_registers) -> None:  # typ
         ]
     )
     cluster.run(2)
-    assert all(replica.up and cluster.world.life(replica.index) == 2 for replica in cluster.replicas)
+    assert all(replica.up and cluster.world.run_number(replica.index) == 2 for replica in cluster.replicas)
     cluster.run(8)
     assert faults.hits == {"kill-all": 1, "wipe": 1}, "a minority may lose its data at a time, and no more"
     assert cluster.run_until(lambda: cluster.level() and cluster.world.votes(1), 20), (
@@ -582,7 +582,7 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
         for number in range(values):
             assert cluster.run_until(Call(leader_of(cluster), b"add:k:%d:" % number).done, 10)
 
-    def checkpoint(replica: Replica) -> int:
+    def checkpoint(replica: SimReplica) -> int:
         told: list[Manifest] = []
         assert replica.group is not None
         replica.group.checkpoints.make(lambda manifest, error: told.append(manifest))

@@ -16,7 +16,7 @@ from campaign.all_faults import AllFaults
 from campaign.workload import Registers
 from paxos.errors import ConfigError
 from paxos.testing.cluster import MS, SECOND, Cluster
-from paxos.testing.faults import CAMPAIGN_ONLY, GROUPS, KINDS, LENGTHS, PATIENCE, Fault, Faults, draw, fewest
+from paxos.testing.faults import CAMPAIGN_ONLY, GROUPS, KINDS, LENGTHS, MAX_RUNS, Fault, Faults, draw, fewest
 from paxos.testing.simcluster import fault_kinds, schedule_for
 
 #: A kind and a number: the calls to the world or the nodes that end, at the beginning | at the end. Node 2 has the index 1.
@@ -155,4 +155,4 @@ def test_the_search_finds_the_faults_that_matter_or_gives_up() -> None:
     for needed in (each for size in range(7) for each in combinations(range(7), size)):
         assert fewest(range(7), lambda some, needed=needed: some if {*needed} <= {*some} else None) == [*needed]
     passes = Mock(return_value=None)
-    assert (fewest(range(PATIENCE), passes), passes.call_count) == (None, PATIENCE)
+    assert (fewest(range(MAX_RUNS), passes), passes.call_count) == (None, MAX_RUNS)

@@ -14,7 +14,7 @@ from campaign.leases import DRIFT, Leases, lease_of
 from campaign.runner import Plan, run, schedule_of
 from campaign.workload import Registers
 from paxos.group.leader_calls import set_lease
-from paxos.testing.cluster import MS, SECOND, Cluster, Replica
+from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica
 from paxos.testing.faults import KINDS, draw
 
 
@@ -100,7 +100,7 @@ def test_a_read_under_a_lease_sends_nothing_until_the_lease_ends() -> None:
         assert leader.handle is not None
         assert leader.handle.group(0).lease() == -1
 
-        def successor() -> Replica | None:
+        def successor() -> SimReplica | None:
             return next(
                 (o for o in others if o.group and o.group.leadership.settled and o.group.leadership.leader_id == o.id),
                 None,

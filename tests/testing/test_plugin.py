@@ -27,7 +27,7 @@ def word():
 async def test_restart(cluster, word):
     assert word == "fixture"
     await cluster.sleep(2)
-    assert cluster.cluster.world.life(0) == 1
+    assert cluster.cluster.world.run_number(0) == 1
     await cluster.propose(b"1", timeout=60)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 from msgspec.structs import replace
 
-from paxos.group.members.member_table import LEAVING, Table
+from paxos.group.members.member_table import LEAVING, MembershipTable
 from proof.bare_nodes import Nodes
 
 PREPARE = 18
@@ -48,10 +48,10 @@ def test_a_promise_in_one_group_does_not_count_in_another(nodes: Nodes) -> None:
     nodes.lead(1, 1)
     nodes.write(1, 1, b"before")
     nodes.world.picky({PREPARE: 1.0})
-    cluster = Table.decode(nodes.handles[1].group(0).membership())
+    cluster = MembershipTable.decode(nodes.handles[1].group(0).membership())
     nodes.change(1, lambda table: (*table.rows, *(row for row in cluster.rows if row.node > 2)))
     view = nodes.handles[1].group(1)
-    first = Table.decode(view.membership()).in_force
+    first = MembershipTable.decode(view.membership()).in_force
     for i in range(80):
         nodes.submit(1, 1, b"%d" % i)
         nodes.run(0.05)

@@ -17,7 +17,7 @@ from paxos.group.calls.reads import GRACE
 from paxos.group.calls.withheld import ANY_NODE, Withheld
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.life_cycle.failures import FailureHandler
-from paxos.group.life_cycle.state import Change, GroupState
+from paxos.group.life_cycle.state import GroupState, StateChange
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import OtherOutcome
 from paxos.group.system.machines import Machines
@@ -27,11 +27,11 @@ from paxos.machine.replicated import expect_replay
 from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Receiver
-from paxos.native.engine.engine_events import UNKNOWN, Event, Settled
+from paxos.native.engine.engine_events import UNKNOWN, EngineEvent, Settled
 
 T = TypeVar("T")
 
-#: A mirror exists so that the node does not pause. So the node takes a sample for it only if this takes fewer ns.
+#: A mirror exists so that the node does not pause. So the node takes a sample for it only if that costs less than this, in ns.
 QUICK_SAMPLE: Final = 25_000_000
 
 LEFT_BEHIND: Final = (
@@ -83,12 +83,12 @@ class Applier(Receiver):
         # The highest instance that a state machine claims to have applied before this process started.
         self._claimed = max(last.values())
         self.applied = min(last.values())
-        # None after the replay has passed all checksums; see `unproven`. Else: the instances that the log had at the start,
-        # those that the first leader has reported, and the time until which the group waits for the latter.
+        # None after the replay has passed all checksums; see `unproven`. Until then: the number of instances in the recovered
+        # log, the number that the first leader has reported, and the deadline for that report.
         self._proof: tuple[int, float, int] | None = None
         #: How often the state machines were restored from a checkpoint.
         self.restores = 0
-        self._rewinding = False  # whether the engine may still deliver instances from before the order to go back
+        self._rewinding = False  # whether the engine may still deliver instances that it queued before the rewind
         self._unanswered: dict[int, Settled] = {}  # the proposals of this node in the instances that were passed over
         #: Whether the group applies nothing that the engine delivers; see :mod:`paxos.group.applying.recovery`.
         self.suspended = False
@@ -120,15 +120,15 @@ class Applier(Receiver):
         call()
 
     def before_next_instance(self, first: Callable[[], object], last: Callable[[], object]) -> None:
-        """Like ``when_idle``, but ``first`` comes before all calls of that method, and ``last`` comes after them."""
+        """Like ``when_idle``, but ``first`` runs before all callbacks of ``when_idle``, and ``last`` runs after them."""
         first()
         last()
 
-    def admit(self, events: Sequence[Event]) -> Sequence[Event]:
+    def admit(self, events: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
         """Takes new events. Returns the events that the group must handle now."""
         return events
 
-    def keep(self, event: Event) -> None:
+    def keep(self, event: EngineEvent) -> None:
         """Takes back an event that must wait for the end of a hang. ``admit`` returns it then."""
         raise NotImplementedError("only a method on its own thread can hang while the group handles events")
 
@@ -168,7 +168,7 @@ class Applier(Receiver):
             self.restores += 1
 
     def readable(self) -> int:
-        """Returns the number of instances that a read may count on. -1: it must wait."""
+        """Returns the number of instances that a read may count on. -1: the read must wait."""
         waits = self.failed_calls.doubt is not None or self.machines.agreed.typed.waits
         return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
 
@@ -180,12 +180,12 @@ class Applier(Receiver):
             self.restores += 1
 
     def damaged(self, error: BaseException) -> bool:
-        """Takes an error of a state machine. Returns whether it says that the state is damaged, and a repair follows."""
+        """Handles an error of a state machine. Returns True if the error reports a damaged state; a repair then follows."""
         if self.marked is None or not isinstance(error, DamagedState) or self.stopped:
             return False
         if self.marked.damage is None:
             self.marked.note_damage(error)
-            self.state.change(Change.LOSE_STATE)
+            self.state.change(StateChange.LOSE_STATE)
             self.suspend()
         return True
 
@@ -276,7 +276,7 @@ class Applier(Receiver):
         # started.
         self.check_claim(instance)
         if instance in self.machines.skips.instances:
-            # A skipped value has no result, and `results` does not have the places that `settled` names (rule 34).
+            # A skipped value has no result, and `results` does not have the indexes that `settled` names (rule 34).
             self._end_without_results(settled, SKIPPED)
         elif self.failed_calls.doubt is not None and self._has_calls(instance):
             self.withheld.add(instance, results, settled)
@@ -305,7 +305,7 @@ class Applier(Receiver):
     # -- failures
 
     def apply_cluster_records(self, instance: int, runs: Runs, settled: Settled) -> None:
-        """Takes an instance while the group is stopped. The table of groups goes on, so that the other groups can change."""
+        """Handles an instance in a stopped group. Only the table of groups is updated, so that other groups can change."""
         state, system = self.state, self.machines.system
         if state.table_at is None or state.differs or instance <= state.table_at:
             return
@@ -440,14 +440,14 @@ class Applier(Receiver):
         self.withheld.discard()
         self.machines.results.jump_to(self.applied + 1)
         self.restores += 1
-        self.state.change(Change.RECOVER)
+        self.state.change(StateChange.RECOVER)
         if self.state.cause.resumes_from is not None:
             self._alarms.log(
                 logging.WARNING, "a checkpoint has replaced the failed state, so this node applies values again"
             )
             self._rewinding = True
             self.machines.forget_failure()
-            self.state.change(Change.RESUME)
+            self.state.change(StateChange.RESUME)
             self._engine.deliver_after(self.applied)  # the failed group has dropped the later instances
         self._engine.poke()  # reads may wait for these instances
         try:

@@ -20,7 +20,7 @@ from typing import Final
 from paxos.alarm import Alarms
 from paxos.errors import StorageError, UnknownVersion
 from paxos.group.applying.applier import Applier
-from paxos.group.applying.recovery import Recovery
+from paxos.group.applying.recovery import GroupRecovery
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.transfer import Fetch
@@ -55,7 +55,7 @@ class Fetcher:
         group_tasks: Tasks,
         applier: Applier,
         checkpoints: CheckpointManager,
-        recovery: Recovery,
+        recovery: GroupRecovery,
         rate: float,
         alarms: Alarms,
     ) -> None:
@@ -115,7 +115,7 @@ class Fetcher:
         return not self._in_vain
 
     async def _fetch_instead_of_making(self, applies: bool) -> None:
-        # Another node makes a checkpoint when it is asked. Under writes, it could never meet a demand that rises each time.
+        # Another node makes a checkpoint on request. The target is fixed: if it rose with the writes, no node could meet it.
         needed = self._applier.applied + 1 if applies else self._engine.chosen()
         if (rescue := self._needed_for_rescue()) is not None and rescue > self._checkpoints.newest:
             # This fetch takes the place of the search. Perhaps no node can make a later checkpoint.
@@ -167,13 +167,13 @@ class Fetcher:
     # -- a group that is being restored (rule 73)
 
     def look_for(self, start: int) -> None:
-        """Fetches the seed, if another node has it by now."""
+        """Fetches the initial checkpoint, if another node has it by now."""
         if self._may_fetch():
             self._catching_up = self._tasks.start(self._fetch(lambda: start, urgent=False))
 
-    def take(self, seed: Manifest) -> None:
-        """Installs the seed that a tool has sent."""
-        self._install_if_new(seed)
+    def take(self, initial: Manifest) -> None:
+        """Installs the initial checkpoint that a tool has sent."""
+        self._install_if_new(initial)
 
     # -- one fetch
 
@@ -228,7 +228,7 @@ class Fetcher:
         def covered() -> int:
             return unapplied.end(
                 self._checkpoints.newest
-            )  # the own log does not count, because the installation replaces it
+            )  # this node's log does not count, because the installation replaces it
 
         if applier.differs or not (
             offer.copied > engine.chosen() or covered() < engine.first_instance() <= offer.copied
@@ -325,7 +325,7 @@ class Fetcher:
         newest, chosen = self._retention.server.newest, self._engine.chosen()
         copied = min(self._checkpoints.unapplied.end(newest), chosen)
         table = self._engine.membership() if copied > newest and not self._applier.differs else b""
-        # The other node votes only when it has all instances up to these members. So this node must be able to send them.
+        # The other node votes only when it has all instances up to this membership. So this node must be able to send them.
         if table and true_from(table) <= chosen:
             self._peers.send(node, Offer(question, leader, newest, copied, table))
         else:

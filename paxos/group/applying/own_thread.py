@@ -36,7 +36,7 @@ from paxos.group.system.machines import Machines
 from paxos.group.tasks.background import Background, Guard, Workers
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
-from paxos.native.engine.engine_events import Chosen, ChunkFailed, Event, Settled
+from paxos.native.engine.engine_events import Chosen, ChunkFailed, EngineEvent, Settled
 
 T = TypeVar("T")
 
@@ -187,9 +187,9 @@ class ThreadApplier(Applier):
         self._guard = guard
         self._stuck_ns = int(stuck_limit * 1e9)
         self._begun = 0  # time when the present method began, or last made progress
-        self._progress: Callable[[], int] | None = None  # that of the present method; None: no method runs
+        self._progress: Callable[[], int] | None = None  # measures the progress of the running method; None: none runs
         self._seen = self._looked = 0  # its last result, and the time of that call
-        self._deferred: list[Event] = []  # events that have arrived during the present method
+        self._deferred: list[EngineEvent] = []  # events that have arrived during the present method
         self._deferred_bytes = 0
         self._paused = False  # whether the engine keeps the chosen values back
         self._calls: deque[Callable[[], object]] = deque()  # callbacks that wait for the end of the present method
@@ -270,10 +270,10 @@ class ThreadApplier(Applier):
                 self.applied if applies else max(self.applied, self._engine.first_instance() - 1)
             )
 
-    def keep(self, event: Event) -> None:
+    def keep(self, event: EngineEvent) -> None:
         self._deferred.append(event)
 
-    def admit(self, events: Sequence[Event]) -> Sequence[Event]:
+    def admit(self, events: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
         if self.state.hangs:
             return events
         if not self.applying or self._begins_to_hang():
@@ -345,8 +345,8 @@ class StoringApplier(ThreadApplier):
     apply = Applier.apply
     _behind = False  # whether `admit` gives the waiting events in pieces
 
-    def admit(self, events: Sequence[Event]) -> Sequence[Event]:
-        """Hours of values may have arrived during a restore. Applied at once, they would block the node."""
+    def admit(self, events: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
+        """Returns the waiting events in pieces. A restore may leave hours of values, which would block the node."""
         if self._behind and not (self._deferred or self.applying):
             self._behind = False
             self._end_pause()

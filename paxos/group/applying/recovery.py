@@ -27,7 +27,7 @@ from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.progress import FolderWatch
 from paxos.group.checkpoints.snapshot import bytes_below
-from paxos.group.life_cycle.state import Change
+from paxos.group.life_cycle.state import StateChange
 from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import SchemaPending
 from paxos.group.system.folders import STATE, is_full_disk
@@ -39,11 +39,11 @@ from paxos.native.engine._node_engine import GroupEngine
 #: A group logs a warning after it has waited for a schema for this many ns.
 LONG_WAIT: Final = 5 * 10**9
 
-#: Gets each instance of the files before the state machines do, and also if the group has stopped.
+#: Is called with each instance from the files before the state machines get it, even if the group has stopped.
 ReadRecords = Callable[[int, Runs], object]
 
 
-class Recovery:
+class GroupRecovery:
     """Restores the state machines of one group, and ends its suspensions. Use it on the applying thread only."""
 
     def __init__(
@@ -73,7 +73,7 @@ class Recovery:
         self._warns_at: int | None = None
         self._unopened_at: int | None = None  # where the log began when a full disk broke off the start
 
-    # -- the start
+    # -- startup
 
     def open_files(self) -> None:
         """Opens the stored states, and finds out how far they are. Raises StorageError if one must not be used."""
@@ -82,7 +82,7 @@ class Recovery:
             try:
                 marked.open_all(wrong)
             except Exception as error:
-                # Only a start sets a wrong state aside.
+                # Only a starting node sets a wrong state aside.
                 suspect = wrong is not None or marked.skips.stored_in(sys.maxsize) is not None
                 if not is_full_disk(error) or suspect or marked.has_memory:
                     raise
@@ -102,7 +102,7 @@ class Recovery:
         return self._unopened_at is not None
 
     def _reopened(self) -> None:
-        """Continues after a repair has opened the files. Does the checks that a start on a full disk has left out."""
+        """Continues after a repair has opened the files. Does the checks that startup on a full disk has left out."""
         first_instance, self._unopened_at = self._unopened_at, None
         if first_instance is not None and (marked := self._applier.marked) is not None:
             self._applier.go_to_marks(at_start=True)
@@ -228,7 +228,7 @@ class Recovery:
                 raise error
 
         if self._applier.restores_apart:  # it may take minutes, so another node should lead
-            self._state.change(Change.LOSE_STATE)
+            self._state.change(StateChange.LOSE_STATE)
         self._applier.run_apart(work, done, progress)
 
     def _restore_another(self, damaged: Manifest, why: str) -> None:
@@ -332,5 +332,5 @@ class Recovery:
 
     def _end(self) -> None:
         applier, first_instance = self._applier, self._engine.first_instance()
-        self._state.change(Change.LOSE_STATE if applier.applied + 1 < first_instance else Change.RECOVER)
+        self._state.change(StateChange.LOSE_STATE if applier.applied + 1 < first_instance else StateChange.RECOVER)
         applier.continue_from(max(self._wanted(), first_instance if applier.stopped else 0))

@@ -12,14 +12,14 @@ from paxos.errors import DamagedState, NotAvailable, caught_damage, error_text
 from paxos.group.applying.applier import Applier
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.scrub import StateScrub
-from paxos.group.life_cycle.state import Change, State
+from paxos.group.life_cycle.state import State, StateChange
 from paxos.group.system.folders import is_full_disk
 from paxos.group.system.marks import REPAIRS, computed
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.machine.statemachine import StateMachine, scrub_hook
 from paxos.native.engine._node_engine import GroupEngine
 
-#: Seconds between two looks for room, and between two attempts to use it. The room may still be too small.
+#: Seconds between two checks for free space, and between two attempts to use it. The space may still be too small.
 LOOK_AGAIN: Final = 1.0
 TRY_AGAIN: Final = 5.0
 
@@ -106,13 +106,13 @@ class Repair:
                 return
             pause = LOOK_AGAIN
             if self._marked.has_memory and not self._checkpoints.newest:
-                continue  # only a checkpoint takes a state in memory back
+                continue  # only a checkpoint can rewind a state in memory
             if await self._tasks.submit(self._marked.has_room) and self._lacks_room():
                 assert self._state.error is not None
                 self._alarms.log(logging.WARNING, "the disk has room again, so this node applies values again")
                 self._marked.note_broken_off(self._state.error)
                 self._applier.suspend()  # the recovery opens the files again, and continues after their last commit
-                self._state.change(Change.RETRY)
+                self._state.change(StateChange.RETRY)
                 pause = TRY_AGAIN
 
 
@@ -138,7 +138,7 @@ def state_scrubs(tasks: Tasks, appliers: Iterable[Applier]) -> Iterator[StateScr
             yield partial(scrub, applier, machine)
 
 
-class Reader(StateMachine):
+class ReadGuard(StateMachine):
     """Takes the place of a state machine in the reads of a group with marks. A read may find the state damaged."""
 
     def __init__(self, machine: StateMachine, applier: Applier) -> None:
@@ -152,7 +152,7 @@ class Reader(StateMachine):
                 answers = computed(self._machine.read_batch, queries)
                 if (caught := caught_damage()) is None:
                     return answers
-                applier.damaged(caught)  # a query has made an answer of it
+                applier.damaged(caught)  # a query has turned the exception into an answer
             except DamagedState as error:
                 applier.damaged(error)
         raise applier.state.explain(

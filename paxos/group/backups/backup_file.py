@@ -37,7 +37,7 @@ def save_backup(
             # One large sync at the end would delay the log of a node that uses the same disk.
             return _copy(read, file, lambda: sync_data(file.fileno()), progress)
     except OSError as error:
-        raise PaxosError(f"{to} cannot be written: {error.strerror or error}. Name another place") from error
+        raise PaxosError(f"{to} cannot be written: {error.strerror or error}. Name another path") from error
 
 
 async def save_apart(stream: io.RawIOBase, to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:

@@ -66,7 +66,7 @@ class Together:
     def set_exception(self, error: BaseException, /) -> None: ...
 
 @final
-class Collector:
+class CallCollector:
     """Collects the calls of a group into batches. Calls with keys need a collector of their own.
 
     Calls whose completions have ``get_loop``, as asyncio futures do, share a batch if they begin in the same iteration of that
@@ -85,7 +85,7 @@ class Collector:
     def add(self, completion: Completion, value: object, timeout: float, machine: int) -> bool:
         """Begins a call, if it needs no checks in Python. Returns whether it has begun."""
     def add_keyed(self, completion: Completion, value: object, key: object, timeout: float, machine: int) -> bool:
-        """Is :meth:`add` for a call with a key."""
+        """Like :meth:`add` for a call with a key."""
     def add_checked(
         self,
         sender: FastSender,

@@ -25,10 +25,10 @@ from paxos.group.tasks.completion import nanoseconds
 
 cdef object Command = commands.Command
 cdef object Future = asyncio.Future
-cdef object DONE = answers.Verdict.DONE
+cdef object DONE = answers.AnswerCode.DONE
 cdef object UNCHECKED = object()        # the owner of no command
 cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
-cdef object PAUSE = 0.0001              # a thread waits so many seconds for the next call of another thread
+cdef object PAUSE = 0.0001              # a thread waits this many seconds for the next call of another thread
 
 cdef enum:
     LONGEST_KEY = 1024              # see group/system/keys.py
@@ -41,8 +41,8 @@ cdef enum:
     MOST_CALLS = 384
     MOST_THREADS = 32
     CROWD = 8                       # with fewer expected calls, a thread does not wait for them
-    GATHER = 3000000                # a thread begins no further pause after so many ns
-    WARY_CALLS = 256                # after a pause of that length, so many calls pause only for a full batch
+    GATHER = 3000000                # a thread begins no further pause after this many ns
+    WARY_CALLS = 256                # after a pause of GATHER ns, this many calls pause only for a full batch
 
 
 cdef class FastSender:
@@ -98,7 +98,7 @@ cdef class FastSender:
         return True
 
     cdef bint hand_over(self, _Attempt attempt) except -1:
-        """Is `Proposals.hand_over`. Returns False if another thread has just closed the fast path."""
+        """Like `Proposals.hand_over`. Returns False if another thread has just closed the fast path."""
         cdef Callers proposals = self.proposals
         cdef list values = attempt.batch.values
         if attempt.ticket is None:
@@ -154,7 +154,7 @@ cdef class _Attempt:
     def set_result(self, answer, /):
         cdef FastSender sender = self.batch.sender
         results = answer.result
-        if answer.verdict is not DONE or results is None:
+        if answer.code is not DONE or results is None:
             self.resumed().set_result(answer)
             return
         sender.bounds[sender.group_id] = sender.times.steady - self.proposed_at     # see `Timestamps.note_answer`
@@ -173,7 +173,7 @@ cdef class _Attempt:
 cdef class Together:
     """See the stub _batches.pyi."""
 
-    cdef Collector collector
+    cdef CallCollector collector
     cdef FastSender sender
     cdef readonly list values, completions, forms, requests
     cdef readonly double timeout
@@ -204,7 +204,7 @@ cdef class Together:
 
 
 @cython.final
-cdef class Collector:
+cdef class CallCollector:
     """See the stub _batches.pyi."""
 
     cdef readonly FastSender sender

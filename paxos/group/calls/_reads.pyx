@@ -68,7 +68,7 @@ cdef class WaitingReads:
         cdef bint stale = False, held, by_lease = False
         cdef int64_t leased = -1, now
         cdef Read read = Read.__new__(Read)
-        if max_staleness is not None or consistency not in CONSISTENCIES:     # the usual read saves the call
+        if max_staleness is not None or consistency not in CONSISTENCIES:     # the usual read skips this function call
             statemachine.check_consistency(consistency, max_staleness)
         if consistency != "linearizable":
             stale, by_lease = consistency == "stale", consistency == "lease"

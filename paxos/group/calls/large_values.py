@@ -1,7 +1,7 @@
 """Proposes large values in parts, so that a log write of one group never delays the other groups for long.
 
 First, the node proposes the parts, a few at a time. After all of them were chosen, it proposes a JOIN record. The whole
-value is applied at the place of this record. So if something fails before the JOIN record is proposed, the value was
+value is applied at the position of this record. So if something fails before the JOIN record is proposed, the value was
 certainly not executed. :mod:`paxos.group.system.parts` explains how the nodes join the parts.
 """
 
@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError, Refused
-from paxos.group.system.answers import Answer, Verdict
+from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.records import SYSTEM, JoinParts, ValuePart
 from paxos.group.tasks.background import Background
-from paxos.group.tasks.completion import NOBODY, Completion, Many, Part, complete, fail
+from paxos.group.tasks.completion import NOBODY, ChunkCompletion, Completion, Many, complete, fail
 from paxos.group.tasks.runner import Future, run_call
 
 #: Longer values, in bytes, are cut into parts.
@@ -42,7 +42,7 @@ AGAIN: Final = 0.05
 CLEANED: Final = 5 * 10**9
 
 
-class Budget:
+class LargeValueBudget:
     """Limits the bytes and the pace of the large values of a node. All methods may be called on any thread.
 
     At most ``most`` bytes may wait. ``groups`` are the groups that run on the node. With ``parts=(a, b)``, values of more than
@@ -84,7 +84,9 @@ class _Proposals(Protocol):
     large: LargeValues
 
     def counted(self, error: PaxosError) -> PaxosError: ...
-    def hand_over(self, entry: Completion | Part, values: Sequence[bytes], deadline: int, into: int) -> None: ...
+    def hand_over(
+        self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int
+    ) -> None: ...
 
 
 class InOrder:
@@ -117,7 +119,7 @@ class InOrder:
         try:
             while self._ends and error is None:
                 start, self._proposed = self._proposed, self._ends.popleft()
-                part = Part(self._many, start, self._proposed - start)
+                part = ChunkCompletion(self._many, start, self._proposed - start)
                 if part.count == 1 and len(self._values[start]) > self._proposals.large.above:
                     self._proposals.large.add(
                         part, self._values[start], self._deadline, self._machine, self.propose_next
@@ -136,7 +138,7 @@ class InOrder:
 class _Large:
     """A large value that this node proposes."""
 
-    entry: Completion | Part
+    entry: Completion | ChunkCompletion
     value: memoryview
     deadline: int
     machine: int
@@ -158,18 +160,24 @@ class _Large:
 class LargeValues:
     """The large values that wait at this node for one group. The node proposes one after the other.
 
-    All methods may be called on any thread. ``start`` is a text that no other start of any node has.
+    All methods may be called on any thread. ``run_id`` is unique among all runs of all nodes.
     """
 
     def __init__(
-        self, proposals: _Proposals, engine: _Engine, node_id: int, start: str, budget: Budget, background: Background
+        self,
+        proposals: _Proposals,
+        engine: _Engine,
+        node_id: int,
+        run_id: str,
+        budget: LargeValueBudget,
+        background: Background,
     ) -> None:
         self._proposals = proposals
         self._engine = engine
         self._lock = threading.Lock()
         self._queue: list[_Large] = []  # the first one is under way
         # Parts that an earlier process has proposed may still arrive. Their values must have other numbers.
-        self._number = int.from_bytes(hashlib.blake2b(start.encode(), digest_size=8).digest(), "little")
+        self._number = int.from_bytes(hashlib.blake2b(run_id.encode(), digest_size=8).digest(), "little")
         self._node_id = node_id
         self.budget = budget
         self._background = background
@@ -178,7 +186,7 @@ class LargeValues:
 
     def add(
         self,
-        entry: Completion | Part,
+        entry: Completion | ChunkCompletion,
         value: bytes,
         deadline: int,
         machine: int,
@@ -213,7 +221,7 @@ class LargeValues:
             self._propose_next(large)
 
     def _expire(self, large: _Large) -> None:
-        """Ends a value that still waits for others at its time limit. For the others, the engine watches the time."""
+        """Ends a value that is still queued at its deadline. The engine watches the deadline of the value under way."""
         with self._lock:
             waits = large in self._queue and self._queue[0] is not large
         if waits:
@@ -287,11 +295,11 @@ class LargeValues:
         except Exception as failure:
             self._failed(large, index, failure.with_traceback(None))  # the frames would keep the value in memory
             return
-        if isinstance(answer, Answer) and answer.verdict is Verdict.LOST:
+        if isinstance(answer, Answer) and answer.code is AnswerCode.LOST:
             error = NotAvailable("parts of the value were lost, so it was not executed: try again")
             self._propose_next(self._end(large, error))
         elif index is None:
-            if isinstance(large.entry, Part):
+            if isinstance(large.entry, ChunkCompletion):
                 large.entry.many.put(large.entry.start, [answer])
             else:
                 complete(large.entry, answer)

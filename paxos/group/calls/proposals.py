@@ -13,16 +13,16 @@ from typing import Any, Final, NamedTuple
 
 from paxos.config import Options
 from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
-from paxos.group.calls._batches import Collector
+from paxos.group.calls._batches import CallCollector
 from paxos.group.calls._reads import Read
 from paxos.group.calls.caller_numbers import Numbers
-from paxos.group.calls.large_values import Budget, InOrder, LargeValues
+from paxos.group.calls.large_values import InOrder, LargeValueBudget, LargeValues
 from paxos.group.calls.slow import CONVERSION, Course, SlowCalls, SlowCommand
 from paxos.group.life_cycle.state import GroupState, node_closed
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.records import CALLS, SKIPS, SYSTEM
 from paxos.group.tasks.background import Background
-from paxos.group.tasks.completion import NOBODY, Completion, Many, Part, cuts, fail, nanoseconds
+from paxos.group.tasks.completion import NOBODY, ChunkCompletion, Completion, Many, cuts, fail, nanoseconds
 from paxos.group.tasks.runner import Future
 from paxos.machine.choice import Choice
 from paxos.machine.methods import label_of
@@ -58,7 +58,7 @@ FREE_THREADED: Final = "t" in sys.abiflags
 class _Proposal(NamedTuple):
     """The arguments of ``hand_over``, and the time of the call."""
 
-    entry: Completion | Part
+    entry: Completion | ChunkCompletion
     values: list[bytes]
     deadline: int
     into: int
@@ -78,7 +78,7 @@ class _Held:
 class Proposals(Callers):
     """The proposals that were made at this node for one group. The ``submit`` methods may be called on any thread.
 
-    ``machines`` are the user's state machines. No other start of any node has the text ``start``. The timers of
+    ``machines`` are the user's state machines. ``run_id`` is unique among all runs of all nodes. The timers of
     ``background`` must also run during a slow ``apply``.
     """
 
@@ -110,8 +110,8 @@ class Proposals(Callers):
         state: GroupState,
         machines: Mapping[int, StateMachine],
         options: Options,
-        start: str,
-        budget: Budget,
+        run_id: str,
+        budget: LargeValueBudget,
         background: Background,
         slow: SlowCalls,
         agreed: Agreed,
@@ -127,13 +127,13 @@ class Proposals(Callers):
         self._late_at = 0  # the time of the next search for proposals that are late
         self._no_room: str | None = None  # why this node takes no values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record that waits for the next proposal
-        self._names = map(f"{start} {{}}".format, itertools.count())
+        self._names = map(f"{run_id} {{}}".format, itertools.count())
         self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
-        self.large = LargeValues(self, engine, state.node_id, start, budget, background)
+        self.large = LargeValues(self, engine, state.node_id, run_id, budget, background)
         #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.node.calls.execute`.
-        self.collector, self.numbers = Collector(shared=not FREE_THREADED), Numbers()
+        self.collector, self.numbers = CallCollector(shared=not FREE_THREADED), Numbers()
         #: The open batch of calls with keys; see :mod:`paxos.node.calls.keyed`.
-        self.keyed = Collector(shared=not FREE_THREADED)
+        self.keyed = CallCollector(shared=not FREE_THREADED)
         self.machine = next(iter(machines))
         if machines[self.machine].commands_of is None:
             self.submit_one = engine.submit_one
@@ -185,7 +185,7 @@ class Proposals(Callers):
         return next(self._names)
 
     def check_commands(self, values: Sequence[bytes], machine: int) -> None:
-        """Raises an error if values must be commands, but are none."""
+        """Raises an error if the state machine takes only commands, and one of the values is not a command."""
         if (taker := self.machines.get(machine)) is not None and taker.commands_of is not None:
             check = command_check(taker)
             for value in values:
@@ -235,7 +235,10 @@ class Proposals(Callers):
             count <= self._options.tuning.batch_values and 0 < raw_size(values) <= most
         ):  # one chunk, so no loop over the values is needed
             self.hand_over(
-                Part(Many(completion, count), 0, count), values, self._engine.now() + nanoseconds(timeout), machine
+                ChunkCompletion(Many(completion, count), 0, count),
+                values,
+                self._engine.now() + nanoseconds(timeout),
+                machine,
             )
             return
         values = self._sized(values)
@@ -254,7 +257,7 @@ class Proposals(Callers):
                 raise self._too_large(value)
         return values
 
-    def hand_over(self, entry: Completion | Part, values: Sequence[bytes], deadline: int, into: int) -> None:
+    def hand_over(self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int) -> None:
         """Hands values to the engine. ``deadline`` is a time of the engine in ns. ``entry`` receives the results."""
         with self.lock:
             if (refusal := self._state.refusal(into if into < RESERVED else None)) is not None:

@@ -90,7 +90,9 @@ class Reads(WaitingReads):
         now = self._engine.now()
         self._token = next(self._tokens)
         self._engine.ask_read(self._token)
-        if self._new:  # last, or after Ctrl-C all reads would wait for a question that was never sent
+        if (
+            self._new
+        ):  # this comes last: otherwise, after Ctrl-C, all reads could wait for a question that was never sent
             self._asked, self._new = [*self._asked, (now, self._token, self._new)], []
 
     def _ask_soon(self) -> None:

@@ -20,7 +20,7 @@ from paxos.group.tasks.garbage import freeze_if_slow
 from paxos.native.engine._meter import Meter
 from paxos.native.engine._node_engine import NodeEngine
 
-#: For this long after a line, only a call that is twice as slow gets a line.
+#: For this long after a warning, a call is logged only if it is twice as slow.
 QUIET: Final = 5 * 10**9
 #: A slow call or command stays in the record for this long.
 RECENT: Final = 300 * 10**9
@@ -90,7 +90,7 @@ class SlowCall(Struct, frozen=True):
 class Slowness(Struct, frozen=True):
     """The slow calls and commands of one node in the last five minutes."""
 
-    #: The calls that got a line in the log, the newest first.
+    #: The calls that were logged, the newest first.
     calls: tuple[SlowCall, ...] = ()
     #: The commands that were slower than the limit, wherever they were called. The slowest comes first.
     commands: tuple[SlowCommand, ...] = ()
@@ -121,7 +121,7 @@ class SlowCalls:
         self._engine = engine
         self._alarms = alarms
         self._limit = int(limit * 1e9) or self.meter.limit
-        # A command is worth a name from an eighth of the limit on. The parts of a line are exact to about `grain`.
+        # A command is named if it takes 1/8 of the limit or more. The logged times are exact to about `grain`.
         self.meter.limit, self.meter.notable, self.meter.grain = self._limit, self._limit // 8, self._limit // 64
         self._logged_at: int | None = None
         # Each operation on these queues is atomic, and so is a copy. The first number is the time of the end.
@@ -132,7 +132,7 @@ class SlowCalls:
         self._collections = deque([self._full_collections()], maxlen=2)  # at the last two calls of `end_quiet`
 
     def _full_collections(self) -> int:
-        """Counts those that can delay a call. To time them, the library would have to change the collector of its host."""
+        """Counts the garbage collections that can delay a call. Timing them would change the collector of the program."""
         return 0 if self._simulated or freeze_if_slow in gc.callbacks else int(gc.get_stats()[2]["collections"])
 
     def measure(self) -> Meter:
@@ -151,7 +151,7 @@ class SlowCalls:
         return Slowness(calls, tuple(slowest.values())[:8])
 
     def end_quiet(self, usual: float) -> None:
-        """Lets the next slow call have a line, if the last line is old enough. Call this once in a second.
+        """Lets the next slow call log a warning, if the last warning is old enough. Call this once a second.
 
         The distance between the nodes explains ``usual`` seconds, so a shorter call is not slow.
         """
@@ -206,7 +206,7 @@ class SlowCalls:
         return None if first is None or last is None else min(max(last - first, 0), end - begin)
 
     def _report(self, group: str, kind: str, took: int, parts: dict[str, int | None], since: int, failed: bool) -> None:
-        """Logs a line. A command counts as a cause if it has ended after ``since``, and could hold up the group."""
+        """Logs a warning. A command counts as a cause if it has ended after ``since``, and could hold up the group."""
         self._logged_at = now = self._engine.now()
         self.meter.limit = 2 * took
         causes = [each for at, apart, each in self._notable.copy() if at > since and (each.group == group or not apart)]

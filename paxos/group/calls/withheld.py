@@ -8,7 +8,7 @@ from typing import Final
 from paxos.group.calls.proposals import Proposals
 from paxos.native.engine.engine_events import UNKNOWN, Settled
 
-#: Stands for the nodes that have taken some calls, if they are not known.
+#: Stands for a node id if it is not known which nodes have taken the calls.
 ANY_NODE: Final = 0
 
 

@@ -36,15 +36,15 @@ from paxos.group.checkpoints.files import (
     read_manifest,
     write_manifest,
 )
-from paxos.group.checkpoints.manifest import INFLATES, PIECE, SMALL, UNCOMPRESSED, ZSTD, Entry, Manifest
-from paxos.group.checkpoints.progress import Copy
-from paxos.native.log._python_files import File, Files
+from paxos.group.checkpoints.manifest import INFLATES, PIECE, SMALL, UNCOMPRESSED, ZSTD, Manifest, ManifestEntry
+from paxos.group.checkpoints.progress import CopyMonitor
+from paxos.native.log._python_files import Files, OpenFile
 from paxos.native.protocol._codec import checksum
 
 __all__ = ["SUSPECT", "CheckpointReceiver", "CheckpointStore", "CheckpointWriter", "Manifest", "StreamWriter"]
 
-SUSPECT: Final = "suspect-"  # before the names of the files of a checkpoint that waits for its replacement
-CLOSES_KEPT: Final = 2  # with the older one, the code of the last run can replay that run
+SUSPECT: Final = "suspect-"  # prefix for the files of a checkpoint that waits for its replacement
+CLOSES_KEPT: Final = 2  # checkpoints made at a close; the older one lets the code of the last run replay that run
 LEVEL: Final = 3  # compression level of zstd
 WORTH: Final = 0.9  # a stream is compressed only if its first piece shrinks to 90 % or less
 FILLER: Final = struct.pack("<II", 0x184D2A50, PIECE) + bytes(PIECE)  # a frame that a zstd decompressor skips
@@ -65,8 +65,8 @@ class CheckpointStore:
         self.files = files
         #: The damaged manifests that the last ``list()`` has found, each as (instance, problem).
         self.damaged: list[tuple[int, str]] = []
-        #: Accompanies all long reads. After its ``break_off``, they raise CheckpointFailed.
-        self.reading = Copy()
+        #: Tracks all long reads. After ``reading.break_off``, these reads raise CheckpointFailed.
+        self.reading = CopyMonitor()
         self._busy: set[int] = set()  # instances of checkpoints that are being written, received or removed
         self._pins: dict[object, range] = {}
 
@@ -169,9 +169,9 @@ class CheckpointStore:
     # -- writing
 
     def begin(
-        self, instance: int, chain: int, signature: bytes, membership: bytes, copy: Copy | None = None
+        self, instance: int, chain: int, signature: bytes, membership: bytes, copy: CopyMonitor | None = None
     ) -> CheckpointWriter:
-        """Begins a new checkpoint, which ``copy`` accompanies. An unfinished checkpoint of the same instance is removed first.
+        """Begins a new checkpoint, which ``copy`` tracks. An unfinished checkpoint of the same instance is removed first.
 
         Raises StorageError if the checkpoint of this instance already exists.
         """
@@ -183,7 +183,7 @@ class CheckpointStore:
         except BaseException:
             self._busy.discard(instance)
             raise
-        return CheckpointWriter(self, head, copy or Copy())
+        return CheckpointWriter(self, head, copy or CopyMonitor())
 
     def receive(self, manifest: Manifest, pieces: Iterable[tuple[int, int, bytes]]) -> None:
         """Stores a whole checkpoint. ``pieces`` yields (entry, piece, bytes)."""
@@ -268,7 +268,7 @@ class CheckpointStore:
         self._idle(instance)
         self._busy.add(instance)
         try:
-            # The manifest comes last, because a start removes data files that have none.
+            # The manifest comes last, because a starting node removes data files that have none.
             for text in sorted(found(self.files).get(instance, {}).values(), key=lambda text: MANIFEST in text):
                 self.files.rename(text, SUSPECT + text)
                 self.files.sync_directory()
@@ -276,7 +276,7 @@ class CheckpointStore:
             self._busy.discard(instance)
 
     def remove_replaced(self, verified: int) -> None:
-        """Removes the files that ``set_aside`` has kept, as far as the checkpoint of instance ``verified`` replaces them."""
+        """Removes the files that ``set_aside`` has kept, if the checkpoint of instance ``verified`` replaces them."""
         for text in self.files.names():
             if text.startswith(SUSPECT) and (name := parse_name(text[len(SUSPECT) :])) and name.instance <= verified:
                 self.files.remove_in_steps(text)
@@ -353,7 +353,7 @@ class CheckpointWriter:
     If the ``with`` block ends without ``commit()``, everything that was written is removed.
     """
 
-    def __init__(self, store: CheckpointStore, head: Manifest, copy: Copy) -> None:
+    def __init__(self, store: CheckpointStore, head: Manifest, copy: CopyMonitor) -> None:
         self._store = store
         self._copy = copy
         self._head = head
@@ -421,10 +421,10 @@ class StreamWriter:
     The end of the ``with`` block closes the stream. If the block ends with an exception, the stream is discarded.
     """
 
-    def __init__(self, copy: Copy, file: File, machine: int, path: str) -> None:
+    def __init__(self, copy: CopyMonitor, file: OpenFile, machine: int, path: str) -> None:
         self.machine = machine
         self.path = path
-        self.entry: Entry | None = None  # None until the whole stream is written
+        self.entry: ManifestEntry | None = None  # None until the whole stream is written
         self._copy = copy
         self._file = file
         self._open = True
@@ -472,7 +472,7 @@ class StreamWriter:
             self.give_up()
             raise
         self._stop_writing()
-        self.entry = Entry(
+        self.entry = ManifestEntry(
             self.machine, self.path, self._stored, self._raw_size, self._codec, self._crc, tuple(self._pieces)
         )
 

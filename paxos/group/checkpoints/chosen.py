@@ -41,14 +41,14 @@ class ChosenLog(Struct, frozen=True):
         return reach(unapplied_in(self.files, self.incarnation)[0], first_instance)
 
     def since(self, first: int, oldest: int, checkpoints: Iterable[Manifest]) -> Iterator[tuple[int, Runs]]:
-        """Is :meth:`instances` for any ``first`` from ``oldest`` on. The ``checkpoints`` have chain checksums."""
+        """Like :meth:`instances`, for any ``first`` from ``oldest`` on. The ``checkpoints`` supply the chain checksums."""
         if first < self.end:
             chains = {0: 0} | {each.instance: each.chain for each in checkpoints}
             start = max([each for each in chains if oldest <= each <= first], default=oldest)
             yield from (each for each in self.instances(start, chains.get(start)) if each[0] >= first)
 
     def instances(self, first: int, chain: int | None) -> Iterator[tuple[int, Runs]]:
-        """Yields the instances from ``first`` on, with their values. ``chain`` is the chain checksum before that one."""
+        """Yields the instances from ``first`` on, with their values. ``chain`` is the chain checksum before ``first``."""
         while True:
             oldest = _oldest_segment(self.directory)
             self.files.relist()
@@ -96,7 +96,7 @@ def _parts(log: LogReader, end: int) -> Iterator[Sequence[tuple[int, Runs]]]:
             yield part
             heard = time.monotonic()
         elif time.monotonic() - heard > LOG_LIMIT:
-            segment, offset = log.place
+            segment, offset = log.location
             raise StorageError(
                 f"{log.directory}: after {LOG_LIMIT:g} s there is no complete write at segment {segment}, offset "
                 f"{offset}. The log must hold the instances below {end}, but only those below {log.chosen} are there: "

@@ -20,7 +20,7 @@ from paxos.group.checkpoints.files import (
     write_manifest,
 )
 from paxos.group.checkpoints.manifest import PIECE, Manifest
-from paxos.native.log._python_files import File, Files
+from paxos.native.log._python_files import Files, OpenFile
 from paxos.native.protocol._codec import checksum
 
 
@@ -42,7 +42,7 @@ class CheckpointReceiver:
         self._files = files
         self._ended = ended
         self._have = [bytearray(len(entry.pieces)) for entry in manifest.entries]
-        self._file: File | None = None
+        self._file: OpenFile | None = None
         self._index = -1  # index of the entry whose file is open
         self._unsynced = 0
         self._over = False  # True after finish(), close() or a failed sync
@@ -144,7 +144,7 @@ class CheckpointReceiver:
                 "continue it with incoming(), which keeps the received pieces"
             )
 
-    def _open(self, index: int) -> File:
+    def _open(self, index: int) -> OpenFile:
         if self._file is not None and self._index == index:
             return self._file
         self._leave_file()
@@ -159,7 +159,7 @@ class CheckpointReceiver:
             self._file.close()
             self._file = None
 
-    def _sync(self, file: File) -> None:
+    def _sync(self, file: OpenFile) -> None:
         try:
             file.sync()
         except OSError:

@@ -13,8 +13,8 @@ import zstandard
 from typing_extensions import Buffer
 
 from paxos.errors import DamagedCheckpoint
-from paxos.group.checkpoints.manifest import MAX_MANIFEST, PIECE, UNCOMPRESSED, Entry, Manifest
-from paxos.native.log._python_files import File, Files
+from paxos.group.checkpoints.manifest import MAX_MANIFEST, PIECE, UNCOMPRESSED, Manifest, ManifestEntry
+from paxos.native.log._python_files import Files, OpenFile
 from paxos.native.protocol._codec import checksum
 
 DATA: Final = "data"
@@ -124,11 +124,11 @@ def unreadable(name: str, offset: int, error: OSError) -> DamagedCheckpoint | OS
 class PieceFile:
     """Reads a data file of a checkpoint piece by piece."""
 
-    def __init__(self, files: Files, name: str, entry: Entry) -> None:
+    def __init__(self, files: Files, name: str, entry: ManifestEntry) -> None:
         self.name = name
         self.entry = entry
         try:
-            self._file: File = files.open(name)
+            self._file: OpenFile = files.open(name)
         except FileNotFoundError as error:
             raise DamagedCheckpoint(f"{name}, offset 0: the file is missing") from error
         size = self._file.size

@@ -19,9 +19,9 @@ from paxos.errors import CheckpointFailed
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.mirror import Mirror, MirrorDiffers, MirrorJob, OtherCode, obstacle
-from paxos.group.checkpoints.progress import Copy
-from paxos.group.checkpoints.same_code import Code
-from paxos.group.checkpoints.snapshot import Cut, Held, TooLong, Writing, can_be_held
+from paxos.group.checkpoints.progress import CopyMonitor
+from paxos.group.checkpoints.same_code import CodeFiles
+from paxos.group.checkpoints.snapshot import Cut, HeldSnapshots, TooLong, Writing, can_be_held
 from paxos.group.checkpoints.unapplied import reach, unapplied_in
 from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.machines import Machines
@@ -48,7 +48,7 @@ LONG_LOG = 32 << 20
 #: It gives up after this many seconds of processor time, or this many bytes.
 PAUSE = 0.05
 MOST_HELD = 32 << 20
-#: Objects of these types are no state, and lead to the whole program.
+#: Objects of these types are not part of the state. Following their references would reach the whole program.
 _NO_STATE: Final = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, logging.Logger)
 CLOSED: Final = "the node was closed"
 
@@ -128,7 +128,7 @@ class Maker:
         directory: Path,
         factory: StateMachineFactory | None = None,
         rate: float | None = None,
-        code: Code | None = None,
+        code: CodeFiles | None = None,
     ) -> None:
         self._engine = engine
         self._store = store
@@ -141,7 +141,7 @@ class Maker:
         self._large = False  # whether the state was found to be large since the last checkpoint began
         self._holdable = MOST_HELD  # the bytes of the largest snapshot that is worth an attempt in memory
         self._mirror: Mirror | None = None
-        self._copy = Copy()  # the work of this process on the newest checkpoint
+        self._copy = CopyMonitor()  # the work of this process on the newest checkpoint
         self._writing: Writing | None = None  # the checkpoint that is being made without a mirror
         self._released: list[Callable[[], object]] = []  # the calls of `when_released`
         self._closing = threading.Lock()  # after `close`, no work may reach the workers
@@ -178,7 +178,7 @@ class Maker:
 
         ``newest`` is the newest checkpoint of this node. If ``here`` is True, no mirror is used.
         """
-        self._large, self._copy, self._mirror = False, Copy(), None
+        self._large, self._copy, self._mirror = False, CopyMonitor(), None
         if here or self._factory is None:
             self._make_here(cut, done)
             return
@@ -190,7 +190,7 @@ class Maker:
             else:
                 done(None, error)
 
-        def taken(held: Held | None, error: BaseException | None) -> None:
+        def taken(held: HeldSnapshots | None, error: BaseException | None) -> None:
             if error is not None:
                 done(None, error)
                 if ends_process(error):
@@ -218,9 +218,9 @@ class Maker:
             and can_be_held(self._applied.by_id)
         )
 
-    def _hold(self) -> Held | None:
+    def _hold(self) -> HeldSnapshots | None:
         """Takes the snapshots into memory. Returns None if that takes too long."""
-        held = Held(MOST_HELD, PAUSE)
+        held = HeldSnapshots(MOST_HELD, PAUSE)
         try:
             held.take(self._applied.by_id)
         except TooLong:
@@ -228,7 +228,7 @@ class Maker:
             return None
         return held
 
-    def _write_held(self, cut: Cut, held: Held) -> Manifest:
+    def _write_held(self, cut: Cut, held: HeldSnapshots) -> Manifest:
         with Writing(self._store, cut, self._copy) as writing:
             writing.put(held)
             manifest = writing.commit()
@@ -313,7 +313,7 @@ class Maker:
             return False
 
         def take() -> bool:
-            # The group may close before `taken` is called. So the functions must be on their way when this call ends.
+            # The group may close before `taken` is called. So a worker must get the functions before this call ends.
             try:
                 writing.take(self._applied.by_id)
             except BaseException as error:

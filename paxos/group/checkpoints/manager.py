@@ -21,12 +21,12 @@ from paxos.group.checkpoints.maker import CLOSED, AppliedState, Made, Maker
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.mirror import MirrorDiffers, OtherCode, Tried, tried
 from paxos.group.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
-from paxos.group.checkpoints.progress import HANGS, STALLS, Failures, Progress
+from paxos.group.checkpoints.progress import HANGS, STALLS, FailureAlarms, Progress
 from paxos.group.checkpoints.retention import Retention, is_oversized
 from paxos.group.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
-from paxos.group.checkpoints.transfer import Server
+from paxos.group.checkpoints.transfer import CheckpointSender
 from paxos.group.checkpoints.unapplied import Unapplied
-from paxos.group.members.member_table import Table, true_from
+from paxos.group.members.member_table import MembershipTable, true_from
 from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.folders import is_full_disk
 from paxos.group.tasks.garbage import unfreeze
@@ -41,7 +41,7 @@ CHECK_EVERY: Final = 0.05
 READ_AGAIN: Final = 2.0
 #: Seconds until the next attempt, if a checkpoint could not be made.
 MAKE_AGAIN: Final = 60.0
-#: A checkpoint that had no room is repeated sooner if its own size and so many more bytes have become free.
+#: A checkpoint that had no room is repeated sooner if its own size and this many more bytes have become free.
 MORE_ROOM: Final = 8 << 20
 
 UNABLE: Final = "no checkpoint is possible: a state machine of this group has no snapshot() and restore()"
@@ -86,18 +86,18 @@ class CheckpointManager:
         self._schedule = Schedule(engine, policy, directory, sizes, bool(self._state.machines.stored()))
         self._maker = maker
         self._alarms = alarms
-        server = Server(peers, tasks.background, store, engine.now, self.on_damage)
+        server = CheckpointSender(peers, tasks.background, store, engine.now, self.on_damage)
         self.retention = Retention(engine, store, server, tasks, self._schedule, alarms)
         #: The values that are neither in a checkpoint nor in the log, because no checkpoint was possible.
         self.unapplied = Unapplied(engine, store.files, tasks.background, alarms, self.retention.trim_log)
         self._progress = Progress()  # of the checkpoint that is being made
-        self.failures = Failures(alarms)
+        self.failures = FailureAlarms(alarms)
         self._waiting: list[Made] = []
         # None if no checkpoint is postponed. Otherwise the argument `here` for the postponed checkpoint.
         self._postponed: bool | None = None
         self._check_at = 0  # time of the next check whether a checkpoint is due
         self._begun = 0, 0  # the instance of the last checkpoint that this process has begun, and `stored_bytes` then
-        self._saved = 0  # the part of the time `state.busy` whose values are in a checkpoint
+        self._saved = 0  # how much of `state.busy` was spent on values that a checkpoint covers
         self._fetching = False
         self._fetch_instead: Callable[[bool], bool] = lambda applies: False
         self.closed = False
@@ -204,7 +204,7 @@ class CheckpointManager:
     def open(self, last: Mapping[int, int], restore: bool) -> int:
         """Finds and verifies the files. Returns the first instance that the log or its copies have.
 
-        ``last`` has the last instance of each state machine. ``restore``: whether the start restores them at once.
+        ``last`` has the last instance of each state machine. ``restore``: whether the starting node restores them at once.
         """
         log = self._engine.recovered()
         first_instance = self.unapplied.open(log.first_instance)
@@ -308,7 +308,7 @@ class CheckpointManager:
             and self.retention.proven
             and not self._fetching
             and not self._state.suspended
-            # A stream of failing calls ends its doubt only for moments. A postponed checkpoint begins in one of them.
+            # While calls keep failing, the node is free of doubt only for moments. A postponed checkpoint begins then.
             and (not self._state.unproven() or self._state.machines.system.failed_calls.doubt is not None)
             and self.refusal() is None
         )
@@ -405,7 +405,10 @@ class CheckpointManager:
         if self._state.machines.skips.contains_skipped(applied + 1):
             return "the node has not yet applied the instance that has decided to skip a value"
         membership = self._engine.membership()
-        if true_from(membership) > applied + 1 and Table.decode(membership).find(self._engine.node.node_id) is None:
+        if (
+            true_from(membership) > applied + 1
+            and MembershipTable.decode(membership).find(self._engine.node.node_id) is None
+        ):
             # A member would wait for the missing instances. But no node sends them to a node that has left.
             return "this node is not a member of the group, and lacks its newest instances. Use a node of the group"
         for id_, instance in self._state.last().items():
@@ -460,8 +463,8 @@ class CheckpointManager:
         self._answer_callers(manifest, error)
 
     async def _repeat_with_room(self, attempt: tuple[int, int]) -> None:
-        """Repeats a checkpoint that had no room. With room, none may be due for weeks, and the alarm would last so long."""
-        await self._tasks.sleep(READ_AGAIN)  # the removal of the unfinished files is no new room
+        """Repeats a checkpoint that found the disk full. Otherwise the alarm could last for weeks, until the next is due."""
+        await self._tasks.sleep(READ_AGAIN)  # the space of the unfinished files must not count as newly freed
         enough = self._free() + self.size + MORE_ROOM
         while self._begun is attempt and self.failures.last is not None and not self.closed:
             if self._free() >= enough:
@@ -560,7 +563,7 @@ class CheckpointManager:
             self.start_postponed()
 
     async def _replace_lost(self, instance: int) -> None:
-        """Makes a checkpoint in place of one that the start has missed. A stored state runs without it, but has no repair."""
+        """Replaces a checkpoint that was missing at startup. A stored state runs without one, but cannot be repaired."""
         while self.able and self.newest < instance and not self._state.stopped:
             if self._state.applied + 1 >= instance and self.may_make():
                 self.make(lambda manifest, error: None)
@@ -569,7 +572,7 @@ class CheckpointManager:
     # -- if the group cannot make one
 
     def when_unable(self, fetch: Callable[[bool], bool]) -> None:
-        """``fetch`` gets whether the group applies values. It returns False if its last attempt has found nothing."""
+        """Sets the fallback. ``fetch`` is told whether the group applies values, and returns False after a fruitless attempt."""
         self._fetch_instead = fetch
 
     def note_fetching(self, fetching: bool) -> None:
@@ -589,7 +592,7 @@ class CheckpointManager:
         covered = self.unapplied.end(max(newest, first_instance))
         complete = covered >= engine.chosen()
         if first_instance < covered and (complete or covered > newest):
-            # The engine forgets this at a restart. It may also have kept these instances for other nodes.
+            # The engine forgets the trim at a restart. It may also have kept these instances for other nodes.
             self.retention.trim_log(covered)
         used, budget = engine.node.log_used(), self._schedule.budget()
         if complete:

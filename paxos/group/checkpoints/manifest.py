@@ -23,8 +23,8 @@ __all__ = [
     "SMALL",
     "UNCOMPRESSED",
     "ZSTD",
-    "Entry",
     "Manifest",
+    "ManifestEntry",
     "crc_of",
     "pieces_of",
 ]
@@ -54,7 +54,7 @@ def pieces_of(stored: int) -> int:
     return (stored + PIECE - 1) // PIECE
 
 
-class Entry(Struct, frozen=True):
+class ManifestEntry(Struct, frozen=True):
     """One data file of a checkpoint. It has the stream of a state machine, or a file of the library with the name ``path``."""
 
     machine: int
@@ -83,7 +83,7 @@ class Manifest(Struct, frozen=True):
     chain: int  # chain checksum after instance `instance` - 1
     signature: bytes  # signature of the cluster, 16 bytes
     membership: bytes  # membership as the core encodes it; this module does not decode it
-    entries: tuple[Entry, ...]
+    entries: tuple[ManifestEntry, ...]
     at_close: bool = False  # whether a closing node has made it; see paxos.node.checkpoints.last_checkpoints
 
     @property
@@ -185,7 +185,7 @@ def _verify(data: bytes, name: str) -> None:
         raise DamagedCheckpoint(f"{name}, offset 13: bytes that must be zero are not")
 
 
-def _entry_wrong(entry: Entry) -> str | None:
+def _entry_wrong(entry: ManifestEntry) -> str | None:
     if not (0 <= entry.machine < 1 << 32 and 0 <= entry.stored < 1 << 63 and 0 <= entry.raw_size < 1 << 63):
         return "has an id or a size that does not fit"
     if not re.fullmatch("[a-z0-9_]{0,32}", entry.path):
@@ -222,7 +222,7 @@ class _Reader:
         at = self.need(size)
         return self.data[at : at + size]
 
-    def entry(self) -> Entry:
+    def entry(self) -> ManifestEntry:
         at = self.at
         machine, size, codec, zero, stored, raw_size, crc, count = _ENTRY.unpack_from(self.data, self.need(_ENTRY.size))
         if zero:
@@ -232,4 +232,4 @@ class _Reader:
         except UnicodeDecodeError as error:
             raise DamagedCheckpoint(f"{self.name}, offset {at}: the path is not UTF-8") from error
         pieces = struct.unpack_from(f"<{count}I", self.data, self.need(4 * count))
-        return Entry(machine, path, stored, raw_size, codec, crc, pieces)
+        return ManifestEntry(machine, path, stored, raw_size, codec, crc, pieces)

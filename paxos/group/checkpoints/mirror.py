@@ -44,8 +44,8 @@ from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, error
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.chosen import ChosenLog
 from paxos.group.checkpoints.files import MANIFEST, file_name
-from paxos.group.checkpoints.progress import Copy
-from paxos.group.checkpoints.same_code import Code
+from paxos.group.checkpoints.progress import CopyMonitor
+from paxos.group.checkpoints.same_code import CodeFiles
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.group.system.deploy import schemas
 from paxos.group.system.deploy.code_in_force import CodeInForce
@@ -124,7 +124,7 @@ class MirrorJob(Struct, frozen=True):
     """The limit for writing, in bytes per second. None: no limit."""
     group: int = 0
     """The id of the group."""
-    code: Code | None = None
+    code: CodeFiles | None = None
     """The code of the node, which the child must run, too. None: it is not checked."""
     first_epoch: int = 0
     """The epoch of the group at instance 0."""
@@ -356,7 +356,7 @@ def _serve(connection: Connection) -> None:
     os._exit(status)
 
 
-def _check_code(code: Code | None) -> None:
+def _check_code(code: CodeFiles | None) -> None:
     if code is not None and (file := code.changed()) is not None:
         raise OtherCode(file)
 
@@ -391,7 +391,7 @@ def _make_checkpoint(job: MirrorJob) -> Manifest:
     folder = DataDir(job.directory)
     files = job.files(folder)
     store = CheckpointStore(files)
-    with Writing(store, job.cut, Copy(job.rate)) as writing:
+    with Writing(store, job.cut, CopyMonitor(job.rate)) as writing:
         writing.take(replayed(job, files).machines)
         writing.fill()
         _check_code(job.code)  # again, because methods may import further modules

@@ -186,7 +186,7 @@ class Schedule:
         used, oldest = node.log_used() - extra, node.oldest_log_user()
         if used * 2 < budget or used * 2 < budget * self.lateness():
             return False
-        # A node that has heard nobody may have an old copy of its log. Such a log must not grow by itself (rule 31).
+        # A node that has heard from no peer may have an old copy of its log. Such a log must not grow by itself (rule 31).
         heard = oldest is not None or self._engine.leader_id() != 0
         grown = node.log_written() - (self._log_bytes or 0) - extra
         if self._log_bytes is None and heard:

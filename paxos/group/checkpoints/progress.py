@@ -25,8 +25,8 @@ EVERY: Final = 1.0
 NAP: Final = 0.1
 
 
-class Copy:
-    """Accompanies work that copies a state: counts its progress, limits its speed, and lets another thread end it.
+class CopyMonitor:
+    """Tracks work that copies a state: counts its progress, limits its speed, and lets another thread end it.
 
     ``rate`` is the largest speed of writing, in bytes per second. None: no limit.
     """
@@ -55,7 +55,7 @@ class Copy:
         self.steps += 1
 
     def took(self, size: int) -> None:
-        """Is ``step`` for bytes of a state machine."""
+        """Like ``step``, but also counts ``size`` bytes that a state machine has written."""
         self.step()
         self.taken += size
 
@@ -129,7 +129,7 @@ class Progress:
         self._at, self._seen = now, seen
 
 
-class Failures:
+class FailureAlarms:
     """Raises an alarm for each cause that prevents checkpoints, once until the next checkpoint succeeds."""
 
     def __init__(self, alarms: Alarms) -> None:

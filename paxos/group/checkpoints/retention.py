@@ -12,17 +12,17 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.files import MANIFEST, file_name
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.policy import Schedule
-from paxos.group.checkpoints.transfer import Server
+from paxos.group.checkpoints.transfer import CheckpointSender
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 
 DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
-#: A start reads a checkpoint of at most this many bytes in any case.
+#: A starting node reads a checkpoint of at most this many bytes in any case.
 READ_AT_ONCE = 16 << 20
 #: Seconds until the next attempt, if the disk could not be read.
 AGAIN: Final = 10.0
-#: A smaller checkpoint stays until its turn, even if its state has shrunk.
+#: A checkpoint below this size is never deleted early, even if its state has shrunk.
 WORTH_FREEING = 4 << 20
 
 
@@ -54,7 +54,7 @@ class Retention:
         self,
         engine: GroupEngine,
         store: CheckpointStore,
-        server: Server,
+        server: CheckpointSender,
         tasks: Tasks,
         schedule: Schedule,
         alarms: Alarms,
@@ -65,7 +65,7 @@ class Retention:
         self._tasks = tasks
         self._schedule = schedule
         self._alarms = alarms
-        self._removals = 0  # of old checkpoints, that are under way
+        self._removals = 0  # how many removals of old checkpoints are under way
         self._archived: int | None = None  # the archive needs the log from this instance on
         self._held = 0  # without the archive, the log could be deleted below this instance. 0: nothing waits for it
         self.newest: Manifest | None = None
@@ -89,7 +89,7 @@ class Retention:
     def open(self, signature: str | None, unneeded: Callable[[Manifest], Container[int]] | None = None) -> None:
         """Verifies the checkpoints on the disk. ``signature`` is that of the cluster; None: the log does not know it.
 
-        With ``unneeded``, the checkpoints may be very large. This function returns the state machines whose data the start does
+        With ``unneeded``, the checkpoints may be very large. This function returns the state machines whose data startup does
         not need. Then call ``verify_rest``.
         """
         self.store.clean(None if unneeded is None else partial(self._remove_later, "an unfinished checkpoint"))

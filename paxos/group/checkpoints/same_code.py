@@ -47,7 +47,7 @@ def _identity(file: str) -> tuple[int, int]:
     return found.st_ino, found.st_ctime_ns
 
 
-class Code(Struct, frozen=True):
+class CodeFiles(Struct, frozen=True):
     """The files from which the process of a node has imported its modules."""
 
     begun: int
@@ -67,7 +67,7 @@ class Code(Struct, frozen=True):
         return None
 
 
-def loaded_code() -> Code:
+def loaded_code() -> CodeFiles:
     """Returns the code of this process. Call this when a node opens."""
     # A large program has thousands of modules. A look at each takes milliseconds, so later nodes do not repeat it.
     modules = list(sys.modules.values())
@@ -76,4 +76,4 @@ def loaded_code() -> Code:
             if file not in _seen:
                 _seen[file] = _identity(file)
         _modules[:] = modules
-    return Code(_BEGUN, dict(_seen))
+    return CodeFiles(_BEGUN, dict(_seen))

@@ -27,12 +27,12 @@ from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.log._scrub import SegmentScrub
 
-#: Verifies the piece with a number of a state on disk, and returns its size; 0 at the end. Raises DamagedState.
+#: Verifies piece n of a state on disk. Returns the size of the piece, or 0 after the last one. Raises DamagedState.
 StateScrub = Callable[[int], Awaitable[int]]
 
 #: Number of bytes that are read at once.
 PIECE: Final = 1 << 20
-#: To open a state counts as so many bytes. Otherwise thousands of small ones would keep an idle node busy.
+#: Opening a state counts as reading this many bytes. Otherwise thousands of small states would keep an idle node busy.
 OPENING: Final = PIECE // 8
 #: Seconds between two passes. In one pass, the scrub reads the whole log and all checkpoints.
 PAUSE: Final = 60.0
@@ -70,9 +70,9 @@ class Scrub:
         self._rate = rate
         self._alarms = alarms
         self._dropping = 0  # number of the newest damaged segment that is not deleted yet; 0: none
-        #: Number of bytes that the scrub has read since the start.
+        #: Number of bytes that the scrub has read since startup.
         self.scrubbed_bytes = 0
-        #: Number of damaged places that the scrub has found since the start.
+        #: Number of damaged places that the scrub has found since startup.
         self.damage = 0
         if rate:
             tasks.start(self._read_for_ever(pause))

@@ -18,7 +18,7 @@ from typing_extensions import Buffer
 
 from paxos.errors import ConfigError
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest, StreamWriter
-from paxos.group.checkpoints.progress import Copy
+from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import SYSTEM
 from paxos.group.system.system_machine import SystemMachine, position_in
@@ -61,23 +61,23 @@ def _table_of(machine: StateMachine) -> bytes | None:
 
 
 def can_be_held(machines: Mapping[int, StateMachine]) -> bool:
-    """Returns whether all snapshots are the library's own. Those come in small pieces, and can be broken off at each."""
+    """Returns whether the library writes all snapshots itself. It writes small pieces, and can stop after any piece."""
     own = Replicated.snapshot, SystemMachine.snapshot
     return all([type(storing(machine)).snapshot in own for machine in machines.values()])
 
 
 class TooLong(Exception):
-    """The snapshots do not fit into the limits of a :class:`Held`."""
+    """The snapshots do not fit into the limits of a :class:`HeldSnapshots`."""
 
 
-class Held:
+class HeldSnapshots:
     """Snapshots in memory. They may take ``room`` bytes, and ``seconds`` of the processor time of the present thread.
 
     The rows of a :class:`paxos.Table` are only pinned, so they do not count.
     """
 
     def __init__(self, room: int, seconds: float) -> None:
-        # The system gets this memory back at once. The allocator would keep a part of it.
+        # Mapped memory returns to the operating system at once. The allocator would keep a part of ordinary memory.
         self._memory = mmap.mmap(-1, room, flags=mmap.MAP_PRIVATE)
         self._until = time.thread_time() + seconds
         #: For each id of a state machine: its stream, and its table of groups or None.
@@ -117,8 +117,8 @@ class Writing:
     the other methods on another thread. If the ``with`` block ends without ``commit``, everything that was written is removed.
     """
 
-    def __init__(self, store: CheckpointStore, cut: Cut, copy: Copy | None = None) -> None:
-        self._copy = copy or Copy()
+    def __init__(self, store: CheckpointStore, cut: Cut, copy: CopyMonitor | None = None) -> None:
+        self._copy = copy or CopyMonitor()
         # The functions that state machines have returned, each with the stream that it writes to.
         self._functions: deque[tuple[Callable[[], object], StreamWriter]] = deque()
         self._writer = store.begin(cut.instance, cut.chain, cut.signature, cut.membership, self._copy)
@@ -151,7 +151,7 @@ class Writing:
             self._copy.step()  # the function may have caught the error of its writer
             stream.close()
 
-    def put(self, held: Held) -> None:
+    def put(self, held: HeldSnapshots) -> None:
         """Takes the place of ``take``, on any thread."""
         for id_, (data, table) in held.parts.items():
             with self._writer.stream(id_) as stream:

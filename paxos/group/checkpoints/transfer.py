@@ -22,13 +22,22 @@ from paxos.group.checkpoints.checkpoint import CheckpointReceiver, CheckpointSto
 from paxos.group.checkpoints.manifest import MAX_MANIFEST, PIECE, Manifest, crc_of
 from paxos.group.tasks.background import Background, Serial
 from paxos.group.tasks.completion import nanoseconds
-from paxos.group.tasks.messages import Answer, AskManifestPart, AskOffer, AskPiece, ManifestPart, Message, Offer, Piece
+from paxos.group.tasks.messages import (
+    AnswerMessage,
+    AskManifestPart,
+    AskOffer,
+    AskPiece,
+    ManifestPart,
+    Message,
+    Offer,
+    Piece,
+)
 from paxos.group.tasks.peers import TRICKLE, Peers
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.logger import logger
 
 T = TypeVar("T")
-A = TypeVar("A", bound=Answer)
+A = TypeVar("A", bound=AnswerMessage)
 
 #: Size of the parts of a manifest in bytes. The last part may be shorter. A part and its header must fit into one
 #: message between two nodes (at most PEER_MESSAGE_MAX bytes).
@@ -46,7 +55,7 @@ QUEUED: Final = 300.0
 SECOND: Final = 1_000_000_000
 
 
-class Server:
+class CheckpointSender:
     """The sender: answers the requests for manifests and pieces. Calls ``on_damage(instance, why)`` for a damaged piece."""
 
     def __init__(

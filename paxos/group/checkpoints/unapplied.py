@@ -27,7 +27,7 @@ from paxos.group.system.answers import Runs
 from paxos.group.tasks.background import Background
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
-from paxos.native.log._python_files import File, Files
+from paxos.native.log._python_files import Files, OpenFile
 from paxos.native.protocol._codec import checksum
 
 _BLOCK: Final = struct.Struct("<II")  # size and checksum of the rest
@@ -161,8 +161,8 @@ class Unapplied:
         self.excused = 0
         # Where `values` has stopped: the first instance of a file, an instance in it, and the offset of that instance.
         self._read_to = 0, 0, _VALUES_AT
-        self._covered = 0  # the instance of the newest checkpoint since the start
-        self._file: File | None = None  # the file that is being written
+        self._covered = 0  # the instance of the newest checkpoint since startup
+        self._file: OpenFile | None = None  # the file that is being written
         self._first = self._next = self._end = 0  # its first instance, the next one, and its end
         self._parts: list[bytes] = []  # what the file gets next
         self._unwritten = 0  # the bytes of these parts
@@ -262,7 +262,7 @@ class Unapplied:
             return
         self._engine.deliver_after(first - 1)  # the engine delivers these values again
 
-    def _create(self, first: int, end: int) -> File:
+    def _create(self, first: int, end: int) -> OpenFile:
         """Removes all unfinished files. Returns a new one that has only its first block."""
         for name in self._files.names():
             if name.startswith(FILE) and name.endswith(".new"):
@@ -275,7 +275,7 @@ class Unapplied:
             raise
         return file
 
-    def commit(self, file: File, first: int, end: int) -> int:
+    def commit(self, file: OpenFile, first: int, end: int) -> int:
         """Makes a complete file durable, and verifies it. Returns its size. Runs on a background thread."""
         name = _name(first)
         with file:
@@ -304,7 +304,7 @@ class Unapplied:
         if self._next == self._end:
             self._finish(self._file)
 
-    def _finish(self, file: File) -> None:
+    def _finish(self, file: OpenFile) -> None:
         first, end, name = self._first, self._end, _name(self._first)
         self._file, self._finishing = None, True
 
@@ -372,7 +372,7 @@ class Unapplied:
             return file.read(_VALUES_AT + offset, size)
 
     @contextmanager
-    def receiving(self, first: int, end: int) -> Iterator[File]:
+    def receiving(self, first: int, end: int) -> Iterator[OpenFile]:
         """Yields a new file for the values of another node. This node copies no values of its own meanwhile."""
         if not self.stop_copying():
             raise StorageError("this node is still verifying a file of its own")

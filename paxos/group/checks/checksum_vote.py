@@ -19,7 +19,7 @@ from typing import Any, Final
 from paxos.errors import Diverged, PaxosError
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
-from paxos.group.checks.divergence import UNDECIDED, Verdict, decide
+from paxos.group.checks.divergence import UNDECIDED, Agreement, decide
 from paxos.group.checks.voters import electorate
 from paxos.group.system.records import Check, Checksums, Samples
 from paxos.group.system.results import NO_SAMPLE, OtherResults, describe, ways_on
@@ -33,7 +33,7 @@ from paxos.native.engine._node_engine import GroupEngine
 IDLE: Final = 1_900_000_000
 #: A busy group needs a record after this many ns. Steps are a second apart, so both times are a little below whole seconds.
 BUSY: Final = 900_000_000
-#: A record that finds no proposal to ride with gets its own instance after so many instances, or after so many ns.
+#: A record waits to share an instance with a proposal. After this many instances, or this many ns, it is proposed alone.
 ALONE_AFTER: Final = 64
 ALONE_NS: Final = 10 * 10**9
 #: The time between two samples is at least this many times as long as a sample takes: in a busy group, and in an idle one.
@@ -132,7 +132,7 @@ class Checks:
     # -- the leader
 
     def step(self, leads: bool, hurried: bool) -> bool:
-        """Call this at most once in a second after the group had events. Returns whether another step must follow.
+        """Call this at most once a second after the group had events. Returns whether another step must follow.
 
         ``hurried``: a node seems to differ, so the check waits for nothing.
         """
@@ -172,7 +172,7 @@ class Checks:
         return self._engine.now() - self._sampled >= spacing * self._results.cost
 
     def take_cost(self) -> int:
-        """Returns the ns that the sample of the last step will cost when its record is applied, once."""
+        """Returns the ns that the sample of the last step will cost when its record is applied. Resets this cost to 0."""
         cost, self._cost = self._cost, 0
         return cost
 
@@ -297,14 +297,14 @@ class Checks:
                 known = {node: value for node, each in answers.items() if (value := getattr(each, field)) is not None}
                 if getattr(own, field) is None or not known:
                     continue
-                verdict = decide(getattr(own, field), known, voters)
-                undecided = undecided or verdict is Verdict.OPEN
-                if verdict is Verdict.WRONG:
+                agreement = decide(getattr(own, field), known, voters)
+                undecided = undecided or agreement is Agreement.OPEN
+                if agreement is Agreement.WRONG:
                     self._applier.failures.diverge(
                         own.first, self._applier.failures.explain(OtherResults(describe(own, field), own.first))
                     )
                     return
-                if verdict is Verdict.NOBODY or (verdict is Verdict.OPEN and round_.undecided >= UNDECIDED):
+                if agreement is Agreement.NOBODY or (agreement is Agreement.OPEN and round_.undecided >= UNDECIDED):
                     self._applier.failures.diverge(
                         own.first, self._nobody_is_right(describe(own, field), self._results.revision)
                     )

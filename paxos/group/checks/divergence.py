@@ -37,7 +37,7 @@ from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds between two comparisons. Each comparison waits this long for answers.
 EVERY: Final = 1.0
-#: Without new instances, only one of so many comparisons takes place.
+#: Without new instances, a node compares only once in this many intervals.
 IDLE_LOOKS: Final = 10
 #: Seconds between two attempts to mark a wrong log.
 MARK_AGAIN: Final = 10
@@ -45,7 +45,7 @@ MARK_AGAIN: Final = 10
 UNDECIDED: Final = 10
 
 
-class Verdict(enum.Enum):
+class Agreement(enum.Enum):
     """The outcome of a comparison of checksums for this node (rule 19)."""
 
     EQUAL = "all nodes that answered agree with this one"
@@ -56,7 +56,7 @@ class Verdict(enum.Enum):
     UNHEARD = "no voter has answered"
 
 
-def decide(own: int, answers: Mapping[int, int], voters: Voters) -> Verdict:
+def decide(own: int, answers: Mapping[int, int], voters: Voters) -> Agreement:
     """Decides whether this node is wrong.
 
     - ``own``: the checksum of this node.
@@ -64,21 +64,21 @@ def decide(own: int, answers: Mapping[int, int], voters: Voters) -> Verdict:
       do not count for the majority.
     """
     if {own}.issuperset(answers.values()):
-        return Verdict.EQUAL
+        return Agreement.EQUAL
     counted = Counter(voters.votes(own, answers))
     if {own}.issuperset(counted):
-        return Verdict.RIGHT if counted else Verdict.UNHEARD
+        return Agreement.RIGHT if counted else Agreement.UNHEARD
     value, count = counted.most_common(1)[0]
     if count >= voters.majority:
-        return Verdict.RIGHT if value == own else Verdict.WRONG
-    return Verdict.OPEN if count + len(voters.nodes) - counted.total() >= voters.majority else Verdict.NOBODY
+        return Agreement.RIGHT if value == own else Agreement.WRONG
+    return Agreement.OPEN if count + len(voters.nodes) - counted.total() >= voters.majority else Agreement.NOBODY
 
 
 class Divergence:
     """Compares this node's values in one group with the values of the other nodes. Use it on the applying thread only.
 
     ``stop(instance, error)`` must make this node stop applying values. If this node turns out to be wrong and ``heal`` is True,
-    it writes a mark into its data directory. Because of this mark, the next start sets the log aside. With ``timed``, a task
+    it writes a marker file into its data directory. So the next start sets the log aside. With ``timed``, a task
     compares once a second. Otherwise the owner calls ``catch_up``, so that an idle group needs no timer.
     """
 
@@ -175,14 +175,14 @@ class Divergence:
         if not self._own or not answers:
             return
         voters = electorate(self._engine)
-        verdict = decide(self._own, answers, voters)
-        self._undecided = self._undecided + 1 if verdict is Verdict.OPEN else 0
-        if verdict is Verdict.EQUAL:
+        agreement = decide(self._own, answers, voters)
+        self._undecided = self._undecided + 1 if agreement is Agreement.OPEN else 0
+        if agreement is Agreement.EQUAL:
             if len(voters.votes(self._own, answers)) >= voters.majority:
                 self.compared = instance + 1
-        elif verdict is Verdict.WRONG:
+        elif agreement is Agreement.WRONG:
             self._in_the_minority(instance)
-        elif verdict is Verdict.NOBODY or self._undecided >= UNDECIDED:
+        elif agreement is Agreement.NOBODY or self._undecided >= UNDECIDED:
             self._nobody_is_right(instance, answers)
 
     # -- diverged
@@ -206,7 +206,7 @@ class Divergence:
     def old_copy(self, why: str) -> None:
         """Call this if the log is an old copy (rule 31). Even if the next start reaches no other node, it sets the log
         aside. The values in the log were chosen, so the checkpoints stay."""
-        # The alarm asks for a restart. Without the mark, the next start could vote with this log.
+        # The alarm asks for a restart. Without the marker file, the next start could vote with this log.
         self._distrust((1 << 64) - 1, why, lambda: self._alarms.sound("old-copy", "%s", why))
 
     def _distrust(self, first: int, why: str, then: Callable[[], None] = lambda: None) -> None:
@@ -222,7 +222,7 @@ class Divergence:
             self._alarms.sound(
                 "heal-failed",
                 "this node cannot mark its log as wrong: %s. It tries again every %d seconds. Do not restart the node "
-                "before the disk takes the mark, because the next start would use the log again",
+                "before the marker file is written, because the next start would use the log again",
                 error,
                 MARK_AGAIN,
             )

@@ -26,7 +26,7 @@ from paxos.group.calls.withheld import ANY_NODE
 from paxos.group.checks.checksum_vote import OVERHEAD, TIMEOUT
 from paxos.group.checks.voters import electorate
 from paxos.group.members.known_leader import Leadership
-from paxos.group.members.member_table import ALPHA, NOBODY, Table
+from paxos.group.members.member_table import ALPHA, NOBODY, MembershipTable
 from paxos.group.system.deploy.initial import other_initial
 from paxos.group.system.failed_calls import OtherInitial, OtherOutcome, as_verdict, comparisons_in, first_difference
 from paxos.group.system.records import SYSTEM, Check, Checksums, Samples, Verdict
@@ -38,17 +38,17 @@ from paxos.group.tasks.runner import Future
 from paxos.machine._checksums import checksum_of
 from paxos.machine.samples import LARGEST
 from paxos.native.engine._node_engine import GroupEngine
-from paxos.native.engine.engine_events import Chosen, Event
+from paxos.native.engine.engine_events import Chosen, EngineEvent
 
 #: Seconds between two questions of a node in doubt.
 AGAIN: Final = 0.25
-#: With each so many of these questions, the node applies the instances that wait. Otherwise they could fill its memory.
+#: The node applies the waiting instances once in this many questions. Otherwise they could fill its memory.
 CATCH_UP: Final = 8
-#: After so many of them, it raises an alarm.
+#: The node raises an alarm after this many questions.
 OVERDUE: Final = 40
 #: A majority waits this many ns for a node that has taken calls.
 SILENT: Final = 3 * 10**9
-#: The time between two samples is at least this many times as long as a sample takes. The same holds for choosing.
+#: The time between two samples is at least this many times as long as a sample takes. The same holds for choosing one.
 SPACING: Final = 40
 #: The same exception of the same method raises one alarm in this many ns.
 QUIET: Final = 60 * 10**9
@@ -110,7 +110,7 @@ class Verdicts:
         self._read = 0  # `_records` is complete below this instance
         self._questions: dict[int, AskFailures] = {}  # by node: those that this node cannot answer yet
         self._sampled = 0  # the time at which this node has last asked for a sample
-        self._sample: tuple[Samples, int] = [], 0  # that sample, and the time until which it serves again
+        self._sample: tuple[Samples, int] = [], 0  # that sample, and the time until which it may be reused
         self._alarmed: dict[str, int] = {}  # the time of the last alarm for each text
         self._replayed = engine.recovered().chosen
         #: Whether all events must pass :meth:`next_event`. It is a flag, so that calls without an error pay nothing.
@@ -131,7 +131,7 @@ class Verdicts:
 
     # -- the order of events
 
-    def next_event(self, events: deque[Event]) -> Event | None:
+    def next_event(self, events: deque[EngineEvent]) -> EngineEvent | None:
         """Takes from ``events``, and returns what the group must handle next. None: nothing, or the group must wait."""
         applier = self._applier
         while events:
@@ -232,7 +232,7 @@ class Verdicts:
             if (found := difference(round_.checksums.values(), [theirs])) is not None:
                 raise OtherOutcome(found[0], round_.first)
         self._calls.confirm(verdict.end)
-        own = Table.decode(self._engine.membership()).find(self._engine.node.node_id) or NOBODY
+        own = MembershipTable.decode(self._engine.membership()).find(self._engine.node.node_id) or NOBODY
         # The node has joined ALPHA instances before `since`. For an observer, no leader fills these instances.
         joining, new = own.incarnation != self._engine.node.incarnation, max(self._replayed, own.since - ALPHA)
         if joining or any([record is verdict and at < new for at, record in self._records]):

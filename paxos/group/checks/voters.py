@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import NamedTuple, TypeVar
 
-from paxos.group.members.member_table import Table
+from paxos.group.members.member_table import MembershipTable
 from paxos.native.engine._node_engine import GroupEngine
 
 T = TypeVar("T")
@@ -27,7 +27,7 @@ class Voters(NamedTuple):
 
 @lru_cache(maxsize=256)  # each busy group asks several times in a second, and most groups have the same members
 def _voters(own: int, membership: bytes) -> Voters:
-    return Voters(own, Table.decode(membership).voters)
+    return Voters(own, MembershipTable.decode(membership).voters)
 
 
 def electorate(engine: GroupEngine) -> Voters:

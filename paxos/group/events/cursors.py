@@ -1,6 +1,6 @@
-"""Cursors: places in the events of a group, as text (rule 49).
+"""Cursors: positions in the events of a group, as text (rule 49).
 
-A cursor is ``group-history-number-check``. The first two words are its *origin*. They are checksums: one of the name of the
+A cursor is ``group-history-number-check``. The first two fields are its *origin*. They are checksums: one of the name of the
 group, and one of all that can give a number another meaning. ``check`` is a checksum of the text before it.
 """
 

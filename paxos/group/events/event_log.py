@@ -34,7 +34,7 @@ class EventLog:
     def __init__(self, context: Context, tally: Tally) -> None:
         self._context = context
         self._tally = tally
-        #: The most bytes that the kept events may count.
+        #: The limit for ``size``, in bytes.
         self.limit = DEFAULT_LIMIT
         #: The number of the newest event. 0: there was none.
         self.end = 0
@@ -53,7 +53,7 @@ class EventLog:
 
     @property
     def size(self) -> int:
-        """The bytes that the kept events count."""
+        """The size of the kept events in bytes, including their overhead."""
         return self._size
 
     def set_limit(self, limit: int) -> None:
@@ -62,7 +62,7 @@ class EventLog:
         self._drop_oldest()
 
     def add(self, machine: int, topic: bytes, data: bytes) -> None:
-        """Is the :data:`paxos.machine.events.Record` of a state machine, once it has ``machine``."""
+        """Adds an event. With ``machine`` bound, this method is the :data:`paxos.machine.events.Record` of that state machine."""
         self.end = number = self.end + 1
         entry = number, self._context.instance, machine, topic, data
         self._tally.add(max(entry[1], 0), machine, [topic, data], True, number)

@@ -20,21 +20,21 @@ from paxos.group.tasks.runner import Future, run_call
 
 #: An event: its number, its instance, the id of its state machine, its topic, and its value. An empty value was refused.
 Entry: TypeAlias = tuple[int, int, int, bytes, bytes]
-#: The bytes that an event counts besides its topic and its value. They pay for its objects.
+#: The overhead of an event in bytes: the memory for its objects, besides its topic and its value.
 EACH_EVENT: Final = 200
 #: A feed takes no more events while this many bytes wait in it.
 ROOM: Final = 1 << 20
 
 
 def size_of(entries: Sequence[Entry]) -> int:
-    """Returns the bytes that events count."""
+    """Returns the size of events in bytes, including their overhead."""
     size = 0
     for entry in entries:  # most lists have one event, and for these `sum` takes three times as long
         size += len(entry[3]) + len(entry[4]) + EACH_EVENT
     return size
 
 
-class Source(Protocol):
+class FeedSource(Protocol):
     """Fills feeds."""
 
     number: int
@@ -62,7 +62,7 @@ class Feed:
         self.entries: deque[Entry] = deque()
         #: Returns the class of a state machine by its id. The source sets this before the first event.
         self.class_of: Callable[[int], type]
-        #: Whether a source answers for this feed. The subscriber sets this, and the source clears it.
+        #: Whether a source is responsible for this feed. The subscriber sets this, and the source clears it.
         self.attached = False
         #: Whether a source has ever accepted the feed.
         self.started = False
@@ -71,7 +71,7 @@ class Feed:
         self.error: BaseException | None = None
         self.waiters: list[Completion] = []
         self._request: Completion = NOBODY  # of the last `attach`
-        self._source: Source | None = None
+        self._source: FeedSource | None = None
         self._put = self._taken = 0  # bytes; each side writes only one of the two
 
     @property
@@ -109,12 +109,12 @@ class Feed:
         self.origin, self.started = origin, True
 
     def put(self, entries: Sequence[Entry], size: int, number: int) -> None:
-        """Adds the events up to ``number``. They count ``size`` bytes."""
+        """Adds the events up to ``number``. ``size`` is their size in bytes."""
         self._put += size
         self.entries.extend(entries)
         self._number = number
 
-    def follow(self, source: Source) -> None:
+    def follow(self, source: FeedSource) -> None:
         """Notes that the feed has all events of its source, and gets the next ones."""
         self._source = source
 

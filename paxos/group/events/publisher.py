@@ -32,7 +32,7 @@ _FEW: Final = 100
 #: One turn searches about this many events. The node then does its other work for `_PAUSE` seconds.
 _SLICE: Final = 20_000
 _PAUSE: Final = 0.001
-#: A publisher tries so many lengths of prefixes without a look at the topics.
+#: Up to this many different prefix lengths, a publisher tries them all without first examining the topics.
 _FEW_LENGTHS: Final = 8
 
 
@@ -40,9 +40,9 @@ class Arrival(NamedTuple):
     """The state of a group on this node when a subscription arrives."""
 
     chosen: int
-    """This node knows that so many instances were chosen."""
+    """The number of instances that this node knows to be chosen."""
     ended: int
-    """So many proposals of this process have ended."""
+    """The number of proposals of this process that have ended."""
 
 
 class Publisher:
@@ -199,7 +199,7 @@ class Publisher:
                 if not admitted.done():
                     searched += _FEW + self._behind(feed)
                     admitted.set_result(None)
-        finally:  # only now, or the next turn would be due at once
+        finally:  # the pause begins after the work; otherwise the next turn would be due at once
             self._background.later(_PAUSE, self._run_slice)
 
     def _start(self, feed: Feed, machine: int | None, arrival: Arrival) -> None:
@@ -267,7 +267,7 @@ class Publisher:
             self._log.listen(lambda: self._background.soon(self._publish))
         self.feeds[feed] = machine
         if len(self.feeds) == 1:
-            self.tell_patience()
+            self.update_wakeup_delay()
         if feed.prefix not in self._by_prefix:
             self._by_prefix[feed.prefix] = {}
             self._lengths[len(feed.prefix)] = self._lengths.get(len(feed.prefix), 0) + 1
@@ -284,11 +284,11 @@ class Publisher:
                 del self._lengths[len(prefix)]
         if not self.feeds:
             self._log.listen(None)
-            self.tell_patience()
+            self.update_wakeup_delay()
         feed.detach(error)
 
-    def tell_patience(self) -> None:
-        """A follower applies the instances of a state on disk in longer runs, unless a subscriber would wait for that."""
+    def update_wakeup_delay(self) -> None:
+        """Lets a follower apply the instances of a state on disk in longer runs, unless that would delay a subscriber."""
         if self._applier.marked is not None:
             self._engine.set_patient(not self.feeds)
 
@@ -333,7 +333,7 @@ class Publisher:
     # -- the end of feeds
 
     def check(self) -> None:
-        """Call this once in a second while there are feeds. It removes closed ones, and notices that this node is cut off."""
+        """Call this once a second while there are feeds. It removes closed ones, and notices that this node is cut off."""
         now, applied = self._engine.now(), self._applier.applied
         follows_leader = self._leadership.now is not None and self._engine.backlog()[0] <= applied + 1
         if follows_leader or applied != self._seen:

@@ -77,7 +77,10 @@ class FailureHandler:
             self._state.fail(diverged, str(diverged), applied + 1)
 
     def _missed_failure(self, applied: int, error: OtherOutcome) -> None:
-        """A failed call has succeeded here. So it does at each new node after its cause is gone, and only a checkpoint helps."""
+        """Handles a call that failed in the cluster, but has succeeded here.
+
+        Once the cause of the failure is gone, the call succeeds on every new node. So only a checkpoint helps.
+        """
         if any(each.instance > error.instance for each in CheckpointStore(self._engine.files()).list()):
             self.diverge(error.instance, self.explain(error))  # no other node may get such a checkpoint
             return
@@ -165,7 +168,7 @@ class FailureHandler:
     # -- a state that is not that of the cluster
 
     def explain(self, error: OtherResults) -> Diverged:
-        """Returns the error for a node whose checksums are not the expected ones, with the ways on."""
+        """Returns the error for a node whose checksums are not the expected ones, with advice for the operator."""
         ways = ways_on(self._machines.results.revision or 0)
         if error.own:
             return Diverged(

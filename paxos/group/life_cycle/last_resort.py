@@ -15,7 +15,7 @@ from paxos.group.tasks.runner import Signal, Task, Tasks
 from paxos.native.engine._node_engine import GroupEngine
 
 #: A failed node waits this many election timeouts for another leader. The other nodes stand within two of them.
-PATIENCE: Final = 3
+ELECTION_TIMEOUTS: Final = 3
 
 
 class LastResort:
@@ -24,7 +24,7 @@ class LastResort:
     ``election_timeout`` is in seconds. The steps of ``tasks`` must not wait for the state machines.
     """
 
-    __slots__ = ("_changed", "_engine", "_leadership", "_patience", "_peers", "_state", "_task", "_tasks")
+    __slots__ = ("_changed", "_engine", "_leadership", "_max_wait", "_peers", "_state", "_task", "_tasks")
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class LastResort:
         self._state = state
         self._leadership = leadership
         self._tasks = tasks
-        self._patience = PATIENCE * election_timeout
+        self._max_wait = ELECTION_TIMEOUTS * election_timeout
         self._changed = Signal()
         self._task: Task | None = None
 
@@ -56,9 +56,9 @@ class LastResort:
         state = self._state
         return (state.error is not None or state.hangs) and not state.differs and not state.closed
 
-    async def _stays(self, leader: int, patience: float | None = None) -> bool:
-        """Returns whether ``leader`` stays for ``patience`` seconds, and this node stays failed. The leader 0 is no leader."""
-        deadline = None if patience is None else self._peers.deadline(patience, PATIENCE)
+    async def _stays(self, leader: int, max_wait: float | None = None) -> bool:
+        """Returns whether ``leader`` stays for ``max_wait`` seconds, and this node stays failed. The leader 0 is no leader."""
+        deadline = None if max_wait is None else self._peers.deadline(max_wait, ELECTION_TIMEOUTS)
         return not await self._changed.until(
             lambda: self._leadership.leader_id != leader or not self._failed(), deadline
         )
@@ -67,9 +67,9 @@ class LastResort:
         while self._failed():
             if leader := self._leadership.leader_id:
                 await self._stays(leader)
-            elif await self._stays(0, self._patience):
+            elif await self._stays(0, self._max_wait):
                 self._state.lead_as_last_resort(True)
                 await self._stays(0)
-                while await self._stays(self._state.node_id, self._patience):
+                while await self._stays(self._state.node_id, self._max_wait):
                     self._engine.transfer(0)  # has no effect until a node with a working state machine can take over
                 self._state.lead_as_last_resort(False)

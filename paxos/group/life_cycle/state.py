@@ -18,7 +18,7 @@ from paxos.errors import (
     error_repr,
     no_cluster_advice,
 )
-from paxos.group.members.member_table import Table
+from paxos.group.members.member_table import MembershipTable
 from paxos.native.engine._node_engine import GroupEngine
 
 E = TypeVar("E", bound=PaxosError)
@@ -38,7 +38,7 @@ class State(enum.Enum):
     DROPPED = enum.auto()
 
 
-class Change(enum.Enum):
+class StateChange(enum.Enum):
     """The events in the life of a group."""
 
     LOSE_STATE = enum.auto()
@@ -49,20 +49,28 @@ class Change(enum.Enum):
     DIVERGE = enum.auto()
     DROP = enum.auto()
     # These leave the state as it is; see GroupState.
-    HANG = enum.auto()  # its begin or its end
+    HANG = enum.auto()  # a hang begins or ends
     LEAVE = enum.auto()
     RETURN = enum.auto()
     CLOSE = enum.auto()
 
 
-_ENDS: Final = {Change.FAIL: State.FAILED, Change.DIVERGE: State.DIVERGED, Change.DROP: State.DROPPED}
+_ENDS: Final = {StateChange.FAIL: State.FAILED, StateChange.DIVERGE: State.DIVERGED, StateChange.DROP: State.DROPPED}
 #: For each state: the allowed changes, and the states to which they lead. A change to the same state renews the cause.
 ALLOWED: Final = {
-    State.RUNNING: {Change.LOSE_STATE: State.RECOVERING, **_ENDS},
-    State.RECOVERING: {Change.RECOVER: State.RUNNING, **_ENDS},
-    State.FAILED: {Change.RETRY: State.RECOVERING, Change.RESUME: State.RUNNING, **_ENDS},
-    State.DIVERGED: {Change.FAIL: State.DIVERGED, Change.DIVERGE: State.DIVERGED, Change.DROP: State.DROPPED},
-    State.DROPPED: {Change.FAIL: State.DROPPED, Change.DIVERGE: State.DROPPED, Change.RESUME: State.DROPPED},
+    State.RUNNING: {StateChange.LOSE_STATE: State.RECOVERING, **_ENDS},
+    State.RECOVERING: {StateChange.RECOVER: State.RUNNING, **_ENDS},
+    State.FAILED: {StateChange.RETRY: State.RECOVERING, StateChange.RESUME: State.RUNNING, **_ENDS},
+    State.DIVERGED: {
+        StateChange.FAIL: State.DIVERGED,
+        StateChange.DIVERGE: State.DIVERGED,
+        StateChange.DROP: State.DROPPED,
+    },
+    State.DROPPED: {
+        StateChange.FAIL: State.DROPPED,
+        StateChange.DIVERGE: State.DROPPED,
+        StateChange.RESUME: State.DROPPED,
+    },
 }
 
 
@@ -109,8 +117,8 @@ class GroupState:
     """
 
     __slots__ = (
-        "_awaits_seed", "_engine", "_last_resort", "_listeners", "_machines", "_may_lead", "cause", "closed", "gone", "hangs",
-        "log_end", "lost_majority", "moved_away", "name", "node_id", "outside", "serves", "stopped", "table_at", "value",
+        "_awaits_checkpoint", "_engine", "_last_resort", "_listeners", "_machines", "_may_lead", "cause", "closed", "gone",
+        "hangs", "log_end", "lost_majority", "moved_away", "name", "node_id", "outside", "serves", "stopped", "table_at", "value",
         "waits_for",
     )  # fmt: skip
 
@@ -119,7 +127,7 @@ class GroupState:
         self.node_id = node_id
         self.name = name
         self._machines = machines
-        self._listeners: tuple[Callable[[Change], object], ...] = ()
+        self._listeners: tuple[Callable[[StateChange], object], ...] = ()
         self.value, self.cause = State.RUNNING, _NO_CAUSE
         #: Whether the group applies no more values.
         self.stopped = False
@@ -128,11 +136,11 @@ class GroupState:
         #: In a first group that has failed: the last instance whose records the table of groups has. None: the table stands
         #: still, or the group has not failed.
         self.table_at: int | None = None
-        #: Why this node is no member any more. None: this node is a member.
+        #: Why this node is no longer a member. None: this node is a member.
         self.outside: str | None = None
-        #: Says that the group can never elect a leader again. None: nothing of this kind is known.
+        #: A message that the group can never elect a leader again. None: no loss of the majority is known.
         self.lost_majority: str | None = None
-        #: Says what the group needs before it applies more values. None: nothing of this kind is known.
+        #: A message that says what the group needs before it applies more values. None: it is not known to wait.
         self.waits_for: str | None = None
         #: The chosen watermark after the tombstone, and its chain checksum. None: the engine has delivered no tombstone.
         self.log_end: tuple[int, int] | None = None
@@ -141,7 +149,7 @@ class GroupState:
         self.moved_away = False
         #: Whether a method of a state machine has run on its own thread for longer than ``stuck_limit``.
         self.hangs = False
-        self._last_resort = self._awaits_seed = False
+        self._last_resort = self._awaits_checkpoint = False
         self._may_lead = True  # what the engine was told last
         #: Returns the error for calls after the group was closed.
         self.gone: Callable[[], PaxosError] = node_closed
@@ -167,18 +175,18 @@ class GroupState:
         """Whether this is a first group that has failed, but still applies the records about the cluster (rule 17)."""
         return self.table_at is not None and self.value is State.FAILED and self.outside is None and not self.closed
 
-    def watch(self, listener: Callable[[Change], object]) -> None:
+    def watch(self, listener: Callable[[StateChange], object]) -> None:
         """Calls ``listener`` after each change."""
         self._listeners += (listener,)
 
-    def change(self, change: Change, cause: Cause = _NO_CAUSE) -> None:
+    def change(self, change: StateChange, cause: Cause = _NO_CAUSE) -> None:
         """Changes the state as ``ALLOWED`` says, and tells the engine and the listeners.
 
         Another change has no effect. For example, a restore may end on its thread after the group has failed.
         """
         if (value := ALLOWED[self.value].get(change)) is None:
             return
-        if change in (Change.RETRY, Change.RESUME) and not self.differs:  # a dropped group may differ, too
+        if change in (StateChange.RETRY, StateChange.RESUME) and not self.differs:  # a dropped group may differ, too
             self.cause, self.table_at = _NO_CAUSE, None
         elif cause.error is not None:
             self.cause = self.cause.then(cause)
@@ -188,9 +196,9 @@ class GroupState:
     def fail(self, error: BaseException, text: str, resumes_from: int | None = None, *, differs: bool = False) -> None:
         """Stops applying values, and gives up the leadership. For the parameters, see :class:`Cause`."""
         cause = Cause(error, text, resumes_from, differs, differs and isinstance(error, Diverged))
-        self.change(Change.DIVERGE if differs else Change.FAIL, cause)
+        self.change(StateChange.DIVERGE if differs else StateChange.FAIL, cause)
 
-    def _announce(self, change: Change) -> None:
+    def _announce(self, change: StateChange) -> None:
         self.serves = not self.stopped and self.outside is None and not self.closed
         self._tell_engine()
         for listener in self._listeners:
@@ -200,22 +208,22 @@ class GroupState:
         """Tells the engine whether this node may lead the group."""
         works = self.error is None and not self.hangs
         may_lead = not self.needs_checkpoint if works else self._last_resort and not self.differs
-        may_lead &= not self._awaits_seed
+        may_lead &= not self._awaits_checkpoint
         if may_lead != self._may_lead and not self.closed:
             self._may_lead = may_lead
             self._engine.allow_leading(may_lead)
 
     # -- facts beside the state
 
-    def await_seed(self, waits: bool) -> None:
-        """Keeps this node from leading. A leader that cannot fetch the seed would hold up the others (rule 73)."""
-        self._awaits_seed = waits
+    def await_initial_checkpoint(self, waits: bool) -> None:
+        """Keeps this node from leading. A leader that cannot fetch the initial checkpoint would block the group (rule 73)."""
+        self._awaits_checkpoint = waits
         self._tell_engine()
 
     def set_hanging(self, hangs: bool) -> None:
         """Notes whether a method of a state machine hangs on its own thread. Another node should lead meanwhile."""
         self.hangs = hangs
-        self._announce(Change.HANG)
+        self._announce(StateChange.HANG)
 
     def set_table_at(self, instance: int | None) -> None:
         """Sets ``table_at``."""
@@ -227,10 +235,10 @@ class GroupState:
         self._tell_engine()
 
     def set_outside(self, why: str | None) -> None:
-        """Notes why this node is no member any more. None: this node is a member again."""
+        """Notes why this node is no longer a member. None: this node is a member again."""
         if why != self.outside:
             self.outside = why
-            self._announce(Change.RETURN if why is None else Change.LEAVE)
+            self._announce(StateChange.RETURN if why is None else StateChange.LEAVE)
 
     def note_lost_majority(self, text: str | None) -> None:
         """Sets ``lost_majority``, for the errors of calls that find no leader."""
@@ -252,7 +260,7 @@ class GroupState:
         """Refuses all further calls with ``gone()``. May be called on any thread. Only the first call counts."""
         if not self.closed:
             self.gone, self.closed = gone, True
-            self._announce(Change.CLOSE)
+            self._announce(StateChange.CLOSE)
             self._listeners = ()  # the listeners and this object would keep each other alive
 
     # -- errors for callers
@@ -303,7 +311,7 @@ class GroupState:
     def _silent(self) -> str:
         if self.lost_majority is not None:
             return f". {self.lost_majority}"
-        voters, up = sorted(Table.decode(self._engine.membership()).voters), self._engine.node.peers()
+        voters, up = sorted(MembershipTable.decode(self._engine.membership()).voters), self._engine.node.peers()
         silent = [node for node in voters if node != self.node_id and not up.get(node)]
         if 2 * len(silent) < len(voters):
             return ""

@@ -36,11 +36,11 @@ from paxos.group.members.member_table import (
     ClusterView,
     Members,
     MembershipChange,
-    Table,
+    MembershipTable,
     judge,
     true_from,
 )
-from paxos.group.members.own_place import OwnPlace
+from paxos.group.members.own_membership import OwnMembership
 from paxos.group.tasks.completion import Completion, nanoseconds
 from paxos.group.tasks.messages import ChangeDenied, ChangeDone, RequestChange
 from paxos.group.tasks.peers import Peers
@@ -126,7 +126,7 @@ class MembershipChanges:
         node_tasks: Tasks,
         leadership: Leadership,
         members: KnownMembers,
-        place: OwnPlace,
+        own_membership: OwnMembership,
         groups: OtherGroups,
         addresses: Mapping[int, str],
         failed: Callable[[], bool],
@@ -137,7 +137,7 @@ class MembershipChanges:
         self._node_tasks = node_tasks  # these keep the time limits, also while `apply` runs on its own thread
         self._leadership = leadership
         self._members = members
-        self._place = place
+        self._own_membership = own_membership
         self._groups = groups
         self._addresses = addresses
         self._failed = failed
@@ -178,8 +178,8 @@ class MembershipChanges:
         request = _OwnRequest(completion, change, timeout, self._engine.now() + nanoseconds(min(timeout, LONGEST)))
         if self._tasks.closed:
             raise NodeClosed("the node has been closed")
-        if self._place.outside is not None:
-            raise NotAvailable(f"{self._place.outside}, so it is not a member: ask at another node")
+        if self._own_membership.outside is not None:
+            raise NotAvailable(f"{self._own_membership.outside}, so it is not a member: ask at another node")
         with self._lock:
             # The task of a cancelled request may have ended before its first step, and has then not removed the request.
             self._own = {number: each for number, each in self._own.items() if not each.completion.done()}
@@ -190,7 +190,7 @@ class MembershipChanges:
         self._node_tasks.start(self._change(number, request), completion)
 
     async def _change(self, number: int, request: _OwnRequest) -> Members:
-        change, place = request.change, self._place
+        change, own_membership = request.change, self._own_membership
         try:
             self._refuse_voter_as_replacement(change)
             await self._ask_leader(number, request)
@@ -199,10 +199,12 @@ class MembershipChanges:
                 raise answer
             if answer is not None:
                 # The caller should find the change in `members()` of this node.
-                await request.news.until(lambda: self._knows(change, answer) or place.outside, request.deadline)
-                if self._knows(change, answer) or place.outside is None:
+                await request.news.until(
+                    lambda: self._knows(change, answer) or own_membership.outside, request.deadline
+                )
+                if self._knows(change, answer) or own_membership.outside is None:
                     return answer
-            if place.outside is not None:
+            if own_membership.outside is not None:
                 return self._outcome_outside(change)
             raise self._timeout_error(request)
         except NodeClosed:
@@ -212,7 +214,10 @@ class MembershipChanges:
                 self._own.pop(number, None)
 
     def _refuse_voter_as_replacement(self, change: MembershipChange) -> None:
-        """With other groups, both nodes vote for a while. So the leader cannot tell whether the new one has voted before."""
+        """Refuses to replace a voter by a node that votes already.
+
+        The leader cannot check this: if there are other groups, both nodes vote for a while during any replacement.
+        """
         old, new = change.other, change.node_id
         both_vote = change.kind is ChangeKind.REPLACE and {old, new} <= {*self._members.now.voters}
         if both_vote and self._groups.successor(old) != new:
@@ -224,7 +229,11 @@ class MembershipChanges:
         change, seen = request.change, False
         asked: Leader | None = None
         ask_at = 0
-        while request.answer is None and self._place.outside is None and (now := self._engine.now()) < request.deadline:
+        while (
+            request.answer is None
+            and self._own_membership.outside is None
+            and (now := self._engine.now()) < request.deadline
+        ):
             seen = seen or self._members.now.get(change.goes) is not None
             leader = self._leadership.now
             if leader != asked or now >= ask_at:
@@ -248,7 +257,7 @@ class MembershipChanges:
             request.answer = ChangeRefused(text_of_peer(answer.reason))
         else:
             try:
-                request.answer = Table.decode(answer.table).members(answer.chosen)
+                request.answer = MembershipTable.decode(answer.table).members(answer.chosen)
             except ValueError as error:
                 logger.warning("an answer to %s cannot be read: %s", request.change, error)
         request.news.notify()
@@ -261,10 +270,10 @@ class MembershipChanges:
 
     def _outcome_outside(self, change: MembershipChange) -> Members:
         """This node has left the cluster, so no answer will come. Only a request to remove this node has succeeded."""
-        if self._place.removed and change.removes and change.node_id == self._node_id:
+        if self._own_membership.removed and change.removes and change.node_id == self._node_id:
             left = tuple(member for member in self._members.now.members if member.node_id != self._node_id)
             return dataclasses.replace(self._members.now, members=left)
-        raise OutcomeUnknown(f"{self._place.outside}: ask another node for the outcome of {change}")
+        raise OutcomeUnknown(f"{self._own_membership.outside}: ask another node for the outcome of {change}")
 
     def _timeout_error(self, request: _OwnRequest) -> OutcomeUnknown:
         change, leader = request.change, self._leadership.now
@@ -310,7 +319,7 @@ class MembershipChanges:
 
     def _leads(self) -> bool:
         leader = self._leadership.now
-        return leader is not None and leader.node_id == self._node_id and self._place.outside is None
+        return leader is not None and leader.node_id == self._node_id and self._own_membership.outside is None
 
     async def _carry_out_requests(self) -> None:
         while self._accepted and self._leads():
@@ -322,7 +331,7 @@ class MembershipChanges:
         """Answers the requests that are done or refused. Gives the first possible change to the engine."""
         chosen = self._engine.chosen()  # read this first, so that the table is never older
         data = self._engine.membership()
-        table = Table.decode(data)
+        table = MembershipTable.decode(data)
         reached = {self._node_id, *(node for node, up in self._engine.node.peers().items() if up)}
         busy = table.pending(chosen)
         for (node, number), request in list(self._accepted.items()):
@@ -339,7 +348,7 @@ class MembershipChanges:
             request.seen |= change.goes in removed  # a finished change may be repeated
             comes = not change.removes if row is None else row.departing and change.kind is ChangeKind.PROMOTE
             if comes and not self._groups.forgotten(change.node_id):
-                continue  # otherwise the groups would also let the new member go
+                continue  # otherwise the groups would remove the new member, too
             in_steps = change.kind is ChangeKind.REPLACE and change.other in table.voters and self._groups.any()
             if in_steps:
                 # The old node still votes in the other groups. So the new one is added, and the old one goes later.
@@ -364,7 +373,7 @@ class MembershipChanges:
                 busy = True
                 self._order(wanted, change, now)
 
-    def _order(self, wanted: Table, change: MembershipChange, now: int) -> None:
+    def _order(self, wanted: MembershipTable, change: MembershipChange, now: int) -> None:
         """Gives a change to the engine, and repeats this every ``AGAIN`` seconds until the change is chosen.
 
         The repetition is necessary because the engine may ignore a change without a report.

@@ -8,7 +8,7 @@ from functools import lru_cache
 
 from paxos.alarm import Alarms
 from paxos.errors import ConfigError
-from paxos.group.members.member_table import Member, Members, Table, called
+from paxos.group.members.member_table import Member, Members, MembershipTable, called
 from paxos.group.tasks.callbacks import Subscriptions
 from paxos.group.tasks.messages import AskMembers, MemberTable
 from paxos.group.tasks.peers import Peers
@@ -18,7 +18,7 @@ NO_MEMBERS = Members(0, (), False)
 
 
 @lru_cache(maxsize=256)
-def _members(table: Table, pending: bool) -> Members:
+def _members(table: MembershipTable, pending: bool) -> Members:
     """The regular work asks for the members of each active group, and they seldom change."""
     return table.members(0 if pending else table.in_force + 1)
 
@@ -46,11 +46,13 @@ class KnownMembers:
         peers.on(AskMembers, self._send_table)
         peers.on(MemberTable, self._learn_table)
 
-    def read(self) -> tuple[Table, int]:
+    def read(self) -> tuple[MembershipTable, int]:
         """Returns the table of members and the chosen watermark."""
         chosen = self._engine.chosen()  # read this first, so that the table is never older
         data = self._engine.membership()
-        return Table.decode(data) if data else Table(), chosen  # a group that was just made has no table yet
+        return MembershipTable.decode(
+            data
+        ) if data else MembershipTable(), chosen  # a group that was just made has no table yet
 
     def present(self) -> Members:
         """Returns the members that the engine knows at this moment."""

@@ -2,7 +2,7 @@
 
 An operator adds, removes and replaces nodes once, in the first group. The votes in each other group change only by a
 value in its own log (rule 7). So the leader of each group compares the members of its group with those of the cluster,
-and proposes the next step, until they fit. A new incarnation of a member needs no step here: it asks for its place itself
+and proposes the next step, until they fit. A new incarnation of a member needs no step here: it asks to rejoin by itself
 (rule 10).
 
 The table of groups learns of a new voter only after its promotion. So the leader of a group announces each learner in the
@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from paxos.group.members.member_table import LEARNER, OBSERVER, VOTER, Members, Row, Table
+from paxos.group.members.member_table import LEARNER, OBSERVER, VOTER, Members, MembershipTable, Row
 
 #: The smallest number of voters with which a group survives the loss of one of them.
 ENOUGH: Final = 3
@@ -46,7 +46,7 @@ def wanted_hosts(
 ) -> frozenset[int]:
     """Returns the nodes that should hold a group that wants ``count`` voters, as far as there are ``staying`` nodes.
 
-    The group keeps those of its ``hosts`` that stay. For each free place, it takes one of the ``successors`` of the other
+    The group keeps those of its ``hosts`` that stay. For each vacancy, it takes one of the ``successors`` of the other
     hosts, or else the node with the lowest ``load``. Nodes that are ``down`` come last, because the group would wait for them.
     """
     stay = frozenset(staying).intersection(hosts)
@@ -54,7 +54,7 @@ def wanted_hosts(
     return stay | frozenset(free[: max(count - len(stay), 0)])
 
 
-def wanted_voters(group: Table, cluster: Table, leaving: Mapping[int, int]) -> frozenset[int]:
+def wanted_voters(group: MembershipTable, cluster: MembershipTable, leaving: Mapping[int, int]) -> frozenset[int]:
     """Returns the voters that a group on all nodes should have: those of the cluster, without the ones that leave.
 
     ``leaving`` names for each of them the node that takes its place (0: none). It stays until that node votes here.
@@ -74,12 +74,12 @@ def dispensable(voters: Collection[int], leaving: Mapping[int, int], down: Colle
     return next((node for node in voters if leaving.get(node) == 0 and node in down), 0)
 
 
-def observers(table: Table) -> frozenset[int]:
+def observers(table: MembershipTable) -> frozenset[int]:
     """Returns the ids of the observers that have joined."""
     return frozenset(row.node for row in table.rows if row.public_role == "observer" and row.incarnation)
 
 
-def _keeps_majority(group: Table, cluster: Table, gone: int, down: Collection[int]) -> bool:
+def _keeps_majority(group: MembershipTable, cluster: MembershipTable, gone: int, down: Collection[int]) -> bool:
     """Whether a majority of the voters are up and have their logs after ``gone`` has left the group (rule 44).
 
     A voter has lost its log if the cluster knows another incarnation of it. Its vote comes back when the group has taken
@@ -97,13 +97,13 @@ def _keeps_majority(group: Table, cluster: Table, gone: int, down: Collection[in
 
 
 def next_members(
-    group: Table,
-    cluster: Table,
+    group: MembershipTable,
+    cluster: MembershipTable,
     wanted: Collection[int],
     following: Collection[int] | None = (),
     spare: int = 0,
     down: Collection[int] = (),
-) -> Table | None:
+) -> MembershipTable | None:
     """Returns the next table of members of a group, or None if the group has the ``wanted`` voters and the observers
     ``following``. If ``following`` is None, the group must have no observers.
 
@@ -111,7 +111,7 @@ def next_members(
     The voter ``spare`` does not wait for its successor: see :func:`dispensable`. A voter stays as long as the others are no
     majority without the nodes that are ``down``.
     """
-    # Nodes without a vote that have left the cluster go before all others come, because the table may be full. An observer
+    # Non-voters that have left the cluster are removed before any node is added, because the table may be full. An observer
     # that is being promoted has another role in the cluster for a while. It stays until the group promotes it.
     for row in group.rows:
         if row.node and row.role in (OBSERVER, LEARNER) and cluster.find(row.node) is None:

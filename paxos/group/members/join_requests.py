@@ -1,4 +1,4 @@
-"""Answers the nodes that ask this member for a place, because they have the option ``join``."""
+"""Answers the nodes that ask this member to add them, because they have the option ``join``."""
 
 from __future__ import annotations
 

@@ -33,12 +33,12 @@ MAX_NAME: Final = 128
 #: One removal gives up at most this many groups, so that its request fits into a message.
 MOST_GIVEN_UP: Final = 4096
 
-#: The fields of an encoded membership that come before its rows: version, number of places, alpha (0: ALPHA),
+#: The fields of an encoded membership that come before its rows: version, number of rows, alpha (0: ALPHA),
 #: leadership, leader_as_of, lease, in force, as of, leader, before.
 HEAD: Final = struct.Struct("<IHHQQQQQII")
 #: The fields of a row: node, role, incarnation (two halves), since, instead, size of the address. The address follows.
 ROW: Final = struct.Struct("<IIQQQII")
-#: The fields of an encoded change that come before its rows: version, number of places.
+#: The fields of an encoded change that come before its rows: version, number of rows.
 CHANGE: Final = struct.Struct("<II")
 
 
@@ -54,7 +54,7 @@ class Member:
     - ``learner``: the member becomes a voter as soon as it has caught up.
     - ``observer``: the member learns all values, but never votes.
     - ``leaving``: the member is being removed. It votes in each group until that group does without it, so keep the node
-      and its data until it is no member any more.
+      and its data until it is no longer a member.
     """
     address: str
     """The address for connections from other nodes, ``HOST:PORT``, if ``add``, ``replace`` or ``move`` has named it.
@@ -112,7 +112,7 @@ class Members:
 
 
 class Row(Struct, frozen=True):
-    """A place in the table, and the member at this place. If ``node`` is 0, the place is free."""
+    """A row of the table, with its member. If ``node`` is 0, the row is free."""
 
     node: int = 0
     role: int = VOTER
@@ -141,8 +141,8 @@ class Row(Struct, frozen=True):
 NOBODY: Final = Row()
 
 
-class Table(Struct, frozen=True):
-    """The chosen table of members, ordered by place. The newest change is in force from instance ``in_force`` on."""
+class MembershipTable(Struct, frozen=True):
+    """The chosen table of members, in the order of their indexes. The newest change is in force from instance ``in_force`` on."""
 
     version: int = 0
     in_force: int = 0
@@ -150,7 +150,7 @@ class Table(Struct, frozen=True):
 
     @classmethod
     @functools.lru_cache(maxsize=64)  # the regular work reads the same few tables again and again
-    def decode(cls, data: bytes) -> Table:
+    def decode(cls, data: bytes) -> MembershipTable:
         """Decodes the engine's membership. Raises ValueError if the bytes are not valid."""
         try:
             version, count, _, _, _, _, in_force, _, _, _ = HEAD.unpack_from(data)
@@ -173,7 +173,7 @@ class Table(Struct, frozen=True):
     def first(self, start: int = 0) -> bytes:
         """Encodes this table as the first members of a new group. All members must be voters.
 
-        In the seed of instance ``start``, the leadership replaces each one that the empty group has chosen (rule 73).
+        ``start`` is the instance of an initial checkpoint. Its leadership replaces any that the empty group chose (rule 73).
         """
         voters = (1 << len(self.rows)) - 1
         return HEAD.pack(self.version, len(self.rows), 0, start, start, 0, 0, 0, 0, voters) + self._encoded()
@@ -227,11 +227,11 @@ class Table(Struct, frozen=True):
         ]
         return Members(self.version, tuple(sorted(found, key=lambda m: m.node_id)), self.pending(chosen))
 
-    def put(self, row: Row) -> Table:
+    def put(self, row: Row) -> MembershipTable:
         """Returns a copy of the table with this row.
 
-        If the table already has a row for this node, the new row replaces the old one. Otherwise the row goes to a free
-        place, or to a new place.
+        If the table already has a row for this node, the new row replaces the old one. Otherwise it replaces a free
+        row, or is appended.
         """
         rows = list(self.rows)
         at = next((i for i, old in enumerate(rows) if old.node == row.node), None)
@@ -240,10 +240,10 @@ class Table(Struct, frozen=True):
         rows[at : at + 1] = [row]
         return replace(self, rows=tuple(rows))
 
-    def without(self, node: int) -> Table:
+    def without(self, node: int) -> MembershipTable:
         """Returns the table that results from a request to remove ``node``.
 
-        A voter is marked as leaving. Any other member loses its place at once. If a learner was going to replace
+        A voter is marked as leaving. Any other member loses its row at once. If a learner was going to replace
         ``node``, the learner stays, but replaces no node.
         """
         rows = []
@@ -255,7 +255,7 @@ class Table(Struct, frozen=True):
             rows.append(row)
         return replace(self, rows=tuple(rows))
 
-    def with_departing(self, row: Row) -> Table:
+    def with_departing(self, row: Row) -> MembershipTable:
         """Returns the table in which a member has no vote, but stays connected, because other groups still need it.
 
         For the engine, the member is an observer. Its own id in ``instead`` marks that it is to be removed.
@@ -331,7 +331,7 @@ class MembershipChange(Struct, frozen=True):
         """The node that the change removes or replaces; 0: none."""
         return self.node_id if self.removes else self.other
 
-    def done(self, table: Table) -> bool:
+    def done(self, table: MembershipTable) -> bool:
         """Whether a change that ``table`` already contains is also complete.
 
         A removal is complete after the node has left the table. Until then, a removed voter has the role ``leaving``.
@@ -381,7 +381,7 @@ class ClusterView(Struct, frozen=True):
         return row.address or self.addresses.get(row.node, "")
 
 
-def judge(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:
+def judge(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> MembershipTable | None:
     """Returns the table that must be chosen next, or None if ``table`` already contains the change.
 
     Raises ChangeRefused if the change is not possible, or would harm the cluster.
@@ -399,21 +399,21 @@ def judge(table: Table, change: MembershipChange, situation: ClusterView) -> Tab
 
 
 def called(role: str) -> str:
-    """Returns the words for a role in messages, such as "a voter"."""
+    """Returns the phrase for a role in messages, such as "a voter"."""
     return role if role == "leaving" else f"{'an' if role == 'observer' else 'a'} {role}"
 
 
 def node_names(nodes: Collection[int]) -> str:
-    """Returns the words for some nodes in messages, such as "nodes 1, 2"."""
+    """Returns the phrase for some nodes in messages, such as "nodes 1, 2"."""
     return f"node {min(nodes)}" if len(nodes) == 1 else f"nodes {', '.join(map(str, sorted(nodes)))}"
 
 
-def _unknown(table: Table, node: int) -> ChangeRefused:
+def _unknown(table: MembershipTable, node: int) -> ChangeRefused:
     there = node_names([row.node for row in table.rows if row.node])
     return ChangeRefused(f"node {node} is no member; there are {there}")
 
 
-def _usable_address(table: Table, change: MembershipChange, situation: ClusterView) -> None:
+def _usable_address(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> None:
     """Refuses the address of another member, and an address where the other members cannot find the node."""
     node, address = change.node_id, change.address
     for row in table.rows:
@@ -446,12 +446,12 @@ def _at_the_address(row: Row, address: str, situation: ClusterView) -> None:
         )
 
 
-def _room(table: Table) -> None:
+def _room(table: MembershipTable) -> None:
     if len(table.rows) >= MAX_MEMBERS and all(row.node for row in table.rows):
         raise ChangeRefused(f"there are {MAX_MEMBERS} members already, which is the limit: remove one first")
 
 
-def _add(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:
+def _add(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> MembershipTable | None:
     observer = change.kind is ChangeKind.ADD_OBSERVER
     row = table.find(change.node_id)
     if row is None:
@@ -475,8 +475,8 @@ def _add(table: Table, change: MembershipChange, situation: ClusterView) -> Tabl
     return None
 
 
-def _join(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:
-    """A node asks for itself. It changes no row that is there, and it does not undo a removal (rule 62)."""
+def _join(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> MembershipTable | None:
+    """Handles a node's own request to join. The request changes no existing row, and does not undo a removal (rule 62)."""
     node, row = change.node_id, table.find(change.node_id)
     if node in situation.removed if row is None else row.role == LEAVING:
         raise ChangeRefused(
@@ -489,7 +489,7 @@ def _join(table: Table, change: MembershipChange, situation: ClusterView) -> Tab
     return None
 
 
-def _remove(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:
+def _remove(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> MembershipTable | None:
     row = table.find(change.node_id)
     if row is None:
         if situation.seen:
@@ -514,7 +514,7 @@ def _remove(table: Table, change: MembershipChange, situation: ClusterView) -> T
     return table.without(row.node)
 
 
-def _replace(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:
+def _replace(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> MembershipTable | None:
     new, old = table.find(change.node_id), table.find(change.other)
     if new is not None:
         _at_the_address(new, change.address, situation)
@@ -547,7 +547,7 @@ def _replace(table: Table, change: MembershipChange, situation: ClusterView) -> 
     return table.put(replace(new, role=LEARNER, instead=old.node))
 
 
-def _promote(table: Table, change: MembershipChange) -> Table | None:
+def _promote(table: MembershipTable, change: MembershipChange) -> MembershipTable | None:
     row = table.find(change.node_id)
     if row is None:
         raise _unknown(table, change.node_id)
@@ -559,7 +559,7 @@ def _promote(table: Table, change: MembershipChange) -> Table | None:
     return table.put(replace(row, role=LEARNER, instead=0)) if row.role == OBSERVER else None
 
 
-def _move(table: Table, change: MembershipChange, situation: ClusterView) -> Table | None:
+def _move(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> MembershipTable | None:
     row = table.find(change.node_id)
     if row is None:
         raise _unknown(table, change.node_id)

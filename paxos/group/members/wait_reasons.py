@@ -55,6 +55,6 @@ def group_waits_for(group: GroupInfo, reached: Collection[int]) -> str:
 
 
 def _missing_majority(voters: Collection[int], reached: Collection[int]) -> list[int]:
-    """Returns the voters that are not reached, if the others are no majority."""
+    """Returns the voters that are not reached, if the others are not a majority."""
     down = [node for node in voters if node not in reached]
     return down if 2 * len(down) >= len(voters) else []

@@ -17,14 +17,14 @@ def client_name(user: bytes, operator: bool, secret: bytes) -> bytes:
     """Returns the name of a client in records. Its id is a hash of what the client sends, so no client can choose an id."""
 
 @final
-class Batch:
+class CallerBatch:
     """A batch that was applied, or is applied in the present instance."""
 
     #: The answer to a second copy until the batch has its results, or None.
     given: Any
     @property
     def stored(self) -> list[Any] | None:
-        """For each result: itself if it is bytes or None, else a list with its MessagePack, or the number of a verdict."""
+        """For each result: itself if it is bytes or None, else a list with its MessagePack, or an answer code as an int."""
 
 @final
 class Caller:
@@ -40,7 +40,7 @@ class Caller:
     @property
     def watermark(self) -> int: ...
     @property
-    def batches(self) -> dict[int, Batch]: ...
+    def batches(self) -> dict[int, CallerBatch]: ...
 
 @disjoint_base
 class CallerStore:
@@ -56,16 +56,16 @@ class CallerStore:
     def size(self) -> int:
         """The bytes of all kept results."""
     def admit(self, name: bytes, number: int, watermark: int, expiry: int, count: int, time: int) -> Any:
-        """Takes a record. Returns a :class:`Batch` if its values must be applied. Then set ``given``, and call :meth:`keep`.
+        """Takes a record. Returns a :class:`CallerBatch` if its values must be applied. Then set ``given`` and call :meth:`keep`.
 
         Otherwise returns the answer, or ``given`` of the first copy.
         """
-    def keep(self, batch: Batch, results: list[object]) -> None:
+    def keep(self, batch: CallerBatch, results: list[object]) -> None:
         """Keeps copies of the results of a batch."""
     def add_caller(self, name: bytes, until: int, due: int, watermark: int) -> Caller: ...
-    def add_batch(self, caller: Caller, number: int) -> Batch: ...
-    def store(self, batch: Batch, stored: list[Any]) -> None:
-        """Is :meth:`keep` for results that have the form of ``Batch.stored``."""
+    def add_batch(self, caller: Caller, number: int) -> CallerBatch: ...
+    def store(self, batch: CallerBatch, stored: list[Any]) -> None:
+        """Like :meth:`keep` for results that have the form of ``CallerBatch.stored``."""
     def enter(self, record: bytes, start: int, time: int) -> bool:
         """Takes a record on the fast path. Returns whether its values must be applied, from the index ``start`` on."""
     def leave(self, results: list[object]) -> list[Answer]:

@@ -15,8 +15,8 @@ from paxos.group.system import answers
 # These limits are part of the format, because all nodes must use the same ones.
 cdef enum:
     NUMBERS = 4096
-    AT_ONCE = 16                    # a batch looks at no more callers whose time may be over
-    PARTS = 8                       # a user leaves one of this many parts of the room to the others. Operators have one more
+    AT_ONCE = 16                    # a batch checks at most this many callers for expiry
+    PARTS = 8                       # a user leaves 1/PARTS of the room to the others. Operators get 1/PARTS extra
     PREFIX = 5                      # the bytes of a name before the id: the role, and a checksum of the user
     EACH = 48                       # the bytes that a result takes besides its content
 
@@ -27,8 +27,8 @@ WINDOW = NUMBERS
 NODES = bytes(PREFIX)
 
 cdef object Answer = answers.Answer
-cdef object DONE = answers.Verdict.DONE
-cdef object FENCED = answers.Verdict.FENCED
+cdef object DONE = answers.AnswerCode.DONE
+cdef object FENCED = answers.AnswerCode.FENCED
 cdef Py_ssize_t MAX_RESULT = answers.MAX_RESULT
 
 
@@ -39,7 +39,7 @@ cdef object _stored(result):
     if result is FENCED:
         return int(FENCED)
     data = answers.packed(result)
-    return int(answers.Verdict.NOT_KEPT) if data is None else [data]
+    return int(answers.AnswerCode.NOT_KEPT) if data is None else [data]
 
 
 def client_name(bytes user not None, bint operator, bytes secret not None):
@@ -54,7 +54,7 @@ cdef inline bytes _id_in(bytes name):
 
 
 cdef inline bint _has_room(Py_ssize_t own, Py_ssize_t total, Py_ssize_t limit, int role) except -1:
-    """Returns whether a user may take another place. It has `own` of the `total` places that are taken."""
+    """Returns whether a user may take another slot. It has `own` of the `total` slots that are taken."""
     if role == OPERATOR:
         limit += limit // PARTS
     return role == NODE or own < (PARTS - 1) * (limit - total)
@@ -62,14 +62,14 @@ cdef inline bint _has_room(Py_ssize_t own, Py_ssize_t total, Py_ssize_t limit, i
 
 @cython.final
 cdef class _Share:
-    """The places and bytes of one user in the table. The nodes count as one user."""
+    """The slots and bytes of one user in the table. The nodes count as one user."""
 
     cdef Py_ssize_t callers, batches, size
     cdef object ranks               # the ids of the callers by their `rank`, the oldest first
 
 
 @cython.final
-cdef class Batch:
+cdef class CallerBatch:
     """See the stub _callers.pyi."""
 
     cdef bytes caller
@@ -96,7 +96,7 @@ cdef class Caller:
 cdef class _Entered:
     """A batch whose values the fast path applies next."""
 
-    cdef Batch batch
+    cdef CallerBatch batch
     cdef Py_ssize_t start, end
     cdef object answer
 
@@ -110,7 +110,7 @@ cdef class CallerStore:
     cdef dict shares
     cdef list queue                 # a heap with (due, id) of each caller
     cdef list entered
-    # With many groups, each object that a batch visits is a miss of the processor's cache. These two fields save seven.
+    # With many groups, each object that a batch visits causes a cache miss. These two fields save seven misses.
     cdef uint64_t first_due         # no caller is due before this time
     cdef Caller last                # the caller of the last batch, or None
 
@@ -121,7 +121,7 @@ cdef class CallerStore:
         self.budget, self.most_callers, self.most_batches = budget, most_callers, most_batches
 
     cpdef admit(self, bytes name, uint64_t number, uint64_t watermark, uint64_t expiry, Py_ssize_t count, uint64_t time):
-        cdef Batch batch
+        cdef CallerBatch batch
         if number < watermark or number - watermark >= NUMBERS:
             return answers.MALFORMED
         if self.first_due < time:
@@ -146,7 +146,7 @@ cdef class CallerStore:
         return self.add_batch(caller, number)
 
     cdef bint has_room(self, bytes name, Caller caller) except -1:
-        """Returns whether the table takes a new batch. The place of a caller includes one batch."""
+        """Returns whether the table takes a new batch. The slot of a caller includes one batch."""
         if caller is not None:
             return not caller.batches or _has_room(caller.share.batches, self.batches, self.most_batches, name[0])
         cdef _Share share = self.shares.get(name[:PREFIX])
@@ -165,8 +165,8 @@ cdef class CallerStore:
         self.first_due = min(self.first_due, due)
         return caller
 
-    cpdef Batch add_batch(self, Caller caller, number):
-        cdef Batch batch = Batch.__new__(Batch)
+    cpdef CallerBatch add_batch(self, Caller caller, number):
+        cdef CallerBatch batch = CallerBatch.__new__(CallerBatch)
         batch.caller, batch.number = (<Caller?>caller).id, number
         caller.batches[number] = batch
         self.count(caller, 1, 0)
@@ -182,11 +182,11 @@ cdef class CallerStore:
         self.batches += batches
         return 0
 
-    cpdef keep(self, Batch batch, list results):
+    cpdef keep(self, CallerBatch batch, list results):
         self.store(batch, [_stored(result) for result in results])
 
-    cpdef store(self, Batch batch, list stored):
-        (<Batch?>batch).given = None
+    cpdef store(self, CallerBatch batch, list stored):
+        (<CallerBatch?>batch).given = None
         cdef Caller caller = self.last
         if caller is None or caller.id is not batch.caller:
             caller = self.callers.get(batch.caller)
@@ -217,7 +217,7 @@ cdef class CallerStore:
     cdef int drop_results(self) except -1:
         """The user with the most bytes loses the results of its caller with the highest rank, unless that rank is outdated."""
         cdef _Share share, largest = None
-        cdef Batch batch
+        cdef CallerBatch batch
         for share in self.shares.values():
             if largest is None or share.size > largest.size:
                 largest = share
@@ -243,7 +243,7 @@ cdef class CallerStore:
         return 0
 
     cdef int drop_batch(self, Caller caller, number) except -1:
-        cdef Batch batch = caller.batches.pop(number, None)
+        cdef CallerBatch batch = caller.batches.pop(number, None)
         if batch is not None:
             self.count(caller, -1, -batch.size)
         return 0
@@ -280,7 +280,7 @@ cdef class CallerStore:
         cdef Py_ssize_t count = head.count or 1
         name = PyBytes_FromStringAndSize(<const char *>head.caller, sizeof(head.caller))
         found = self.admit(name, head.number, head.watermark, head.expiry, count, time)
-        if type(found) is not Batch:
+        if type(found) is not CallerBatch:
             self.entered.append(found)
             return False
         entered = _Entered.__new__(_Entered)

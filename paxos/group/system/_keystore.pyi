@@ -30,7 +30,7 @@ class KeyStore:
     def keep(self, key: bytes, state: int, result: bytes) -> None:
         """Sets the state of a key, and its result of at most 4,096 bytes. Raises KeyError."""
     def keep_bytes(self, digests: bytes, state: int, results: list[object]) -> list[int]:
-        """Is :meth:`keep` for each result of the type bytes that is not too long. Returns the indexes of other types."""
+        """Like :meth:`keep` for each result of the type bytes that is not too long. Returns the indexes of other types."""
     def forget(self, time: int, most: int) -> None:
         """Removes at most ``most`` keys whose time is before ``time``, in the order of time and key."""
     def save(self, write: Callable[[bytes], object]) -> None:

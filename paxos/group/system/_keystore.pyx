@@ -25,8 +25,8 @@ cdef enum:
     OVERHEAD = 48           # bytes that such memory takes beside the result
     SAVED = 56              # bytes at the beginning of an entry that a checkpoint has
     ROW = 60                # these bytes, and the user
-    PARTS = 16              # a user leaves one of this many parts of its room to the others
-    RESERVE = 64            # one of this many parts of the limit is only for the user 0
+    PARTS = 16              # a user leaves 1/PARTS of its room to the others
+    RESERVE = 64            # 1/RESERVE of the limit is reserved for the user 0
     PIECE = 4096            # entries that are written or read at once
     AHEAD = 4               # keys between two steps of loading memory in advance
     MOST = 0x7FFF0000       # keys
@@ -41,11 +41,11 @@ cdef struct Entry:
     uint8_t size
     uint8_t data[INLINE]    # the result, or the address of its Result
     uint32_t next           # in the same bucket
-    uint32_t place          # in the heap
+    uint32_t position       # in the heap
 
 cdef struct Page:
     Entry entries[PAGE]
-    uint32_t users[PAGE]    # in an entry, padding would double their size
+    uint32_t users[PAGE]    # kept outside Entry, where padding would double their size
     uint32_t buckets[PAGE]
     uint32_t heap[PAGE]
 
@@ -130,8 +130,8 @@ cdef class KeyStore:
     cdef inline uint32_t *bucket(self, uint32_t index) noexcept:
         return &self.pages[index // PAGE].buckets[index % PAGE]
 
-    cdef inline uint32_t *heap(self, uint32_t place) noexcept:
-        return &self.pages[place // PAGE].heap[place % PAGE]
+    cdef inline uint32_t *heap(self, uint32_t position) noexcept:
+        return &self.pages[position // PAGE].heap[position % PAGE]
 
     cdef inline uint32_t *user_of(self, uint32_t index) noexcept:
         return &self.pages[index // PAGE].users[index % PAGE]
@@ -171,7 +171,7 @@ cdef class KeyStore:
         return self.link(key)[0] if self.count else NOBODY
 
     cdef inline void load_entry(self, uint32_t index, int steps) noexcept:
-        """Begins to load the entry that lies `steps` places after `index` in its bucket."""
+        """Begins to load the entry that lies `steps` links after `index` in its bucket."""
         while steps and index != NOBODY:
             index = self.entry(index).next
             steps -= 1
@@ -181,7 +181,7 @@ cdef class KeyStore:
     cdef void look_ahead(self, const uint8_t *pairs, size_t left) noexcept:
         """Begins to load what the next new keys need: their buckets, and those that they split. `left` keys are at `pairs`.
 
-        A large table does not fit into the caches of a processor, and each key reads about five places in it.
+        A large table does not fit into the caches of a processor, and each key reads about five locations in it.
         """
         cdef int steps
         cdef uint32_t ahead
@@ -251,7 +251,7 @@ cdef class KeyStore:
     cdef int remove(self, uint32_t index) except -1:
         """Removes an entry. The last entry takes its place."""
         cdef Entry *entry = self.entry(index)
-        cdef uint32_t last = self.count - 1, place = entry.place, chain
+        cdef uint32_t last = self.count - 1, position = entry.position, chain
         self.select(self.user_of(index)[0])
         self.own -= 1
         self.drop_result(entry)
@@ -260,7 +260,7 @@ cdef class KeyStore:
             self.link(self.entry(last).key)[0] = index
             entry[0] = self.entry(last)[0]
             self.user_of(index)[0] = self.user_of(last)[0]
-            self.heap(entry.place)[0] = index
+            self.heap(entry.position)[0] = index
             if entry.size == APART:
                 _apart(entry).entry = index
         chain = self.bucket(last)[0]
@@ -268,8 +268,8 @@ cdef class KeyStore:
         if last <= (self.mask >> 1) + 1:
             self.mask >>= 1
         self.spread(chain)
-        if place != last:
-            self.settle(self.heap(last)[0], place)
+        if position != last:
+            self.settle(self.heap(last)[0], position)
         if last == (self.page_count - 1) * PAGE:
             self.page_count -= 1
             if _begins_block(self.page_count):
@@ -284,25 +284,25 @@ cdef class KeyStore:
         cdef Entry *b = self.entry(other)
         return a.until < b.until or (a.until == b.until and memcmp(a.key, b.key, DIGEST) < 0)
 
-    cdef inline void put(self, uint32_t index, uint32_t place) noexcept:
-        self.heap(place)[0] = index
-        self.entry(index).place = place
+    cdef inline void put(self, uint32_t index, uint32_t position) noexcept:
+        self.heap(position)[0] = index
+        self.entry(index).position = position
 
-    cdef void settle(self, uint32_t index, uint32_t place) noexcept:
-        """Puts an entry into the heap, which has a gap at `place`."""
+    cdef void settle(self, uint32_t index, uint32_t position) noexcept:
+        """Puts an entry into the heap, which has a gap at `position`."""
         cdef uint32_t child
-        while place and self.before(index, self.heap((place - 1) // 2)[0]):
-            self.put(self.heap((place - 1) // 2)[0], place)
-            place = (place - 1) // 2
-        while place < self.count // 2:
-            child = 2 * place + 1
+        while position and self.before(index, self.heap((position - 1) // 2)[0]):
+            self.put(self.heap((position - 1) // 2)[0], position)
+            position = (position - 1) // 2
+        while position < self.count // 2:
+            child = 2 * position + 1
             if child + 1 < self.count and self.before(self.heap(child + 1)[0], self.heap(child)[0]):
                 child += 1
             if not self.before(self.heap(child)[0], index):
                 break
-            self.put(self.heap(child)[0], place)
-            place = child
-        self.put(index, place)
+            self.put(self.heap(child)[0], position)
+            position = child
+        self.put(index, position)
 
     # -- results
 
@@ -397,7 +397,7 @@ cdef class KeyStore:
         cdef Entry *entry = self.entry(index)
         if until > entry.until:
             entry.until = until
-            self.settle(index, entry.place)
+            self.settle(index, entry.position)
 
     def keep(self, bytes key, uint8_t state, bytes result not None):
         cdef uint32_t index = self.existing(key)

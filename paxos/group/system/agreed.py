@@ -287,7 +287,7 @@ class Agreed:
         self.end()
 
     def move(self, instance: int, kind: str, schemas: Schemas, version: int, newest: int) -> None:
-        """For a seed: makes this the state of a named group of ``kind``, and converts it from ``version`` to ``newest``."""
+        """Makes this the state of a restored group of ``kind``, and converts it from ``version`` to ``newest``."""
         self._first = self.unbound = False
         self.versions.restore({}, {}, NO_SCHEMAS)
         self.typed.renumber(kind, schemas)
@@ -312,7 +312,7 @@ class Agreed:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
         self.news = True
         if isinstance(change, Knows):
-            self.versions.add_row(change)
+            self.versions.add_entry(change)
         elif isinstance(change, Raise):
             self._raise_format(change.format)
             self._next = max(self._next, self.versions.upgrade(change).get(FIRST, 0))
@@ -425,7 +425,7 @@ class Agreed:
         saved = _Saved(
             self.format,
             self.in_force,
-            self.versions.rows,
+            self.versions.entries,
             self.versions.kinds,
             self.epoch,
             self._context.instance,
@@ -456,7 +456,9 @@ class Agreed:
         self._set_version(saved.in_force)
         self._next, self.due = saved.in_force, saved.due
         self.typed.note_begun(saved.begun and saved.instance >= 0)
-        self.unbound |= saved.unbound and bool(self.code.name)  # the repair of a stored state goes back
+        self.unbound |= saved.unbound and bool(
+            self.code.name
+        )  # the repair of a stored state may rewind to before the binding
         self._check_schemas(used=not saved.unbound)
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch

@@ -28,7 +28,7 @@ def packed(result: object) -> bytes | None:
     return None
 
 
-class Verdict(enum.IntEnum):
+class AnswerCode(enum.IntEnum):
     """The outcome of a record."""
 
     DONE = 3
@@ -61,23 +61,23 @@ class Verdict(enum.IntEnum):
 class Answer(msgspec.Struct, frozen=True):
     """The result for the caller that proposed a record."""
 
-    verdict: Verdict
+    code: AnswerCode
     result: Any = None
 
 
-DONE: Final = Answer(Verdict.DONE)
-EXPIRED: Final = Answer(Verdict.EXPIRED)
-ACKNOWLEDGED: Final = Answer(Verdict.ACKNOWLEDGED)
-FULL: Final = Answer(Verdict.FULL)
-MALFORMED: Final = Answer(Verdict.MALFORMED)
-TAKEN: Final = Answer(Verdict.TAKEN)
-LOST: Final = Answer(Verdict.LOST)
-NOT_KEPT: Final = Answer(Verdict.NOT_KEPT)
+DONE: Final = Answer(AnswerCode.DONE)
+EXPIRED: Final = Answer(AnswerCode.EXPIRED)
+ACKNOWLEDGED: Final = Answer(AnswerCode.ACKNOWLEDGED)
+FULL: Final = Answer(AnswerCode.FULL)
+MALFORMED: Final = Answer(AnswerCode.MALFORMED)
+TAKEN: Final = Answer(AnswerCode.TAKEN)
+LOST: Final = Answer(AnswerCode.LOST)
+NOT_KEPT: Final = Answer(AnswerCode.NOT_KEPT)
 
 
 def answer_of(results: list[object]) -> Answer:
-    """Returns the answer to a batch. There may be verdicts among its results."""
-    return Answer(Verdict.NOT_KEPT if Verdict in map(type, results) else Verdict.DONE, results)
+    """Returns the answer to a batch. There may be answer codes among its results."""
+    return Answer(AnswerCode.NOT_KEPT if AnswerCode in map(type, results) else AnswerCode.DONE, results)
 
 
 class Given(msgspec.Struct):
@@ -88,7 +88,7 @@ class Given(msgspec.Struct):
 
     machine: int
     run: int
-    place: int
+    position: int
     keep: Callable[[object, StateMachine], Answer] | None
     """Stores the result of a state machine for a caller, and returns the answer. None: the result is the answer."""
     answer: object = NOT_KEPT
@@ -98,7 +98,7 @@ class GivenMany(msgspec.Struct):
     """The values of a batch, which a state machine must apply next. ``offsets`` are their indexes in the batch."""
 
     run: int
-    place: int
+    position: int
     offsets: Sequence[int]
     keep: Callable[[list[object]], Answer]
     """Stores the results of the values, and returns the answer."""
@@ -114,11 +114,15 @@ class _Batches(msgspec.Struct):
     size: int
     answers: dict[int, Answer | Given | GivenMany]
 
-    def index(self, run: int, place: int) -> int | None:
+    def index(self, run: int, position: int) -> int | None:
         """Returns the index in this run of a value that was given, or None."""
         for at, given in self.answers.items():
-            if isinstance(given, GivenMany) and given.run == run and 0 <= place - given.place < len(given.offsets):
-                return at + 1 + given.offsets[place - given.place]
+            if (
+                isinstance(given, GivenMany)
+                and given.run == run
+                and 0 <= position - given.position < len(given.offsets)
+            ):
+                return at + 1 + given.offsets[position - given.position]
         return None
 
     def wrapped(self) -> list[object]:
@@ -134,13 +138,13 @@ class Step:
     The object also remembers which record gets which result as its answer.
     """
 
-    __slots__ = ("_given", "_many", "_own", "_places", "runs")
+    __slots__ = ("_given", "_many", "_own", "_parts", "runs")
 
     def __init__(self) -> None:
         #: The values to apply, as (state machine, values), like the runs that the engine delivers.
         self.runs: list[tuple[int, list[bytes]]] = []
         # For each run of the instance: an index in `runs`, or answers.
-        self._places: list[int | list[object] | _Batches] = []
+        self._parts: list[int | list[object] | _Batches] = []
         self._many: list[GivenMany] = []
         self._given: list[Given] = []
         self._own = False  # whether the newest entry of `runs` has only values from records
@@ -153,44 +157,44 @@ class Step:
             step.add_values(machine, values)
         return step
 
-    def place(self, machine: int, index: int) -> int:
+    def position(self, machine: int, index: int) -> int:
         """Returns the index in the whole instance of a value. ``index`` counts only the values for ``machine``."""
         run = -1
         for run, (id_, values) in enumerate(self.runs):  # noqa: B007
             if id_ == machine and index < len(values):
                 break
             index -= len(values) if id_ == machine else 0
-        place = 0
-        for at in self._places:
+        position = 0
+        for at in self._parts:
             if at == run:
-                return place + index
+                return position + index
             if isinstance(at, int):
-                place += len(self.runs[at][1])
+                position += len(self.runs[at][1])
                 continue
             if isinstance(at, _Batches):
                 if (found := at.index(run, index)) is not None:
-                    return place + found
-                place += at.size
+                    return position + found
+                position += at.size
                 continue
             for answer in at:
-                if isinstance(answer, _GIVEN) and (answer.run, answer.place) == (run, index):
-                    return place
-                place += 1
+                if isinstance(answer, _GIVEN) and (answer.run, answer.position) == (run, index):
+                    return position
+                position += 1
         raise LookupError(f"state machine {machine} has no value {index} in this instance")
 
     def add_values(self, machine: int, values: list[bytes]) -> None:
         """Adds a run of values that are not in records."""
-        self._places.append(len(self.runs))
+        self._parts.append(len(self.runs))
         self.runs.append((machine, values))
         self._own = False
 
     def add_answers(self, answers: list[object]) -> None:
         """Adds the answers to a run of records. :meth:`wrap` replaces each :class:`Given` among them."""
-        self._places.append(answers)
+        self._parts.append(answers)
 
     def add_batches(self, size: int, answers: dict[int, Answer | Given | GivenMany]) -> None:
         """Adds the answers to the records in a run of ``size`` values for the id ``CALLS``, by their indexes."""
-        self._places.append(_Batches(size, answers))
+        self._parts.append(_Batches(size, answers))
 
     def give_many(
         self, machine: int, values: list[bytes], offsets: Sequence[int], keep: Callable[[list[object]], Answer]
@@ -221,16 +225,16 @@ class Step:
     def wrap(self, results: Sequence[Sequence[object]], machines: Mapping[int, StateMachine]) -> list[Sequence[object]]:
         """Converts ``results``, the results for ``self.runs``, into results for the original runs of the instance."""
         for given in self._given:
-            result = results[given.run][given.place]
+            result = results[given.run][given.position]
             given.answer = result if given.keep is None else given.keep(result, machines[given.machine])
         for many in self._many:
             count = len(many.offsets)
-            many.answer = many.keep(list(results[many.run][many.place : many.place + count]) if count else [])
+            many.answer = many.keep(list(results[many.run][many.position : many.position + count]) if count else [])
         return [
-            results[place]
-            if isinstance(place, int)
-            else place.wrapped()
-            if isinstance(place, _Batches)
-            else [each.answer if isinstance(each, _GIVEN) else each for each in place]
-            for place in self._places
+            results[part]
+            if isinstance(part, int)
+            else part.wrapped()
+            if isinstance(part, _Batches)
+            else [each.answer if isinstance(each, _GIVEN) else each for each in part]
+            for part in self._parts
         ]

@@ -19,8 +19,8 @@ from typing import Final
 
 import msgspec
 
-from paxos.group.system._callers import NODES, WINDOW, Batch, CallerStore, client_name
-from paxos.group.system.answers import MALFORMED, Answer, Given, GivenMany, Step, Verdict, answer_of
+from paxos.group.system._callers import NODES, WINDOW, CallerBatch, CallerStore, client_name
+from paxos.group.system.answers import MALFORMED, Answer, AnswerCode, Given, GivenMany, Step, answer_of
 from paxos.group.system.records import Calls
 from paxos.machine.statemachine import RESERVED, StateMachine
 
@@ -28,7 +28,7 @@ __all__ = ["LEFT_OUT", "NODES", "WINDOW", "CallerTable", "client_name"]
 
 #: A group keeps results of this many bytes. Above that, the user with the most bytes loses those of its largest callers.
 BUDGET: Final = 64 << 20
-#: The places for callers, and for the batches that they have not acknowledged. Both are part of the format.
+#: The slots for callers, and for the batches that they have not acknowledged. Both are part of the format.
 MOST_CALLERS: Final = 1 << 17
 MOST_BATCHES: Final = 1 << 19
 
@@ -44,7 +44,7 @@ class _LeftOut(bytes):
 #: Stands for a value of a batch that the cluster has skipped.
 LEFT_OUT: Final = _LeftOut()
 
-#: See ``Batch.stored``.
+#: See ``CallerBatch.stored``.
 _Stored = bytes | list[bytes] | int | None
 _decode_stored: Final = msgspec.msgpack.Decoder(list[_Stored]).decode
 
@@ -52,7 +52,7 @@ _decode_stored: Final = msgspec.msgpack.Decoder(list[_Stored]).decode
 def _result(stored: _Stored) -> object:
     if isinstance(stored, list):
         return msgspec.msgpack.decode(stored[0])
-    return Verdict(stored) if isinstance(stored, int) else stored
+    return AnswerCode(stored) if isinstance(stored, int) else stored
 
 
 class CallerTable(CallerStore):
@@ -85,7 +85,7 @@ class CallerTable(CallerStore):
         if record.machine >= RESERVED or (record.count and not values):
             return MALFORMED
         batch = self.admit(record.caller, record.number, record.watermark, record.expiry, count, time)
-        if type(batch) is not Batch:
+        if type(batch) is not CallerBatch:
             earlier: Answer | Given | GivenMany = batch
             return earlier
         offsets: Sequence[int] = range(count)
@@ -101,18 +101,20 @@ class CallerTable(CallerStore):
         batch.given = given
         return given
 
-    def _keep(self, batch: Batch, count: int, offsets: Sequence[int], known: bool, results: list[object]) -> Answer:
+    def _keep(
+        self, batch: CallerBatch, count: int, offsets: Sequence[int], known: bool, results: list[object]
+    ) -> Answer:
         """Stores the results of the values at ``offsets``, and returns the answer. The other values were skipped."""
-        answer = Answer(Verdict.DONE, results)
+        answer = Answer(AnswerCode.DONE, results)
         if not known or len(offsets) < count:
-            found = dict(zip(offsets, results if known else [Verdict.NOT_KEPT] * len(results), strict=True))
-            answer = answer_of([found.get(offset, Verdict.FENCED) for offset in range(count)])
+            found = dict(zip(offsets, results if known else [AnswerCode.NOT_KEPT] * len(results), strict=True))
+            answer = answer_of([found.get(offset, AnswerCode.FENCED) for offset in range(count)])
         self.keep(batch, answer.result)
         return answer
 
     def repeat(self, stored: list[_Stored] | None, count: int) -> Answer:
         """Returns the answer to a late copy of a batch."""
-        return answer_of([Verdict.NOT_KEPT] * count if stored is None else list(map(_result, stored)))
+        return answer_of([AnswerCode.NOT_KEPT] * count if stored is None else list(map(_result, stored)))
 
     # -- checkpoints
 

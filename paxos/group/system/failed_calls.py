@@ -42,13 +42,13 @@ class OtherInitial(OtherOutcome):
 
 
 @dataclass(slots=True)
-class Raised:
+class LocalFailures:
     """The exceptions that this process has met in one instance. It has none if only initial attributes need the verdict."""
 
     #: The first exception for each text such as "Bank.pay has raised KeyError".
     errors: dict[str, Exception] = field(default_factory=dict)
     #: The first failed command, as (state machine, index in its batch), and as an operator names it for a skip.
-    place: tuple[int, int] | None = None
+    position: tuple[int, int] | None = None
     value: ValueId | None = None
 
 
@@ -66,7 +66,7 @@ def as_verdict(record: Check | Verdict, judged: int) -> Verdict | None:
     """Returns what a record decides, if the instances below ``judged`` have their verdicts. None: nothing."""
     if isinstance(record, Verdict):
         return record if judged <= record.first < record.end else None
-    # No node tells a checksum while it waits for a verdict. So on a majority, no further call of these instances has failed.
+    # No node sends a checksum while it waits for a verdict. So on a majority, no further call of these instances has failed.
     end = max([each.end for each in record.checksums if each.results is not None], default=0)
     return Verdict(judged, end) if end > judged else None
 
@@ -92,10 +92,10 @@ class FailedCalls:
         #: The failures of the later instances. A node may know their verdict already, because it reads ahead in the log.
         self.open: dict[int, Failure] = {}
         #: The instances among them whose verdict is not known.
-        self.raised: dict[int, Raised] = {}
+        self.raised: dict[int, LocalFailures] = {}
         #: The first of these instances. Unless it is None, nothing of the state may leave the node.
         self.doubt: int | None = None
-        #: The instance and the exception for each text of ``Raised.errors`` that has got its verdict. The node takes them out.
+        #: The instance and the exception for each text of ``LocalFailures.errors`` that has a verdict. The node removes them.
         self.unreported: dict[str, tuple[int, Exception]] = {}
         self._watcher: Callable[[], object] = int
         self._reports = []
@@ -115,7 +115,7 @@ class FailedCalls:
 
     def _begin_doubt(self, instance: int) -> Failure:
         if instance not in self.raised:
-            self.raised[instance] = Raised()
+            self.raised[instance] = LocalFailures()
             self.open[instance] = _NO_FAILURE._replace(instance=instance)
         if self.doubt is None:
             self.doubt = instance
@@ -136,13 +136,13 @@ class FailedCalls:
         total = zlib.crc32(f"{machine} {index} {name} {kind};".encode(), before.checksum)
         self.open[instance] = Failure(instance, total, first, before.initial)
         raised.errors.setdefault(what, error)
-        if raised.place is None and index is not None:
-            raised.place = machine, index
+        if raised.position is None and index is not None:
+            raised.position = machine, index
 
-    def locate(self, instance: int, values: list[bytes], place: Callable[[int, int], int]) -> None:
-        """Sets ``Raised.value`` after an instance. ``place`` turns ``Raised.place`` into an index of all its ``values``."""
-        if (raised := self.raised.get(instance)) is not None and raised.place is not None:
-            index = place(*raised.place)
+    def locate(self, instance: int, values: list[bytes], index_of: Callable[[int, int], int]) -> None:
+        """Sets ``LocalFailures.value`` after an instance. ``index_of`` turns a ``position`` into an index of ``values``."""
+        if (raised := self.raised.get(instance)) is not None and raised.position is not None:
+            index = index_of(*raised.position)
             raised.value = ValueId(instance, index, f"{checksum(values[index]):08x}")
 
     def first_error(self) -> tuple[int, str, Exception] | None:
@@ -187,7 +187,7 @@ class FailedCalls:
             self.open = {at: each for at, each in self.open.items() if at >= verdict.end}
 
     def begin_at(self, first: int) -> None:
-        """For a seed: forgets the failures of the old log."""
+        """For a restored group: forgets the failures of the old log."""
         self.judged, self.open, self.raised, self.doubt = first, {}, {}, None
 
     # -- checkpoints

@@ -92,11 +92,11 @@ class Folders:
 
     def end_restore(self, folder: Path) -> None:
         """Makes the content of a folder durable, and lets it count."""
-        for place, _, names in os.walk(folder, topdown=False):
+        for parent, _, names in os.walk(folder, topdown=False):
             for name in names:
-                if (path := Path(place, name)).is_file():
+                if (path := Path(parent, name)).is_file():
                     sync_path(path)
-            sync_path(Path(place))
+            sync_path(Path(parent))
         _flag(folder).unlink()
         sync_path(folder.parent)
 
@@ -141,43 +141,43 @@ class Folders:
         return True
 
     def set_aside(self, folder: Path, why: str) -> Path:
-        """Moves a folder away, and leaves an empty one. Returns the new place."""
-        place = self._new_place(SET_ASIDE)
-        (place / "why.txt").write_text(f"{folder.relative_to(self.root)}: {why}\n", "utf-8", "replace")
-        sync_path(place / "why.txt")
-        sync_path(place.parent)
-        folder.rename(place / "state")
-        sync_path(place)
+        """Moves a folder away, and leaves an empty one. Returns the new path."""
+        target = self._new_folder(SET_ASIDE)
+        (target / "why.txt").write_text(f"{folder.relative_to(self.root)}: {why}\n", "utf-8", "replace")
+        sync_path(target / "why.txt")
+        sync_path(target.parent)
+        folder.rename(target / "state")
+        sync_path(target)
         self._make(folder)
-        return place
+        return target
 
-    def note_replaced(self, place: Path) -> None:
-        """Notes that a state that was set aside is no last copy. If this note is lost, the state only stays."""
+    def note_replaced(self, target: Path) -> None:
+        """Notes that a state that was set aside is not the last copy. If this note is lost, the state is merely kept."""
         with suppress(OSError):
-            (place / "replaced").touch(0o600)
+            (target / "replaced").touch(0o600)
 
     def remove_replaced(self, folder: Path) -> None:
         """Deletes the earlier states of a folder that have that note."""
-        for place in [note.parent for note in self.root.glob(f"{SET_ASIDE}/*/replaced")]:
+        for aside in [note.parent for note in self.root.glob(f"{SET_ASIDE}/*/replaced")]:
             with suppress(FileNotFoundError):  # an operator or another group is deleting it
-                if (place / "why.txt").read_text("utf-8", "replace").startswith(f"{folder.relative_to(self.root)}: "):
-                    remove_tree(place / "state", self._freeing)  # first, so that a crash leaves the note
-                    remove_tree(place, self._freeing)
+                if (aside / "why.txt").read_text("utf-8", "replace").startswith(f"{folder.relative_to(self.root)}: "):
+                    remove_tree(aside / "state", self._freeing)  # first, so that a crash leaves the note
+                    remove_tree(aside, self._freeing)
 
     def discard(self, folder: Path) -> None:
-        """Moves a folder to the place that is deleted later. To delete it here would take too long."""
-        folder.rename(self._new_place(DISCARDED) / "state")
+        """Moves a folder to the directory that is deleted later. To delete it here would take too long."""
+        folder.rename(self._new_folder(DISCARDED) / "state")
         sync_path(folder.parent)  # the deletion must not reach the disk first
 
-    def _new_place(self, name: str) -> Path:
+    def _new_folder(self, name: str) -> Path:
         top = self.root / name
         self._make(top)
         number = max([int(each) for each in os.listdir(top) if each.isdecimal()], default=0)
         while True:  # the thread of another group may take a number
             number += 1
             try:
-                (place := top / f"{number:03d}").mkdir(0o700)
-                return place
+                (target := top / f"{number:03d}").mkdir(0o700)
+                return target
             except FileExistsError:
                 continue
 

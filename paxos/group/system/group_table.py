@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from paxos.errors import ConfigError
-from paxos.group.members.member_table import VOTER, Row, Table
+from paxos.group.members.member_table import VOTER, MembershipTable, Row
 from paxos.group.system import records as r
 from paxos.group.system.group_names import checked_name
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter
@@ -29,7 +29,7 @@ from paxos.native.log._python_files import Files
 VERSION: Final = 3
 #: The largest number of groups of a cluster.
 MAX_GROUPS: Final = 65_536
-#: The users that are no operators share so many of them, and never get the last ``RESERVED`` ones.
+#: Users other than operators share this many groups. They never get the last ``RESERVED`` groups of the cluster.
 USER_GROUPS: Final = 16_384
 RESERVED: Final = 1024
 
@@ -76,9 +76,9 @@ class GroupRow(msgspec.Struct, frozen=True):
         return (self.everywhere or node in self.hosts) and node not in self.voters
 
     def first_members(self, start: int = 0) -> bytes:
-        """Returns the first table of members of the group, as the engine encodes it. Only a seed has a ``start``."""
+        """Returns the first table of members of the group, as the engine encodes it. Only a restored group has a ``start``."""
         rows = [Row(node, VOTER, int(inc[:16], 16), int(inc[16:], 16)) for node, inc in self.members]
-        return Table(1, 0, tuple(rows)).first(start)
+        return MembershipTable(1, 0, tuple(rows)).first(start)
 
 
 class GroupAnswer(msgspec.Struct, frozen=True):
@@ -185,7 +185,7 @@ class GroupTable:
         return max(free - (free + own) // 4, 0)  # each user leaves a quarter of its room to the others
 
     def limits(self) -> list[tuple[str, int, int]]:
-        """Returns the name, the use and the end of each limit. That of the users ends where the first of them is refused."""
+        """Returns (name, used, allowed) for each limit. The users' limit is reached as soon as any user would be refused."""
         of_users = len(self.rows) - self._owned[""]
         room = self._room_of_user(max([own for owner, own in self._owned.items() if owner], default=0))
         return [("groups", len(self.rows), MAX_GROUPS), ("user-groups", of_users, of_users + room)]
@@ -300,7 +300,7 @@ class GroupTable:
         if self.restoring.pop(group, None) is None:
             return GroupAnswer()
         row = self.rows[group]
-        return self._place(replace(row, restoring=False)) if keep else self._drop(row.name, group)
+        return self._set_placement(replace(row, restoring=False)) if keep else self._drop(row.name, group)
 
     def _begin_drop(self, name: str) -> GroupAnswer:
         row = self.find(name)
@@ -349,7 +349,7 @@ class GroupTable:
         row = self.rows.get(group)
         if row is None or row.placement != placement:
             return GroupAnswer(row)
-        return self._place(replace(row, hosts=tuple(hosts)))
+        return self._set_placement(replace(row, hosts=tuple(hosts)))
 
     def _want_voters(self, group: int, voters: Sequence[int] | None) -> GroupAnswer:
         row = self.rows.get(group)
@@ -358,14 +358,14 @@ class GroupTable:
         if row.restoring:
             return GroupAnswer(refusal=row.taken())
         if voters is None:
-            return self._place(replace(row, everywhere=True))
+            return self._set_placement(replace(row, everywhere=True))
         if not (hosts := tuple(sorted(set(voters)))):
             return GroupAnswer(refusal="it needs at least one voter")
         if (refusal := self._check_kind(row.kind, hosts)) is not None:
             return refusal
-        return self._place(replace(row, everywhere=False, hosts=hosts, wanted=len(hosts)))
+        return self._set_placement(replace(row, everywhere=False, hosts=hosts, wanted=len(hosts)))
 
-    def _place(self, row: GroupRow) -> GroupAnswer:
+    def _set_placement(self, row: GroupRow) -> GroupAnswer:
         row = self.rows[row.id] = replace(row, placement=row.placement + 1)
         if self.listener is not None:
             self.listener.made(row)

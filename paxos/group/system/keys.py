@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from paxos.group.system._keystore import KeyStore
-from paxos.group.system.answers import EXPIRED, FULL, MALFORMED, Answer, GivenMany, Step, Verdict, answer_of, packed
+from paxos.group.system.answers import EXPIRED, FULL, MALFORMED, Answer, AnswerCode, GivenMany, Step, answer_of, packed
 from paxos.group.system.callers import LEFT_OUT
 from paxos.group.system.records import AbandonKey, KeyedCalls
 from paxos.machine.statemachine import RESERVED
@@ -32,7 +32,7 @@ LIFETIME: Final = 3600 * 10**9
 AT_ONCE: Final = 4096
 #: The bytes for all results of a group that do not fit into the entry of their key.
 RESULT_BUDGET: Final = 64 << 20
-#: For an abandoned key.
+#: The fingerprint of an abandoned key.
 NO_FINGERPRINT: Final = bytes(16)
 
 # The states of a key. In the first three, its value was applied. The store sets the state 0 when it drops a result.
@@ -50,7 +50,7 @@ def _key_at(digests: bytes, index: int) -> bytes:
 class KeyTable:
     """The keys of a group. The table is equal on all nodes at the same instance, except for the results.
 
-    The answer to a batch is DONE with a list of results. Or it is NOT_KEPT, and the list has verdicts in place of some results.
+    The answer to a batch is DONE with a list of results. Or it is NOT_KEPT, and the list has codes in place of some results.
     """
 
     __slots__ = ("_asked", "_old_expiry", "_store", "lifetime", "limit")
@@ -71,7 +71,7 @@ class KeyTable:
         self.lifetime = ns
 
     def set_limit(self, keys: int) -> None:
-        """Sets the number of keys from which on new ones are refused."""
+        """Sets the number of keys at which new ones are refused."""
         self.limit = keys
 
     def forget(self, time: int) -> None:
@@ -101,10 +101,10 @@ class KeyTable:
             until = record.expiry
         refusal = None
         if time > record.expiry:
-            refusal = Verdict.EXPIRED
+            refusal = AnswerCode.EXPIRED
         elif record.version not in (0, version):
-            refusal = Verdict.OTHER_VERSION
-        # In such a batch, each key that the table lacks and has room for gets its value applied.
+            refusal = AnswerCode.OTHER_VERSION
+        # In a usual batch, the value of each new key is applied, as long as the table has room for the key.
         usual = refusal is None and not record.skipped and (not record.version or all(values))
         others: dict[int, object] = {}  # the outcomes of the values that are not applied now, by their indexes
         at = 0
@@ -114,16 +114,16 @@ class KeyTable:
             if entry is not None and time <= entry[1]:
                 self._store.extend(key, record.expiry)
                 reused = entry[0] != fingerprint and entry[2] != _ABANDONED
-                others[at] = Verdict.OTHER_VALUE if reused else self._outcome(key, *entry[2:])
+                others[at] = AnswerCode.OTHER_VALUE if reused else self._outcome(key, *entry[2:])
             elif refusal is not None:
                 others[at] = refusal
             elif record.version and not values[at] and values[at] is not LEFT_OUT:
-                others[at] = Verdict.OTHER_VERSION
+                others[at] = AnswerCode.OTHER_VERSION
             elif entry is None and not self._store.room(self.limit, record.user):
-                others[at] = Verdict.FULL
+                others[at] = AnswerCode.FULL
             elif values[at] is LEFT_OUT:
                 self._store.add(key, fingerprint, until, _SKIPPED, record.user)
-                others[at] = Verdict.FENCED
+                others[at] = AnswerCode.FENCED
             else:
                 self._store.add(key, fingerprint, until, _NO_RESULT, record.user)
             at += 1
@@ -148,7 +148,7 @@ class KeyTable:
         if entry is None and not self._store.room(self.limit, record.user):
             return FULL
         self._store.add(key, NO_FINGERPRINT, until, _ABANDONED, record.user)
-        return answer_of([Verdict.ABANDONED])
+        return answer_of([AnswerCode.ABANDONED])
 
     def _end(self, time: int, lifetime_start: int) -> int:
         end = (
@@ -157,12 +157,12 @@ class KeyTable:
         return end if end < _NEVER else _NEVER
 
     def _outcome(self, key: bytes, state: int, result: bytes) -> object:
-        """Returns the result of a key, or a verdict."""
+        """Returns the result of a key, or an answer code."""
         if state == _NO_RESULT:
-            return self._asked.setdefault(key, Verdict.NOT_KEPT)
+            return self._asked.setdefault(key, AnswerCode.NOT_KEPT)
         if state in (_BYTES, _MSGPACK):
             return result if state == _BYTES else msgspec.msgpack.decode(result)
-        return Verdict.FENCED if state == _SKIPPED else Verdict.ABANDONED
+        return AnswerCode.FENCED if state == _SKIPPED else AnswerCode.ABANDONED
 
     def _keep(
         self,
@@ -180,13 +180,13 @@ class KeyTable:
                 if (data := packed(results[at])) is not None:
                     self._store.keep(_key_at(applied, at), _MSGPACK, data)
             if not others and not asked:
-                return Answer(Verdict.DONE, results)
-        outcomes = dict(zip(offsets, results if known else [Verdict.NOT_KEPT] * len(results), strict=True))
+                return Answer(AnswerCode.DONE, results)
+        outcomes = dict(zip(offsets, results if known else [AnswerCode.NOT_KEPT] * len(results), strict=True))
         if asked:  # a later call with the same key in this instance gets even a result that cannot be kept
             self._asked = {}
             asked |= {key: result for at, result in outcomes.items() if (key := _key_at(digests, at)) in asked}
         for at, outcome in others.items():
-            outcomes[at] = asked[_key_at(digests, at)] if outcome is Verdict.NOT_KEPT else outcome
+            outcomes[at] = asked[_key_at(digests, at)] if outcome is AnswerCode.NOT_KEPT else outcome
         return answer_of([outcomes[at] for at in range(len(outcomes))])
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:

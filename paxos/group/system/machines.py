@@ -18,7 +18,7 @@ from paxos.group.system.skip_list import SkipList, ValueId, skipped_by
 from paxos.group.system.storage import Storage
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import StateMachine, stores_state
-from paxos.native.engine._receiver import Batch
+from paxos.native.engine._receiver import TrackedValues
 from paxos.native.protocol._codec import checksum
 
 
@@ -144,14 +144,14 @@ class Machines(Storage):
                 results = self._apply_runs(instance, values)
             agreed.end()
             if instance in (calls := self.system.failed_calls).raised:
-                calls.locate(instance, [value for _, run in runs for value in run], (step or Step.of(runs)).place)
+                calls.locate(instance, [value for _, run in runs for value in run], (step or Step.of(runs)).position)
             if step is not None:
                 return step.wrap(results, self._machines)
             return [*results, [DONE]] if stamped else results
         except BaseException:
             self.results.note_failure(instance, total)
             if self._failed_at is not None:
-                index = (step or Step.of(runs)).place(*self._failed_at)
+                index = (step or Step.of(runs)).position(*self._failed_at)
                 self.blame(instance, index, [value for _, values in runs for value in values][index])
             self.complete_table(instance, runs if step is None else ())
             raise
@@ -211,11 +211,11 @@ class Machines(Storage):
             if values:
                 self.results.void()
             return [None] * len(values)  # this state machine has applied the instance already
-        batch = Batch(values) if len(values) != 1 else values.copy()
+        batch = TrackedValues(values) if len(values) != 1 else values.copy()
         try:
             results = self._machines[id_].apply_batch(instance, batch)
         except BaseException:
-            if (index := batch.last_taken() if isinstance(batch, Batch) else 0) is not None:
+            if (index := batch.last_taken() if isinstance(batch, TrackedValues) else 0) is not None:
                 self._failed_at = id_, index
             raise
         if len(results) != len(values):

@@ -110,13 +110,13 @@ class _Files:
         self.openings = 0
         #: The marks that a new state has got. None: the state is not new, or has given enough marks back.
         self.given: dict[int, bytes] | None = None
-        #: Those of the present instance.
+        #: The events of the present instance.
         self.events: list[_Event] = []
-        #: The newest mark that the start has found, until the log or a checkpoint has reached it.
+        #: The newest mark that the starting node has found, until the log or a checkpoint has reached it.
         self.unproven: Mark | None = None
         #: Whether the log lacks values of that mark. Then the state may be their last copy.
         self.ahead = False
-        #: The place of the state that the present repair has set aside, if the log had confirmed all of it.
+        #: The path of the state that the present repair has set aside, if the log had confirmed all of it.
         self.aside: Path | None = None
 
     def open(self) -> None:
@@ -140,7 +140,7 @@ class _Files:
             self.machine.close_files()
 
     def marks(self) -> dict[int, bytes]:
-        """Returns the stored marks in the order of their instances. Raises ConfigError if they are no pairs."""
+        """Returns the stored marks in the order of their instances. Raises ConfigError if they are not pairs."""
         found, marks = self.machine.marks(), {}
         for pair in found if isinstance(found, Iterable) else [found]:
             try:
@@ -220,7 +220,7 @@ class MarkedMachines(Machines):
         for id_, machine in machines.items():
             emit_into(unwrapped(machine), partial(self._emit, id_))
 
-    # -- the start
+    # -- startup
 
     def open_all(self, wrong: str | None) -> None:
         """Opens the files, and sets ``last``. Sets a state aside that does not belong here, or that is ``wrong``."""
@@ -338,9 +338,9 @@ class MarkedMachines(Machines):
         except DamagedState as again:
             self._alarms.log(logging.WARNING, "close_files() of a damaged state has raised %r", again)
         if keep:
-            place = self._set_aside(id_, error_text(error))
+            aside = self._set_aside(id_, error_text(error))
             if confirmed:
-                files.aside = place
+                files.aside = aside
                 self._folders.remove_replaced(files.folder)
         else:
             self._folders.empty(files.folder)
@@ -348,14 +348,14 @@ class MarkedMachines(Machines):
         files.open()
 
     def _set_aside(self, id_: int, why: str) -> Path:
-        place = self._folders.set_aside(self._files[id_].folder, why)
+        aside = self._folders.set_aside(self._files[id_].folder, why)
         self._alarms.sound(
             "state-set-aside",
             "the stored state of %s cannot be used: %s. It was moved to %s. This node builds the "
             "state again from a checkpoint and the log. Keep that folder until the group works, and has all its data",
-            self.agreed.classes[id_].__name__, why, place, path=str(place),
+            self.agreed.classes[id_].__name__, why, aside, path=str(aside),
         )  # fmt: skip
-        return place
+        return aside
 
     def load_system(self) -> bool:
         if not self._system_to_load:
@@ -376,7 +376,7 @@ class MarkedMachines(Machines):
     # -- an instance
 
     def apply_marked(self, chain: int, instance: int, runs: Runs) -> list[Sequence[object]]:
-        """Is ``apply``, but also commits the instance. Raises DamagedState if a stored state does not fit the log."""
+        """Like ``apply``, but also commits the instance. Raises DamagedState if a stored state does not fit the log."""
         present, last = self._present, self._last
         self._prepare_marks()
         for id_, files in self._files.items():
@@ -503,7 +503,7 @@ class MarkedMachines(Machines):
     def _keep_results(self, mark: Mark, results: Sequence[object]) -> None:
         mark.results = [each if type(each) is bytes and len(each) <= MAX_RESULT else _stored(each) for each in results]
         if self.results.revision is not None:
-            tally = Tally(True)  # that of the group also counts events, which a replay adds by themselves
+            tally = Tally(True)  # the group's tally also counts events, but a replay adds those separately
             tally.add(mark.instance, mark.machine, list(results), self._machines[mark.machine].commands_of is not None)
             mark.revision, mark.total = self.results.revision, tally.total
 
@@ -578,7 +578,7 @@ class MarkedMachines(Machines):
         self.results.void()
 
     def empty_folders(self, error: DamagedState) -> None:
-        """Sets the folders aside. A state that is still being built from a checkpoint and the log is no last copy, and goes."""
+        """Sets the folders aside. Deletes a state that is still being rebuilt, because it cannot be the last copy."""
         for id_ in self._files:
             self._stored[id_] = {}
             self._replace(id_, error, keep=not self._rebuilds, confirmed=self.goal < 0)
@@ -603,7 +603,7 @@ class MarkedMachines(Machines):
         return all([self._folders.has_room(files.folder) for files in self._files.values()])
 
     def reopen(self, applied: int) -> None:
-        """Discards the open transactions, and goes back to where the marks say, as a start does. Keeps the folders."""
+        """Discards the open transactions, and goes back to where the marks say, as a starting node does. Keeps the folders."""
         error, rebuilds, goal = self.damage, self._rebuilds, self.goal
         for files in self._files.values():
             files.close()
@@ -613,7 +613,7 @@ class MarkedMachines(Machines):
         self.damage = None
 
     def table_reached(self, applied: int) -> int | None:
-        """Returns the last instance whose records the table of groups has. None: it cannot go on without the state."""
+        """Returns the last instance whose records the table of groups has. None: the table cannot advance without the state."""
         if self._table is None or self.system.table is not self._table or self.system.torn:
             return None
         return applied if self.table_at is None else self.table_at
@@ -695,7 +695,7 @@ def computed(method: Callable[..., Sequence[object]], *arguments: object) -> lis
 
 
 def _raise_caught() -> None:
-    if (caught := caught_damage()) is not None:  # a command has made a result of it
+    if (caught := caught_damage()) is not None:  # a command has turned the exception into a result
         raise caught
 
 

@@ -1,7 +1,7 @@
 """The parts of large values that wait for the record that joins them.
 
 A large value travels in parts, so that a log write of one group never delays the other groups for long; see
-:mod:`paxos.group.calls.large_values`. All nodes apply the whole value at the place of its ``JoinParts`` record, which also
+:mod:`paxos.group.calls.large_values`. All nodes apply the whole value at the position of its ``JoinParts`` record, which also
 contains the beginning of the value. If parts are missing there, no node applies the value (rule 36).
 
 Each node proposes one large value at a time in a group. So the first record of another value replaces the parts of a value
@@ -33,12 +33,12 @@ class _Waiting:
     """The parts of one value. ``size`` includes the heads of their records.
 
     Copying a whole value at its ``JoinParts`` record would hold up all groups for milliseconds. So each part is copied when it
-    arrives, to the place that it most likely has in the value.
+    arrives, to the offset that it most likely has in the value.
     """
 
     number: int
     used: int  # the instance of the newest part
-    parts: dict[int, slice] = field(default_factory=dict)  # the places in `data`, by index
+    parts: dict[int, slice] = field(default_factory=dict)  # the spans in `data`, by index
     data: io.BytesIO = field(default_factory=io.BytesIO)
     size: int = 0
 
@@ -48,14 +48,14 @@ class _Waiting:
         self.parts[index] = slice(start, start + self.data.write(part))
 
     def joined(self, beginning: bytes | memoryview) -> bytes:
-        places = [self.parts[index] for index in sorted(self.parts)]
-        starts = [*(place.start for place in places), self.data.tell()]
-        if starts == [len(beginning), *(place.stop for place in places)]:
+        spans = [self.parts[index] for index in sorted(self.parts)]
+        starts = [*(span.start for span in spans), self.data.tell()]
+        if starts == [len(beginning), *(span.stop for span in spans)]:
             self.data.seek(0)
             self.data.write(beginning)
             return self.data.getvalue()  # this makes no copy
         data = memoryview(self.data.getvalue())
-        return b"".join((beginning, *(data[place] for place in places)))
+        return b"".join((beginning, *(data[span] for span in spans)))
 
 
 class PartTable:

@@ -76,7 +76,7 @@ class Failure(NamedTuple):
 
     instance: int
     checksum: _Unsigned32
-    """Of the places of these calls, and the classes of their exceptions."""
+    """Covers the positions of these calls, and the classes of their exceptions."""
     what: str
     """Names the first call and its exception, for alarms."""
     initial: Initial = ()
@@ -244,7 +244,7 @@ class _Tagged(msgspec.Struct, tag=True, frozen=True, forbid_unknown_fields=True)
 
 
 class Knows(_Tagged, frozen=True):
-    """The row of a member: the versions that its code knows, by kind (rule 38)."""
+    """The version entry of a member: the versions that its code knows, by kind (rule 38)."""
 
     node: int
     incarnation: str
@@ -296,7 +296,7 @@ class Lifetime(_Tagged, frozen=True):
 
 
 class KeyLimit(_Tagged, frozen=True):
-    """Sets the number of keys from which on a group refuses new ones."""
+    """Sets the number of keys at which a group refuses new ones."""
 
     keys: Annotated[int, msgspec.Meta(ge=1, le=1 << 30)]
 

@@ -28,8 +28,8 @@ from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 #: The field ``sample`` of the checksums of a range whose state is not compared.
 NO_SAMPLE: Final = checksum_of([])
 _LONGEST: Final = 1024  # bytes of the JSON text in a snapshot
-#: A replay keeps its checksum after each of this many instances before and after the end of its log; see ``Results.marks``.
-MARKED: Final = 64
+#: A replay keeps its checksum after each of this many instances before and after the end of its log; see ``Results.kept``.
+NEAR_RESTART: Final = 64
 
 
 class OtherResults(Diverged):
@@ -86,8 +86,8 @@ class Results:
     """
 
     __slots__ = (
-        "_changed", "_damage", "_failed", "_machines", "_marked", "_newest", "_now", "_sampled", "_unsampled", "_warned",
-        "before_failure", "closed", "cost", "first", "marks", "objects", "revision", "sample_wanted", "tail", "tally",
+        "_changed", "_damage", "_failed", "_machines", "_near_restart", "_newest", "_now", "_sampled", "_unsampled", "_warned",
+        "before_failure", "closed", "cost", "first", "kept", "objects", "revision", "sample_wanted", "tail", "tally",
     )  # fmt: skip
 
     def __init__(
@@ -110,8 +110,8 @@ class Results:
         self.objects = False
         #: The results of the open range around the restart, by ``first`` and ``end``.
         #: The shutdown checksums of other nodes may end there.
-        self.marks: dict[tuple[int, int], int] = {}
-        self._marked = range(0)  # the instances that get a mark
+        self.kept: dict[tuple[int, int], int] = {}
+        self._near_restart = range(0)  # the instances after which the checksum is kept
         self._changed = 0  # of these, no instance from this one on has changed the state
         #: The ns that the last samples took.
         self.cost = 0
@@ -140,7 +140,7 @@ class Results:
         return end <= recorded and (end <= self._sampled or not self.choose(end, room))
 
     def has_compared(self, end: int) -> bool:
-        """Whether a record has the state after ``end`` instances or a later one, or will never have it."""
+        """Whether a record has compared the state after ``end`` or more instances. Also True if no record ever will."""
         if end <= self._sampled or not self.unrecorded:
             return True
         return end <= self.first and not any([samples.has_samples(unwrapped(each)) for each in self._machines.values()])
@@ -236,7 +236,7 @@ class Results:
         return Check(self.first, self.revision, [], [each for each in (self.closed, last) if each and each.first < end])
 
     def note_failure(self, instance: int, total: int) -> None:
-        """Call this if an instance has failed. ``total`` is that of the tally without the results of this instance."""
+        """Call this if an instance has failed. ``total`` is ``tally.total`` without the results of this instance."""
         self.tally.total = total
         check = self.so_far(instance)
         self.before_failure = check if check is not None and check.checksums else None
@@ -258,7 +258,7 @@ class Results:
         self.compare(instance, record, comparable)
         self._compare_tail()  # now, or a leader could hear a checksum that this node finds wrong a moment later
         if any([each.end == instance and each.results is not None for each in record.checksums]):
-            self.marks.clear()  # the record covers these instances
+            self.kept.clear()  # the record covers these instances
         if self.tally.used:
             self._unsampled = not record.samples
             self.sample_wanted &= self._unsampled
@@ -278,7 +278,7 @@ class Results:
         self._failed = agreed.state is None
 
     def begin_at(self, first: int) -> None:
-        """For a seed: forgets the ranges of the old log."""
+        """For a restored group: forgets the ranges of the old log."""
         self.closed = None
         self._begin(first, False, 0)
 
@@ -294,7 +294,7 @@ class Results:
         """Sets ``tail``. The log has ``chosen`` instances at the start."""
         self.tail = tail
         if chosen and self.revision is not None:
-            self._marked = range(max(chosen - MARKED, 0), chosen + MARKED)
+            self._near_restart = range(max(chosen - NEAR_RESTART, 0), chosen + NEAR_RESTART)
         self.jump_to(0)
 
     @property
@@ -304,21 +304,21 @@ class Results:
 
     def jump_to(self, end: int) -> None:
         """Call this if the next instance is ``end``, because the state machines have the earlier ones."""
-        self._changed = max(end, self._marked.start)
+        self._changed = max(end, self._near_restart.start)
         self._plan(end)
 
     def _plan(self, end: int) -> None:
-        """Keeps the next instance that needs :meth:`note` from the fast path. ``end`` is the next instance."""
-        due = [self.tail_end - 1, max(end, self._marked.start) if end < self._marked.stop else -1]
+        """Makes the fast path stop at the first instance that needs :meth:`note`. ``end`` is the next instance."""
+        due = [self.tail_end - 1, max(end, self._near_restart.start) if end < self._near_restart.stop else -1]
         self.tally.stop_at = min([each for each in due if each >= end], default=-1)
 
     def note(self, end: int, empty: bool, comparable: bool) -> None:
         """Call this after the instance ``tally.stop_at``. Raises OtherResults."""
-        if end - 1 in self._marked:
+        if end - 1 in self._near_restart:
             if not empty:
                 self._changed = end
             if self.tally.used and self.tally.known:
-                self.marks[self.first, end] = self.tally.total
+                self.kept[self.first, end] = self.tally.total
         self._plan(end)
         if self.tail is not None and end == self.tail_end:
             self.until(end, self.tail.samples, comparable)
@@ -334,9 +334,9 @@ class Results:
 
     def contradicts(self, tail: Checksums, chosen: Samples, end: int, comparable: bool) -> str | None:
         """Returns the name of a checksum in the tail of another node that differs here. ``end`` is the next instance."""
-        if tail.results is not None and self.marks.get((tail.first, tail.end), tail.results) != tail.results:
+        if tail.results is not None and self.kept.get((tail.first, tail.end), tail.results) != tail.results:
             return describe(tail, "results")
-        unchanged = end - 1 in self._marked and self._changed <= tail.end <= end
+        unchanged = end - 1 in self._near_restart and self._changed <= tail.end <= end
         if tail.state is not None and unchanged and comparable and self._take(chosen) not in (None, tail.state):
             return describe(tail, "state")
         return None

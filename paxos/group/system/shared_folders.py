@@ -56,7 +56,7 @@ class SharedFolder:
                 logger.error("programs cannot use %s until this node is started again: %s", self.path, error)
 
     def show_lease(self, state: Path, lease: Path) -> None:
-        """Call this only after the node has locked the file. Otherwise a reader could be first."""
+        """Call this only after the node has locked the file. Otherwise a reader could lock it first."""
         with self._lock, contextlib.suppress(OSError):  # without the link, readers ask the node
             if self._shown == state:
                 self._link(lease, self.path)

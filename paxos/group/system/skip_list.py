@@ -93,7 +93,7 @@ def _without_value(data: bytes) -> bytes:
 
 
 def _without_calls(run: list[bytes], indexes: set[int]) -> list[bytes]:
-    """Returns a run for the id ``CALLS`` with ``LEFT_OUT`` at these places. The other values of a batch are applied."""
+    """Returns a run for the id ``CALLS`` with ``LEFT_OUT`` at these indexes. The other values of a batch are applied."""
     left = [LEFT_OUT if index in indexes else value for index, value in enumerate(run)]
     at = 0
     while at < len(run) and isinstance(record := decode(run[at]), BATCHES):
@@ -226,7 +226,7 @@ class SkipList:
             quarantine_mark.hide_checkpoints(self._files, ASIDE, self.contains_skipped)
 
     def leave_out(self, instance: int, runs: Runs) -> Runs:
-        """Returns the values of an instance without the skipped ones. The other values keep their places."""
+        """Returns the values of an instance without the skipped ones. The other values keep their indexes."""
         indexes = {value.index for value in self.instances.get(instance, {})}
         left: list[tuple[int, list[bytes]]] = []
         at = 0

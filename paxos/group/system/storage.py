@@ -14,7 +14,7 @@ class Storage:
 
     #: The state must not be used before this instance is applied. It is not known to be right, or it has gone back.
     goal = -1
-    #: Why the state must be built again, or only opened again after a full disk. None: no repair waits for its begin.
+    #: Why the state must be built again, or only opened again after a full disk. None: no repair is waiting to begin.
     damage: BaseException | None = None
 
     def load_system(self) -> bool:

@@ -89,7 +89,7 @@ class SystemMachine(StateMachine):
         self.table = table
 
     def leave_log(self, last: int) -> None:
-        """For a seed that ends with the instance ``last``: forgets all that only the old log gives a meaning.
+        """For an initial checkpoint that ends with ``last``: forgets all that only the old log gives a meaning.
 
         The keys and the events stay, because they describe the state.
         """

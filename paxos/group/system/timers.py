@@ -71,7 +71,7 @@ class Timers:
         except Exception:
             if not goes_on(root, machine):
                 raise
-            return 0  # Only `run` is called at the same places on all nodes. So the exception must count there
+            return 0  # Only `run` is called at the same points on all nodes. So the exception must count there
 
     def run(self, id_: int, root: StateMachine) -> None:
         """Wakes a state machine if its time has come. Call this with each timestamp."""

@@ -11,7 +11,7 @@ import sys
 from multiprocessing.process import ORIGINAL_DIR  # type: ignore[attr-defined]
 from typing import Final
 
-#: The first words of a command that runs a Python module. Append the name of the module. Pass :func:`environment` to
+#: The first arguments of a command that runs a Python module. Append the name of the module. Pass :func:`environment` to
 #: the new process.
 RUN_MODULE: Final = (sys.executable, "-P", "-m")
 

@@ -104,7 +104,7 @@ def complete_raised(completion: Completion, error: BaseException) -> None:
 
 
 class ThreadFuture(concurrent.futures.Future[T]):
-    """A future for threads that raises every exception. Its base class returns None instead of one that is false."""
+    """A future for threads that raises every exception. The base class returns None if ``bool(exception)`` is False."""
 
     def set_raised(self, error: BaseException, /) -> None:
         self.set_exception(error)
@@ -191,7 +191,7 @@ class ThenEach:
 
 
 @dataclass(slots=True)
-class Part:
+class ChunkCompletion:
     """Stands for one chunk of a ``propose_many`` call: ``count`` values from index ``start`` on."""
 
     many: Many
@@ -291,9 +291,9 @@ def copied(error: BaseException) -> BaseException:
     return copy
 
 
-def fail(entry: Completion | Part | None, error: PaxosError) -> None:
+def fail(entry: Completion | ChunkCompletion | None, error: PaxosError) -> None:
     """Ends a proposal with an error. None: no caller waits for it."""
-    if isinstance(entry, Part):
+    if isinstance(entry, ChunkCompletion):
         entry.many.fail(entry.start, entry.count, error)
     elif entry is not None:
         complete_with(entry, error)

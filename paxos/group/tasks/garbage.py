@@ -11,8 +11,8 @@ from paxos.kernel import available_memory, peak_memory
 
 #: The survivors of a full collection are frozen if it has taken this many seconds of processor time.
 SLOW: Final = 0.01
-#: Commands may drop frozen cycles, and only a walk of all objects finds them. It comes whenever the objects have doubled, once
-#: the process takes this share of the memory that it may use.
+#: Commands may drop frozen cycles, and only a walk of all objects finds them. Once the process uses this share of its available
+#: memory, such a walk runs whenever the number of objects has doubled.
 SCARCE: Final = 1 / 16
 #: For this many seconds, the node may still refer to a state that it has dropped.
 CLEANUP: Final = 10.0

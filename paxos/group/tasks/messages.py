@@ -31,7 +31,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """A message may be lost, and may arrive twice or late."""
 
 
-class Answer(Message, frozen=True):
+class AnswerMessage(Message, frozen=True):
     """An answer for which ``Peers.ask`` waits. Its first field repeats the question."""
 
     question: Message
@@ -47,7 +47,7 @@ class AskOffer(Message, frozen=True):
     needed: U64  # the lowest instance of a checkpoint that the sender can use
 
 
-class Offer(Answer, frozen=True):
+class Offer(AnswerMessage, frozen=True):
     question: AskOffer
     leader: bool  # whether the sender is the leader
     instance: U64  # 0: the sender has no checkpoint
@@ -60,7 +60,7 @@ class AskManifestPart(Message, frozen=True):
     part: U32
 
 
-class ManifestPart(Answer, frozen=True):
+class ManifestPart(AnswerMessage, frozen=True):
     question: AskManifestPart
     total: U32  # the length of the whole manifest; 0: the sender no longer has the checkpoint
     crc: U32
@@ -73,7 +73,7 @@ class AskPiece(Message, frozen=True):
     piece: U32
 
 
-class Piece(Answer, frozen=True):
+class Piece(AnswerMessage, frozen=True):
     question: AskPiece
     data: Data  # empty: the sender no longer has the checkpoint
 
@@ -85,7 +85,7 @@ class AskCopy(Message, frozen=True):
     part: U32
 
 
-class CopyPart(Answer, frozen=True):
+class CopyPart(AnswerMessage, frozen=True):
     question: AskCopy
     first: U64  # the first instance of the file
     end: U64  # the instance after its last one; 0: the sender has no such file
@@ -141,7 +141,7 @@ GroupChecksums: TypeAlias = tuple[U32, U64, U32 | None, U64, U32 | None, U32 | N
 
 
 class LatestChecksums(Message, frozen=True):
-    """A node sends this once in a second for its changed named groups; see node/checks/comparisons.py."""
+    """A node sends this once a second for its changed named groups; see node/checks/comparisons.py."""
 
     revision: U32
     groups: Annotated[list[GroupChecksums], Meta(max_length=MOST_CHECKSUMS)]
@@ -186,7 +186,7 @@ class AskSkip(Message, frozen=True):
     checksum: U32
 
 
-class SkipReply(Answer, frozen=True):
+class SkipReply(AnswerMessage, frozen=True):
     question: AskSkip
     reply: U32  # a ``skip_vote.Reply``
     decided: U64 = 0  # the instance of the record that has decided to skip the value; 0: the sender knows none
@@ -228,7 +228,7 @@ class AskToJoin(Message, frozen=True):
 class JoinAnswer(Message, frozen=True):
     node: U32
     address: Text
-    reason: Data  # why the node has no place; empty: it has one. UTF-8; show it only through ``text_of_peer``
+    reason: Data  # why the node was refused; empty: it is a member. UTF-8; show it only through ``text_of_peer``
     final: bool  # whether the same question would get the same answer
     signature: Annotated[str, Meta(pattern=r"\A([0-9a-f]{32})?\Z")] = ""
     version: U32 = 0  # of the members
@@ -254,7 +254,7 @@ class Report(Message, frozen=True):
     applied: Annotated[int, Meta(ge=-1)]  # the last applied instance of the first group
     #: By kind: the lowest and the highest known version.
     spans: Annotated[dict[Text, tuple[U64, U64]], Meta(max_length=1 << 16)]
-    #: By typed kind: the name of the live code, as in the row of the sender.
+    #: By typed kind: the name of the live code, as in the version entry of the sender.
     codes: Annotated[dict[Text, Text], Meta(max_length=1 << 16)]
     #: By typed kind with groups: the version whose code the sender runs.
     serves: Annotated[dict[Text, U32], Meta(max_length=1 << 16)]
@@ -284,7 +284,7 @@ class Appointed(Message, frozen=True):
 
 
 class Delays(Message, frozen=True):
-    """Tells how well the sender is placed for a leader."""
+    """Tells how well the sender is suited to lead."""
 
     priority: U32
     round_trips: Annotated[dict[U32, Seconds], Meta(max_length=1 << 8)]  # by connected node
@@ -366,10 +366,10 @@ _Groups = Annotated[frozenset[U32], Meta(max_length=MOST_ARCHIVED)]
 
 
 class ArchiveNews(Message, frozen=True):
-    """Each node with an archive sends this once in a second."""
+    """Each node with an archive sends this once a second."""
 
     archive: U64  # names its archive. 0: it has not reached it yet
-    rank: U32  # its place in the queue of the uploaders
+    rank: U32  # its position in the queue of the uploaders
     steady: Annotated[int, Meta(ge=0, lt=1 << 48)]  # the steady time of the archive, in ms
     #: By group: what the archive has. The fields are those of ``backlog.Coverage``.
     coverage: Annotated[dict[U32, tuple[U64, U64, U32, U64, U64, U64, U64, U64]], Meta(max_length=MOST_ARCHIVED)]

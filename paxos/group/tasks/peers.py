@@ -8,24 +8,24 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
 
 from paxos.group.tasks.completion import nanoseconds
-from paxos.group.tasks.messages import Answer, Message, decode, encode
+from paxos.group.tasks.messages import AnswerMessage, Message, decode, encode
 from paxos.group.tasks.runner import Signal
 from paxos.logger import logger
 from paxos.native.engine.engine_status import EngineLink
 
 M = TypeVar("M", bound=Message)
-A = TypeVar("A", bound=Answer)
+A = TypeVar("A", bound=AnswerMessage)
 
-#: A message and its answer may take so many round trips of an idle link, because they wait behind the bytes in flight.
+#: A message and its answer may take this many round trips of an idle link, because they wait behind the bytes in flight.
 TRIPS: Final = 3
 #: Seconds without progress after the first and after the second request for a large answer.
 PAUSES: Final = 2.0, 4.0
-#: ns between two looks at the progress. Without a queue at the sender, fewer bytes than TRICKLE are other messages.
+#: ns between two checks of the progress. If the sender has no queue, fewer than TRICKLE bytes count as other traffic.
 LOOK: Final = 500_000_000
 TRICKLE: Final = 32 << 10
 #: A sender drops a large message if over 4 MiB wait. So an answer is lost if this many bytes have arrived without it.
 PASSED: Final = 8 << 20
-#: A message of up to SMALL bytes passes the queue of a link. A larger one joins a queue only with one of SELDOM repeats.
+#: A message of up to SMALL bytes bypasses the queue of a link. A larger one joins a queue only once in SELDOM repeats.
 SMALL: Final = 4 << 10
 SELDOM: Final = 16
 
@@ -77,7 +77,7 @@ class Peers:
         self._engine.send(node, encode(message))
 
     def tell(self, nodes: Collection[int], message: Message) -> None:
-        """Sends a message that a timer repeats. A large one is seldom sent again while it may wait for its link."""
+        """Sends a message that a timer repeats. Skips most repeats of a large message while an earlier copy may be queued."""
         data, due = encode(message), True
         if len(data) > SMALL:
             self._told, self._repeats = hash(data), self._repeats + 1 if hash(data) == self._told else 0
@@ -163,7 +163,7 @@ class Peers:
             return
         if not isinstance(message, only):
             return
-        if isinstance(message, Answer):
+        if isinstance(message, AnswerMessage):
             for inquiry in self._inquiries:
                 if inquiry.question == message.question and node in inquiry.nodes:
                     inquiry.answers.setdefault(node, message)

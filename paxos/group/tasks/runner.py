@@ -87,7 +87,7 @@ class Future(Generic[T]):
         if self._outcomes or self.caller is None or not self.caller.done():
             return bool(self._outcomes)
         if (call := self._call.pop(None, None)) is not None:
-            call.close()  # whoever has asked will send no outcome
+            call.close()  # the caller of `done` will send no outcome
         return True
 
     def set_result(self, result: T, /) -> None:
@@ -459,7 +459,7 @@ class Tasks:
 
 
 class _Polling:
-    """The iterator of ``Tasks.attempts``. It is no generator, because asyncio would finalize that one in its own loop."""
+    """The iterator of ``Tasks.attempts``. It is not a generator, because asyncio would finalize a generator in its own loop."""
 
     __slots__ = ("_begun", "_deadline", "_most", "_pause", "_tasks")
 

@@ -7,7 +7,7 @@ def canonical(
     labels: tuple[bytes | None, ...],
     layout_of: Callable[[bytes], tuple[bytes, int | None, tuple[bytes | None, ...]]],
 ) -> bytes:
-    """Returns ``name``, and then bytes that only equal arguments have. Raises Malformed.
+    """Returns ``name`` followed by a canonical form of the arguments, which only equal arguments share. Raises Malformed.
 
     The arguments begin at ``start``, and each has a label. A label is a name as a text of MessagePack. None: the value does not
     count. ``layout_of(layout)`` returns three things:

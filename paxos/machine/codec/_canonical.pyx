@@ -15,11 +15,11 @@ cdef enum:
 
 cdef enum:
     DEEPEST = 400       # more than any valid call has
-    LONGEST = 64        # bytes of a container that stands for itself. So references cannot make the form much longer
+    LONGEST = 64        # bytes; a longer container is replaced by its hash, so references cannot blow up the form
 
 
 def canonical(bytes call not None, Py_ssize_t start, bytes name not None, tuple labels not None, layout_of):
-    cdef Walk walk = Walk.__new__(Walk)
+    cdef CanonicalWalk walk = CanonicalWalk.__new__(CanonicalWalk)
     if not 0 <= start <= len(call):
         raise Malformed("the bytes end early")
     walk.at = <const uint8_t *><const char *>call + start
@@ -34,8 +34,8 @@ def canonical(bytes call not None, Py_ssize_t start, bytes name not None, tuple 
 
 @cython.final
 @cython.internal
-cdef class Walk:
-    """Reads the values of one call, and makes no object of them. Each form that it returns shows where it ends."""
+cdef class CanonicalWalk:
+    """Reads the values of one call without building objects. Each form that it returns is self-delimiting."""
 
     cdef const uint8_t *at
     cdef const uint8_t *end
@@ -81,9 +81,9 @@ cdef class Walk:
         return parts
 
     cdef list items(self, uint64_t count, int together, int depth):
-        """Reads `count` items. Unless `together` is 0, the order of the groups of so many items does not count."""
+        """Reads `count` items. Sorts them if `together` is 1, and sorts them as pairs if it is 2."""
         cdef list parts = []
-        while count:                # each value takes a byte, so a wrong count ends with the bytes
+        while count:                # each value takes at least a byte, so the input bounds this loop even if `count` is wrong
             parts.append(self.value(depth))
             count -= 1
         if together == 2:

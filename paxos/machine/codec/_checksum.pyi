@@ -25,7 +25,7 @@ class Checksum:
         """The steps that are left. If it is above 0, the checksum covers all values, down to 128 levels."""
 
 class TooLarge(Exception):
-    """A :class:`Walk` has too few steps left."""
+    """A :class:`ChecksumWalk` has too few steps left."""
 
 NO_DEFAULT: Final[object]
 """The default of a defaultdict to which a lookup adds nothing."""
@@ -33,7 +33,7 @@ UNKNOWN_DEFAULT: Final[object]
 """The default of a defaultdict whose factory might change the state."""
 
 @final
-class Walk:
+class ChecksumWalk:
     """Computes checksums of parts of a state. The same things count as in a :class:`Checksum`.
 
     A Checksum leaves out what comes after its last step. A walk covers a value at any depth, or raises TooLarge. So its steps
@@ -53,7 +53,7 @@ class Walk:
         """Takes steps for work of the caller. Raises TooLarge."""
 
     def enter(self, value: object) -> bool:
-        """Until :meth:`leave`, a reference to this value counts without its content. Returns False if that is so already."""
+        """Until :meth:`leave`, references to this value are hashed without its content. Returns False if already entered."""
 
     def leave(self) -> None: ...
     def whole(self, value: object) -> int:
@@ -68,14 +68,14 @@ class Walk:
     def default(self, mapping: defaultdict[Any, Any]) -> object:
         """Returns what a lookup would add to a defaultdict, :data:`NO_DEFAULT`, or :data:`UNKNOWN_DEFAULT`."""
 
-    def entries_from(self, mapping: dict[Any, Any], place: int, skipped: int, count: int) -> list[Any]:
+    def entries_from(self, mapping: dict[Any, Any], position: int, skipped: int, count: int) -> list[Any]:
         """Returns the keys and values, in turn, of up to ``count`` entries. They follow ``skipped`` other entries.
 
-        It begins at a ``place`` in the table of the dict. Only the place 0 means the same on all nodes.
+        It begins at a ``position`` in the table of the dict. Only the position 0 means the same on all nodes.
         """
 
 def base_of(value: object) -> Any:
     """Returns the built-in class that has the items of a value, or ``object`` if it has only attributes, or else None."""
 
 def attribute_tables(value: object) -> tuple[dict[str, object], dict[str, object], frozenset[str]]:
-    """Returns the stored slots of a value that has a base, its own ``__dict__``, and the names in this that are not stored."""
+    """Returns the stored slots, the ``__dict__``, and the unstored names in that dict. The value must have a :func:`base_of`."""

@@ -7,7 +7,7 @@ from cpython.object cimport PyObject
 from cpython.unicode cimport PyUnicode_DATA, PyUnicode_KIND
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy
-from paxos.machine.codec._objects cimport Access, access_of, int_bytes
+from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
 
 import array
 from collections import defaultdict
@@ -27,12 +27,12 @@ cdef dict RENAMED = OLD_MEMBER_NAMES
 
 cdef enum:
     DEEPEST = 128           # levels; this limits the stack
-    STEP_BYTES = 128        # hashing so many bytes costs about as much as visiting a value
+    STEP_BYTES = 128        # hashing this many bytes costs about as much as visiting a value
     OBJECT_STEPS = 8        # an object or a leaf needs allocations and calls of Python code
-    LEAF_STEPS = 32         # in a Walk: a date, for example
-    FRAME_STEPS = 12        # in a Walk: a container; an object takes twice as many
-    TABLE_BYTES = 1024      # of a dict; a step passes over so many bytes of deleted entries
-    ENTRIES = 24            # of a dict; a step passes over so many entries
+    LEAF_STEPS = 32         # in a ChecksumWalk: a date, for example
+    FRAME_STEPS = 12        # in a ChecksumWalk: a container; an object takes twice as many
+    TABLE_BYTES = 1024      # skipping this many bytes of deleted dict entries costs one step
+    ENTRIES = 24            # skipping this many dict entries costs one step
     UNLIMITED = 0x40000000
 
 
@@ -126,7 +126,7 @@ cdef class Checksum:
         return 0
 
     cdef bint enters(self, object value, int depth) noexcept:
-        """Returns False at the end of a cycle, and at the deepest level."""
+        """Adds a value to the path. Returns False instead if the value closes a cycle, or lies too deep."""
         cdef int level
         if depth >= DEEPEST:
             return False
@@ -145,7 +145,7 @@ cdef class Checksum:
         return 0
 
     cdef int visit_object(self, object value, int depth) except -1:
-        cdef Access access = access_of(value)
+        cdef ContentAccess access = access_of(value)
         cdef list values = []
         self.mix_blob(15, access.name)
         if access.leaf >= 0:
@@ -171,7 +171,7 @@ cdef class Checksum:
         self.mix(17)                                    # the next value is no attribute
         return 0
 
-    cdef int visit_set(self, object value, Access access, int depth) except -1:
+    cdef int visit_set(self, object value, ContentAccess access, int depth) except -1:
         """Each item gets the same number of steps, so the order of the items has no effect."""
         cdef Py_ssize_t size = access.container.kind.__len__(value), left = self.left, share
         cdef uint64_t before = self.value, total = 0
@@ -201,7 +201,7 @@ cdef object TABLE_SIZE = dict.__sizeof__
 
 
 cdef bint _may_call(object factory, int depth) except -1:
-    """Whether a factory cannot reach the state, so that a call cannot change it."""
+    """Whether it is safe to call a factory, because the factory cannot reach the state."""
     if type(factory) is not partial or depth == 0:
         return isinstance(factory, type)
     if not isinstance(factory.func, type):
@@ -213,7 +213,7 @@ cdef bint _may_call(object factory, int depth) except -1:
 
 
 @cython.final
-cdef class Walk:
+cdef class ChecksumWalk:
     """See the stub _checksum.pyi."""
 
     cdef public Py_ssize_t left
@@ -255,7 +255,7 @@ cdef class Walk:
             return None
         finally:
             self.left = left - (most - self.left)
-            self.done.clear()       # the caller may leave this value out, and then others pay for the shared parts
+            self.done.clear()       # if the caller skips this value, the cost of other values must include the shared parts
             self.kept.clear()
             while len(self.open) > levels:
                 self.open.popitem()
@@ -281,7 +281,7 @@ cdef class Walk:
             self.done[<size_t><PyObject *>owner] = answer
             self.kept.append(owner)
             frames.pop()
-            next(parts, None)       # to end a generator is faster than to close it
+            next(parts, None)       # exhausting a generator is faster than closing it
             if not frames:
                 return answer
 
@@ -298,7 +298,7 @@ cdef class Walk:
 
     cdef object at_once(self, object value):
         """Returns the checksum of a value, or None if its parts must be visited."""
-        cdef Access access
+        cdef ContentAccess access
         kind = type(value)
         if kind is str or kind is bytes:
             self.spend(1 + len(value) // (STEP_BYTES if kind is bytes else STEP_BYTES // PyUnicode_KIND(value)))
@@ -331,7 +331,7 @@ cdef class Walk:
 
     def parts(self, value):
         """Yields each part that has parts itself, and receives its checksum. At last it yields the Sum."""
-        cdef Access access = None
+        cdef ContentAccess access = None
         cdef uint64_t total, unordered = 0
         cdef list values = []
         kind = type(value)
@@ -441,8 +441,8 @@ cdef class Walk:
             found = self.defaults[id(factory)] = made, factory
         return (<tuple>found)[0]
 
-    def entries_from(self, mapping, Py_ssize_t place, Py_ssize_t skipped, Py_ssize_t count):
-        cdef Py_ssize_t at = place
+    def entries_from(self, mapping, Py_ssize_t position, Py_ssize_t skipped, Py_ssize_t count):
+        cdef Py_ssize_t at = position
         cdef PyObject *key
         cdef PyObject *item
         cdef list items = []
@@ -457,7 +457,7 @@ cdef class Walk:
             else:
                 items.append(<object>key)
                 items.append(<object>item)
-        self.left -= (at - place) // ENTRIES + len(items) // 8
+        self.left -= (at - position) // ENTRIES + len(items) // 8
         return items
 
 
@@ -475,7 +475,7 @@ cdef class Sum:
 
 
 def base_of(value):
-    cdef Access access
+    cdef ContentAccess access
     if isinstance(value, type):
         return None
     try:
@@ -486,7 +486,7 @@ def base_of(value):
 
 
 def attribute_tables(value):
-    cdef Access access = access_of(value)
+    cdef ContentAccess access = access_of(value)
     cdef dict slots = {}
     for name, descriptor in access.slots:
         try:

@@ -1,4 +1,4 @@
-cdef class Access:
+cdef class ContentAccess:
     cdef object container           # a Container, or None
     cdef tuple slots                # pairs of a name and a descriptor
     cdef frozenset skipped
@@ -12,5 +12,5 @@ cdef class Access:
 
     cdef tuple gather(self, object value, list values)
 
-cdef Access access_of(object value)
+cdef ContentAccess access_of(object value)
 cdef bytes int_bytes(object number)

@@ -1,7 +1,7 @@
 from typing_extensions import disjoint_base
 
 @disjoint_base
-class Access:
+class ContentAccess:
     """Where the objects of one class keep their content. Only compiled code uses it."""
 
     def __init__(self, kind: type) -> None: ...

@@ -15,7 +15,7 @@ cdef extern from "Python.h":
 cdef dict _known = {}
 
 
-cdef class Access:
+cdef class ContentAccess:
     """Where the objects of one class keep their content."""
 
     def __init__(self, kind):
@@ -51,14 +51,14 @@ cdef class Access:
         return tuple(names)
 
 
-cdef Access access_of(object value):
+cdef ContentAccess access_of(object value):
     """Raises Unstorable if no object of the value's class can be stored."""
     kind = type(value)
     cdef PyObject *found = PyDict_GetItem(_known, kind)
     if found != NULL:
-        return <Access>found
+        return <ContentAccess>found
     try:
-        access = _known[kind] = Access(kind)
+        access = _known[kind] = ContentAccess(kind)
     except Unstorable as error:
         raise Unstorable(value, str(error)) from None
     except TypeError as error:
@@ -71,6 +71,6 @@ cdef bytes int_bytes(object number):
 
 
 def attributes(value):
-    cdef Access access = access_of(value)
+    cdef ContentAccess access = access_of(value)
     cdef list values = []
     return {} if access.slots is None else dict(zip(access.gather(value, values), values))

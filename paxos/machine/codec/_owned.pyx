@@ -3,7 +3,7 @@
 cimport cython
 from cpython.dict cimport PyDict_Next
 from cpython.object cimport Py_TYPE, PyObject, PyObject_GenericSetAttr, PyTypeObject
-from paxos.machine.codec._objects cimport Access, access_of
+from paxos.machine.codec._objects cimport ContentAccess, access_of
 
 import enum
 import gc
@@ -47,7 +47,7 @@ cdef bint _is_leaf(object value) except -1:
 
 
 cdef bint _has_leaf_keys(object mapping) except -1:
-    """Whether the keys stay different from each other in any code."""
+    """Whether the keys are sure to stay distinct, whatever the new code defines as equal."""
     for key in dict.__iter__(mapping):
         for part in key if type(key) is tuple else (key,):
             if not _is_leaf(part) and not isinstance(part, enum.Enum):
@@ -123,7 +123,7 @@ cdef class Owned:
 
     cdef bint enter(self, object value, int depth) except -1:
         """Adds an owned object, and visits its parts. Returns False if it cannot stay in place."""
-        cdef Access access = access_of(value)
+        cdef ContentAccess access = access_of(value)
         cdef Py_ssize_t index = len(self.objects)
         cdef dict attributes = PyObject_GenericGetDict(value, NULL) if access.has_dict else NO_ATTRIBUTES
         cdef list parts = []
@@ -166,7 +166,7 @@ cdef class Owned:
 
 
 cdef int _replace_parts(object value, dict new) except -1:
-    cdef Access access = access_of(value)
+    cdef ContentAccess access = access_of(value)
     cdef list values = []
     for name, part in zip(access.gather(value, values), values):
         replacement = new.get(<size_t><PyObject *>part)

@@ -6,7 +6,7 @@ from cpython.object cimport PyObject
 cdef class Layout:
     cdef object kind, container, adapt, blank
     cdef bytes text
-    cdef tuple names, setters, defaults, resets, places, tags
+    cdef tuple names, setters, defaults, resets, positions, tags
     cdef Py_ssize_t fields_set
     cdef bint rebuilds, is_struct, is_value
 

@@ -6,7 +6,7 @@ from typing_extensions import disjoint_base
 from paxos.machine.codec.containers import Container
 
 SUMMED: Final[bytes]
-"""The first byte of a result of which only the first five bytes are compared between nodes. No value begins with it."""
+"""The first byte of a result that has its own checksum. Nodes compare only its first five bytes. No value begins with it."""
 
 FIELD_TAG: Final[bytes]
 """In a row, the first byte of the tag of a field."""
@@ -21,8 +21,8 @@ class Layout:
     - ``resets`` names the attributes that a new object gets as None.
     - ``rebuilds`` says whether ``after_restore`` of a new object is called.
     - ``adapt(target, values)`` sets the attributes, if the writer had other fields than this class.
-    - ``places`` has the new index of each item, if the writer had other fields in a named tuple. ``blank(mark)`` returns the
-      items of a new tuple then, with the mark at these places. An item with the index -1 is left out.
+    - ``positions`` has the new index of each item, if the writer had other fields in a named tuple. ``blank(filler)`` returns the
+      items of a new tuple then, with the filler at these positions. An item with the index -1 is left out.
     """
 
     def __init__(
@@ -36,13 +36,13 @@ class Layout:
         resets: tuple[str, ...],
         rebuilds: bool,
         adapt: Callable[[Any, dict[str, Any]], None] | None = None,
-        places: tuple[int, ...] | None = None,
+        positions: tuple[int, ...] | None = None,
         blank: Callable[[object], list[object]] | None = None,
     ) -> None: ...
     def for_row(self, defaults: tuple[bytes | None, ...], tags: tuple[bytes, ...]) -> Layout:
         """Makes this a layout for rows. A field with a default is left out, or follows its tag of three bytes.
 
-        For a writer, ``places`` then has the index of each name among the attributes of the object.
+        For a writer, ``positions`` then has the index of each name among the attributes of the object.
         """
 
 def set_attribute(target: object, name: str, setter: object, value: object) -> None:
@@ -50,7 +50,7 @@ def set_attribute(target: object, name: str, setter: object, value: object) -> N
 
 @disjoint_base
 class Codec:
-    """Writes and reads values. Any thread may use it. Writing raises Unstorable, and reading raises Malformed or Unavailable.
+    """Writes and reads values. Any thread may use it. Writing raises Unstorable; reading raises Malformed or MissingResource.
 
     A subclass says which classes exist: see :class:`paxos.machine.codec.class_codec.ClassCodec`.
     """

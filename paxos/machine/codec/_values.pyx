@@ -16,7 +16,7 @@ from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_New, PyTuple_SET_ITEM
 from cpython.unicode cimport PyUnicode_DATA, PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
-from paxos.machine.codec._objects cimport Access, access_of, int_bytes
+from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
 
 import json
 from collections import deque
@@ -25,7 +25,7 @@ import msgspec
 
 from paxos.machine.codec import classes, containers, leaves
 from paxos.machine.codec._checksum import Checksum
-from paxos.machine.codec.errors import Malformed, Unavailable, Unknown, Unstorable
+from paxos.machine.codec.errors import Malformed, MissingResource, Unknown, Unstorable
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet, in_order
 
 cdef extern from "Python.h":
@@ -45,13 +45,13 @@ cdef enum:
 cdef enum:
     DEEPEST = 100
     TAG = 3                     # bytes before a field of a row that has another value than its default
-    MOST_REPEATED = 0x40000     # values that shared parts may add to a call, if each part counts at each of its places
+    MOST_REPEATED = 0x40000     # values that shared parts may add to a call, if each part counts at each of its occurrences
     LARGEST_KEY = 0x400000      # values
     PIECE = 0x100000            # bytes of a state that are written at once
     CACHED = 1024               # layouts in a codec
     LONGEST_CACHED = 0x4000     # bytes of a layout
     KEY_LEVELS = 1000           # of tuples in a key
-    OBJECT_LEVELS = 5           # an object in a key counts as so many, because its hash needs frames of Python
+    OBJECT_LEVELS = 5           # the levels that one object in a key counts for, because hashing it needs Python frames
     RESULT_STEPS = 0x4000       # for the checksum of a result
     LARGEST = 0x40000000        # bytes of arguments or of a result
 
@@ -61,7 +61,7 @@ cdef enum Mode:
 SUMMED = b"\xc1"
 FIELD_TAG = bytes([FIELD])
 
-#: Stands in a container until the item is read. The garbage collector stops tracking a tuple that holds only None.
+#: A placeholder for an unread item. None would not do: the garbage collector stops tracking a tuple that holds only None.
 cdef list UNREAD = []
 #: Many commands return None, a bool or a small number. Such a result needs no Writer and no Reader.
 cdef tuple OF_ONE_BYTE = (*range(<int>NONE), None, False, True)
@@ -80,12 +80,12 @@ cdef class Layout:
     """See the stub _values.pyi."""
 
     def __init__(self, kind, container, bytes text not None, tuple names not None, tuple setters not None, tuple defaults,
-                 tuple resets not None, bint rebuilds, adapt=None, tuple places=None, blank=None):
+                 tuple resets not None, bint rebuilds, adapt=None, tuple positions=None, blank=None):
         if len(setters) != len(names) or (defaults is not None and len(defaults) != len(names)):
             raise ValueError("a layout needs an entry for each name")
         self.kind, self.container, self.text, self.names, self.setters = kind, container, text, names, setters
         self.defaults, self.resets, self.rebuilds, self.adapt = defaults, resets, rebuilds, adapt
-        self.places, self.blank = places, blank
+        self.positions, self.blank = positions, blank
         self.fields_set = names.index(FIELDS_SET) if FIELDS_SET in names else -1
         self.is_struct = issubclass(kind, msgspec.Struct)
 
@@ -185,7 +185,7 @@ cdef class Codec:
             writer.whole(value)
         if not compared or (writer.mutables < 2 and not writer.has_nan):
             return writer.taken()
-        # Correct nodes may write other bytes. For example, a constant of the module is no longer shared after a restore.
+        # The bytes may differ between correct nodes. For example, a module constant is no longer shared after a restore.
         checksum = Checksum(RESULT_STEPS)
         checksum.add(value)
         return b"".join((SUMMED, (checksum.value & 0xFFFFFFFF).to_bytes(4, "little"), b"v", writer.taken()))
@@ -197,7 +197,7 @@ cdef class Codec:
         return reader.whole()
 
     cdef bytes write_row(self, PyObject *row, list shared):
-        """Adds the mutable parts to `shared` that another object may refer to. The caller has one reference to the row."""
+        """Adds to `shared` each mutable part that another object may refer to. The caller has one reference to the row."""
         cdef Writer writer = new_writer(self, ROW)
         writer.value(row, 1, 0)
         writer.finish()
@@ -242,7 +242,7 @@ cdef class Codec:
 
 
 cdef bint _are_small(object values, Py_ssize_t size) except -1:
-    """Whether the values in a call of `size` bytes keep the limits, if each shared part counts at each of its places.
+    """Whether the values in a call of `size` bytes keep the limits, if each shared part counts at each of its occurrences.
 
     Comparing or printing a larger value could exceed the recursion limit on some nodes, or take for ever.
     """
@@ -254,7 +254,7 @@ cdef bint _are_small(object values, Py_ssize_t size) except -1:
 
 
 cdef bint _fits(object value, int depth, Py_ssize_t *left) except -1:
-    cdef Access access
+    cdef ContentAccess access
     cdef list parts = []
     left[0] -= 1
     if left[0] < 0:
@@ -479,7 +479,7 @@ cdef class Writer:
         return self.other(value, shared and not numbered, depth)
 
     cdef int other(self, object value, bint may_repeat, int depth) except -1:
-        cdef Access access = access_of(value)
+        cdef ContentAccess access = access_of(value)
         if access.leaf >= 0:
             self.has_nan |= type(value) is complex and value != value
             self.put_byte(LEAF)
@@ -502,8 +502,8 @@ cdef class Writer:
             access = access_of(value)
         return self.instance(value, access, depth)
 
-    cdef int repeated_value(self, object value, Access access, int depth) except -1:
-        """A row has a frozen object at each of its places. Two equal constants may be one object only until a restart."""
+    cdef int repeated_value(self, object value, ContentAccess access, int depth) except -1:
+        """A row stores a frozen object at each occurrence. Two equal constants may be one object only until a restart."""
         cdef tuple outer = self.around, link = outer
         while link is not None:
             each, link = link
@@ -514,7 +514,7 @@ cdef class Writer:
         self.around = outer
         return 0
 
-    cdef int instance(self, object value, Access access, int depth) except -1:
+    cdef int instance(self, object value, ContentAccess access, int depth) except -1:
         cdef list parts = []
         cdef Py_ssize_t count, index
         container = access.container
@@ -530,8 +530,8 @@ cdef class Writer:
         cdef Layout layout = self.codec.written(value, access.gather(value, parts))
         self.put_byte(OBJECT)
         self.put_layout(layout)
-        if layout.places is not None:
-            parts[count:] = [parts[count + index] for index in layout.places]
+        if layout.positions is not None:
+            parts[count:] = [parts[count + index] for index in layout.positions]
         if container is not None:
             self.put_number(<uint64_t>count)
             if container.fill is None and container.make is not None:       # the reader needs these items at once
@@ -557,7 +557,7 @@ cdef class Writer:
         return self.put_sized(layout.text)
 
     cdef int parts_in_row(self, list parts, Layout layout, int depth) except -1:
-        """Of pydantic's set of fields, it writes only how it differs from the fields that it has written."""
+        """Writes the parts of an object in a row. Pydantic's set of fields is stored as a difference from the written fields."""
         cdef Py_ssize_t first = len(parts) - len(layout.names), index, start
         cdef Py_ssize_t owners = 0 if layout.is_value else 2    # a repeated value repeats parts that have no other reference
         cdef set written = set() if layout.fields_set >= 0 else None
@@ -582,7 +582,7 @@ cdef class Writer:
         return self.put_byte(END)
 
     cdef int frozen_items(self, dict items, int depth) except -1:
-        """Writes the dict within a frozen set, which is no mutable part. The copy makes each of its keys count as shared."""
+        """Writes the dict within a frozen set, without treating it as mutable. Copying it makes each key count as shared."""
         self.put_byte(DICT)
         self.put_number(<uint64_t>len(items))
         return self.content(items.copy(), len(items), None, depth)
@@ -678,8 +678,8 @@ cdef int _check_depth(object container, object key) except -1:
 
 
 cdef int _raise_malformed(object error, Mode mode) except -1:
-    """Bytes that are not valid may make any call fail. But all nodes must refuse the same arguments, whatever their limits."""
-    if isinstance(error, (Malformed, Unavailable, MemoryError)) or (mode == ARGUMENTS and isinstance(error, RecursionError)):
+    """Turns any error from invalid bytes into Malformed. Errors from local limits pass, because all nodes must refuse alike."""
+    if isinstance(error, (Malformed, MissingResource, MemoryError)) or (mode == ARGUMENTS and isinstance(error, RecursionError)):
         raise error
     raise Malformed(f"{type(error).__name__}: {error}") from error
 
@@ -689,7 +689,7 @@ cdef int _raise_malformed(object error, Mode mode) except -1:
 @cython.no_gc
 @cython.freelist(4)
 cdef class Reader:
-    """Reads one state, one row, one result, or the arguments of one call. The bytes may come from an enemy."""
+    """Reads one state, one row, one result, or the arguments of one call. The bytes may come from an attacker."""
 
     cdef Codec codec
     cdef Mode mode
@@ -698,7 +698,7 @@ cdef class Reader:
     cdef const uint8_t *end
     cdef object source, root
     cdef bint in_source         # whether an exception comes from `source`
-    cdef Py_ssize_t promised    # the values that have a place in memory, but were not read yet
+    cdef Py_ssize_t promised    # the values whose memory is allocated, but that were not read yet
     cdef Py_ssize_t copyable    # the bytes that have come, less those that objects have copied
     cdef list shared, layouts
     cdef dict heights           # the levels of each numbered part of arguments, once it is complete
@@ -710,7 +710,7 @@ cdef class Reader:
     cdef bint in_fields_set     # whether the next value is pydantic's set of fields
 
     cdef int need(self, uint64_t size) except -1:
-        """Makes sure that so many bytes follow. It takes memory only for bytes that exist."""
+        """Makes sure that `size` more bytes are available. It allocates memory only for bytes that have arrived."""
         cdef uint64_t there = <uint64_t>(self.end - self.at)
         if there >= size:
             return 0
@@ -811,7 +811,7 @@ cdef class Reader:
         return 0
 
     cdef int hash_keys(self) except -1:
-        """The hash of a key may depend on another of these containers. So it repeats until all keys are found."""
+        """Hashes the keys again until lookups find them all, because a key's hash may depend on another container in `hashed`."""
         wrong = self.hashed
         for _ in range(DEEPEST):
             _fill_all(wrong)
@@ -945,9 +945,9 @@ cdef class Reader:
             target = object.__new__(layout.kind)
         else:
             count = self.count()
-            if layout.places is not None:
+            if layout.positions is not None:
                 target = tuple.__new__(layout.kind, layout.blank(UNREAD))
-                if count != len(layout.places) or max(layout.places, default=-1) >= tuple.__len__(target):
+                if count != len(layout.positions) or max(layout.positions, default=-1) >= tuple.__len__(target):
                     raise Malformed("an old named tuple has a wrong length")
             elif container.kind is tuple:
                 target = tuple.__new__(layout.kind, _unread_tuple(count))
@@ -993,7 +993,7 @@ cdef class Reader:
         return item
 
     cdef int content(self, object target, Py_ssize_t count, Layout layout, int depth) except -1:
-        cdef Py_ssize_t index, place
+        cdef Py_ssize_t index, position
         cdef PyObject *old
         if depth >= DEEPEST:
             if self.mode == ARGUMENTS:
@@ -1015,14 +1015,14 @@ cdef class Reader:
             for index in range(count):
                 self.promised -= 1
                 item = self.value(depth + 1)
-                place = index
-                if layout is not None and layout.places is not None:
-                    place = layout.places[index]
-                    if place < 0:
+                position = index
+                if layout is not None and layout.positions is not None:
+                    position = layout.positions[index]
+                    if position < 0:
                         continue
-                old = PyTuple_GET_ITEM(target, place)
+                old = PyTuple_GET_ITEM(target, position)
                 Py_INCREF(item)
-                PyTuple_SET_ITEM(target, place, item)
+                PyTuple_SET_ITEM(target, position, item)
                 Py_XDECREF(old)
         elif layout.container is not None and layout.container.fill is not None:
             self.fill_or_wait(target, layout.container, self.items(layout.container, count, depth))
@@ -1135,14 +1135,14 @@ cdef int _check_keys(list items, Py_ssize_t step) except -1:
 
 
 cdef bint _can_be_hashed(object key) except -1:
-    """Python hashes tuples and structs without a limit of recursion. So one that contains itself would end the process."""
+    """Python hashes tuples and structs without a recursion limit. So a key that contains itself would crash the process."""
     cdef Py_ssize_t left = LARGEST_KEY
     return _hash_ends(key, 0, False, &left)
 
 
 cdef bint _hash_ends(object key, int depth, bint in_mutable, Py_ssize_t *left) except -1:
-    """Mutable objects may form any graph, and then have a hash of their own. So it enters only the first one on a path."""
-    cdef Access access
+    """Whether hashing a key terminates. Follows one mutable object per path: those in a cyclic graph define their own hash."""
+    cdef ContentAccess access
     left[0] -= 1
     if is_scalar(key):
         return True

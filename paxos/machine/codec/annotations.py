@@ -56,7 +56,7 @@ _LIMITS: Final[dict[str, Callable[[Any, Any], object]]] = {
 }
 
 
-class Place(NamedTuple):
+class AnnotationSite(NamedTuple):
     """Where an annotation stands."""
 
     text: str
@@ -75,15 +75,15 @@ class Place(NamedTuple):
         """The use of an annotation, which decides its rules. An annotation is read once for each use."""
         return self.in_state, self.in_command
 
-    def within(self, field: str) -> Place:
+    def within(self, field: str) -> AnnotationSite:
         return self._replace(fields=(*self.fields, field))
 
 
-def _limits(marks: tuple[Any, ...]) -> Iterator[tuple[str, Any]]:
-    for mark in marks:
-        if type(mark).__module__.partition(".")[0] in ("msgspec", "annotated_types", "pydantic"):
-            yield from _limits(tuple(getattr(mark, "metadata", ())))
-            yield from ((name, limit) for name in _LIMITS if (limit := getattr(mark, name, None)) is not None)
+def _limits(extras: tuple[Any, ...]) -> Iterator[tuple[str, Any]]:
+    for extra in extras:
+        if type(extra).__module__.partition(".")[0] in ("msgspec", "annotated_types", "pydantic"):
+            yield from _limits(tuple(getattr(extra, "metadata", ())))
+            yield from ((name, limit) for name in _LIMITS if (limit := getattr(extra, name, None)) is not None)
 
 
 def _allows(limits: list[tuple[str, Any]]) -> Callable[[Any], bool]:
@@ -103,20 +103,20 @@ class Annotations:
         #: The classes of the objects and of the enums, in the order in which they were found.
         self.classes: dict[type, None] = {}
         #: The classes that the state may contain.
-        self.in_state: dict[type, Place] = {}
+        self.in_state: dict[type, AnnotationSite] = {}
         #: The shapes of the fields of each class, and of the keys of each TypedDict.
         self.fields: dict[type, dict[str, Shape]] = {}
         #: The type behind each alias from a ``type`` statement, by the name of the alias.
         self.aliases: dict[str, str] = {}
-        #: The user's protocols and abstract classes, and the bases of all models, with their places. Values have other classes.
-        self.abstract: list[tuple[type, Place]] = []
-        #: The classes that the arguments of commands may contain, each with the first such place.
-        self.in_commands: dict[type, Place] = {}
+        #: The user's protocols and abstract classes, and the bases of all models, with their sites. Values have other classes.
+        self.abstract: list[tuple[type, AnnotationSite]] = []
+        #: The classes that the arguments of commands may contain, each with the first such site.
+        self.in_commands: dict[type, AnnotationSite] = {}
         self._checked: dict[type, dict[str, Shape]] = {}  # the fields that are checked in arguments
         self._named: dict[tuple[object, bool, bool], Shape] = {}  # an annotation with a name may contain itself
 
     def copy(self) -> Annotations:
-        """Returns an object that has these annotations, and can get more of them."""
+        """Returns a copy, to which more annotations can be added."""
         other = Annotations()
         vars(other).update({name: found.copy() for name, found in vars(self).items()})
         return other
@@ -138,31 +138,31 @@ class Annotations:
         """Returns a shape with the same text that also allows None."""
         return Shape(shape.text).union((shape, Shape("None").literal((None,))))
 
-    def shape(self, hint: Any, place: Place) -> Shape:
+    def shape(self, hint: Any, site: AnnotationSite) -> Shape:
         """Returns the shape of an annotation, and declares its classes."""
         origin, arguments = typing.get_origin(hint), typing.get_args(hint)
         if hint is None:
             hint = type(None)
         if origin is Annotated:
-            return self._limited(self.shape(arguments[0], place), list(_limits(arguments[1:])))
+            return self._limited(self.shape(arguments[0], site), list(_limits(arguments[1:])))
         if origin in _WRAPPERS:
-            return self.shape(arguments[0], place)
+            return self.shape(arguments[0], site)
         if origin in (typing.Union, types.UnionType):
-            return self._union([self.shape(each, place) for each in arguments])
+            return self._union([self.shape(each, site) for each in arguments])
         if origin in (Literal, typing_extensions.Literal):
             for each in arguments:
-                self.shape(type(each), place)
+                self.shape(type(each), site)
             return Shape(f"Literal[{', '.join(sorted(map(exact, arguments)))}]").literal(arguments)
         if isinstance(hint, typing.NewType):
-            return self.shape(hint.__supertype__, place)
+            return self.shape(hint.__supertype__, site)
         if isinstance(hint, TypeVar):
-            return self._union([self.shape(each, place) for each in bounds_of(hint)])
+            return self._union([self.shape(each, site) for each in bounds_of(hint)])
         kind = origin or hint
         if is_alias(kind):
-            return self._alias(kind, arguments, place)
+            return self._alias(kind, arguments, site)
         if not isinstance(kind, type) or kind in (Any, object):  # also Self, and the inner name of a recursive alias
             return Shape("Any")
-        return self._of_class(_STANDS_FOR.get(type_name(kind), kind), arguments, place)
+        return self._of_class(_STANDS_FOR.get(type_name(kind), kind), arguments, site)
 
     @staticmethod
     def _limited(inner: Shape, limits: list[tuple[str, Any]]) -> Shape:
@@ -176,47 +176,47 @@ class Annotations:
         text = " | ".join(sorted({each.text for each in choices}, key=lambda text: (text == "None", text)))
         return choices[0] if len(choices) == 1 else Shape(text).union(tuple(choices))
 
-    def _alias(self, alias: Any, arguments: tuple[Any, ...], place: Place) -> Shape:
-        texts = [self.shape(each, place).text for each in arguments]
-        if (alias, *place.use) not in self._named:
-            shape = self._named[alias, *place.use] = Shape(alias.__name__)
-            inner = self.shape(alias_value(alias), place)
+    def _alias(self, alias: Any, arguments: tuple[Any, ...], site: AnnotationSite) -> Shape:
+        texts = [self.shape(each, site).text for each in arguments]
+        if (alias, *site.use) not in self._named:
+            shape = self._named[alias, *site.use] = Shape(alias.__name__)
+            inner = self.shape(alias_value(alias), site)
             shape.union((inner,))
             self.aliases[alias.__name__] = inner.text
-        named = self._named[alias, *place.use]
+        named = self._named[alias, *site.use]
         return Shape(f"{named.text}[{', '.join(texts)}]").union((named,)) if texts else named
 
-    def _of_class(self, kind: type, arguments: tuple[Any, ...], place: Place) -> Shape:
+    def _of_class(self, kind: type, arguments: tuple[Any, ...], site: AnnotationSite) -> Shape:
         if kind is abc.Callable or issubclass(kind, abc.Iterator | abc.Awaitable):  # type: ignore[comparison-overlap]
             instead = "a list" if issubclass(kind, abc.Iterator) else "plain data"
-            raise TypeError(_cannot(place, f"is a {kind.__name__}, which cannot be stored. Use {instead}"))
+            raise TypeError(_cannot(site, f"is a {kind.__name__}, which cannot be stored. Use {instead}"))
         if is_table(kind):
-            raise TypeError(f"{place} {MISPLACED_TABLE}")
-        if place.in_state and issubclass(kind, set | frozenset):
+            raise TypeError(f"{site} {MISPLACED_TABLE}")
+        if site.in_state and issubclass(kind, set | frozenset):
             ordered = "OrderedSet" if issubclass(kind, set) else "FrozenOrderedSet"
             raise TypeError(
-                f"{place} has a built-in {kind.__name__}, whose order differs between the nodes. Use paxos.{ordered} instead"
+                f"{site} has a built-in {kind.__name__}, whose order differs between the nodes. Use paxos.{ordered} instead"
             )
         if any(map(is_unpacked, arguments)):  # the items have no fixed positions, so only their classes are declared
             for each in arguments:
                 self.shape(
-                    each if isinstance(each, types.GenericAlias) or not is_unpacked(each) else each.__args__[0], place
+                    each if isinstance(each, types.GenericAlias) or not is_unpacked(each) else each.__args__[0], site
                 )
             arguments = ()
-        inner = [self.shape(each, place) for each in arguments if each is not ... and not isinstance(each, list)]
+        inner = [self.shape(each, site) for each in arguments if each is not ... and not isinstance(each, list)]
         texts = [each.text for each in inner] + ["..."] * (... in arguments)
         name = "None" if kind is type(None) else type_name(kind)
         shape = Shape(f"{name}[{', '.join(texts)}]" if texts else name)
         if (getattr(kind, "_is_protocol", False) or inspect.isabstract(kind)) and not is_foreign(kind):
-            self.abstract.append((kind, place))
+            self.abstract.append((kind, site))
         if name in MODEL_BASES:
-            self.abstract.append((kind, place))
+            self.abstract.append((kind, site))
             return shape.instance((kind,), self._checked)
         if getattr(kind, "_is_protocol", False) or kind is type:
             return shape
         if typing_extensions.is_typeddict(kind):
-            return shape.union((self._typed_dict(kind, place),))
-        self.declare(kind, place)
+            return shape.union((self._typed_dict(kind, site),))
+        self.declare(kind, site)
         classes = _ALLOWED.get(kind, (kind,))
         if issubclass(kind, tuple) and self.fields.get(kind):
             return shape.positions(classes, tuple(self.fields[kind].values()))
@@ -228,24 +228,24 @@ class Annotations:
             return shape.mapping(classes, inner[0], Shape("Any") if kind is collections.Counter else inner[-1])
         return shape.items(classes, inner[0]) if issubclass(kind, abc.Iterable) else shape.instance(classes, {})
 
-    def _typed_dict(self, kind: Any, place: Place) -> Shape:
-        if (kind, *place.use) not in self._named:
-            shape = self._named[kind, *place.use] = Shape(type_name(kind))
+    def _typed_dict(self, kind: Any, site: AnnotationSite) -> Shape:
+        if (kind, *site.use) not in self._named:
+            shape = self._named[kind, *site.use] = Shape(type_name(kind))
             hints = annotations_of(kind, kind)
-            items = {key: self.shape(hint, place.within(f"{kind.__name__}.{key}")) for key, hint in hints.items()}
+            items = {key: self.shape(hint, site.within(f"{kind.__name__}.{key}")) for key, hint in hints.items()}
             # With `from __future__ import annotations`, the class itself cannot see Required and NotRequired.
-            marks = {key: _need(hint) for key, hint in hints.items()}
-            required = [key for key in hints if marks[key] is typing.Required or key in kind.__required_keys__]
-            required = [key for key in required if marks[key] is not typing.NotRequired]
+            qualifiers = {key: _need(hint) for key, hint in hints.items()}
+            required = [key for key in hints if qualifiers[key] is typing.Required or key in kind.__required_keys__]
+            required = [key for key in required if qualifiers[key] is not typing.NotRequired]
             shape.keys(items, tuple(required))
             self.fields[kind] = {
                 key: item if key in required else Shape(f"NotRequired[{item.text}]") for key, item in items.items()
             }
-        return self._named[kind, *place.use]
+        return self._named[kind, *site.use]
 
-    def declare(self, kind: type, place: Place) -> None:
+    def declare(self, kind: type, site: AnnotationSite) -> None:
         """Declares a class, and the classes of its fields."""
-        seen = self.in_state if place.in_state else self.in_commands if place.in_command else self.classes
+        seen = self.in_state if site.in_state else self.in_commands if site.in_command else self.classes
         if kind in seen or kind in _PLAIN or leaf_of(kind) is not None:
             return
         if is_foreign(kind) and (
@@ -253,36 +253,36 @@ class Annotations:
         ):
             return  # such as Sequence, Path or tzinfo
         self.classes[kind] = None
-        if place.in_state:
-            self.in_state[kind] = place
-        if place.in_command:
-            self.in_commands[kind] = place
+        if site.in_state:
+            self.in_state[kind] = site
+        if site.in_command:
+            self.in_commands[kind] = site
         if issubclass(kind, enum.Enum):
             return
         try:
             description = describe(kind)
         except Unstorable as error:
-            raise TypeError(_cannot(place, str(error))) from None
-        _check_class(description, place)
+            raise TypeError(_cannot(site, str(error))) from None
+        _check_class(description, site)
         for base in getattr(kind, "__orig_bases__", ()):  # class Orders(dict[str, Order])
             for each in typing.get_args(base):
-                self.shape(each, place)
+                self.shape(each, site)
         for hint in description.private:
-            self.shape(hint, place)
-        shapes = {name: self._field(description, name, place) for name in description.fields}
+            self.shape(hint, site)
+        shapes = {name: self._field(description, name, site) for name in description.fields}
         self.fields[kind] = shapes
         if not description.validates and not issubclass(kind, tuple):
             self._checked[kind] = shapes
 
-    def _field(self, description: Description, name: str, place: Place) -> Shape:
-        shape = self.shape(description.fields[name], place.within(f"{description.kind.__name__}.{name}"))
+    def _field(self, description: Description, name: str, site: AnnotationSite) -> Shape:
+        shape = self.shape(description.fields[name], site.within(f"{description.kind.__name__}.{name}"))
         if name in description.defaults and description.defaults[name]() is None:  # `note: str = None`
             return self.or_none(shape)
         return shape
 
 
 def _need(hint: Any) -> object:
-    """Returns Required or NotRequired if the annotation of a key has this mark, also below other marks."""
+    """Returns Required or NotRequired if the annotation of a key has this qualifier, even inside other qualifiers."""
     origin = typing.get_origin(hint)
     if origin in (typing.Required, typing.NotRequired):
         return origin
@@ -293,24 +293,24 @@ def _is_leaf(kind: type) -> bool:
     return leaf_of(kind) is not None
 
 
-def _cannot(place: Place, why: str) -> str:
-    return f"{place} {why}" + f". {OR_TRANSIENT}" * place.in_state
+def _cannot(site: AnnotationSite, why: str) -> str:
+    return f"{site} {why}" + f". {OR_TRANSIENT}" * site.in_state
 
 
-def _check_class(description: Description, place: Place) -> None:
+def _check_class(description: Description, site: AnnotationSite) -> None:
     kind, name = description.kind, description.kind.__name__
     if is_foreign(kind):
         return
     if issubclass(kind, set | frozenset):
         raise TypeError(
-            f"{place}: {name} is a built-in set, whose order differs. Derive it from paxos.OrderedSet instead"
+            f"{site}: {name} is a built-in set, whose order differs. Derive it from paxos.OrderedSet instead"
         )
     if description.transient and not hasattr(kind, "after_restore"):
         raise TypeError(
             f"{name}.{min(description.transient)} is Transient, so a copy of the object lacks it. Give {name} a method "
             "after_restore(self) that sets it"
         )
-    if place.in_state and not description.frozen and (cached := description.cached - description.transient):
+    if site.in_state and not description.frozen and (cached := description.cached - description.transient):
         raise TypeError(
             f"{name}.{min(cached)} is a cached_property, which would be out of date on some nodes. Use a property, or make "
             f"{name} frozen"

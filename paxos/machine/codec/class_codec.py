@@ -74,7 +74,7 @@ def setter_of(description: Description, name: str) -> object:
 
 
 def _is_plain(value: object) -> bool:
-    """Whether the bytes of a value are the same at each place, and equal bytes mean an equal value."""
+    """Whether the bytes of a value are the same wherever it occurs, and equal bytes mean an equal value."""
     if type(value) is tuple:
         return all(map(_is_plain, value))
     if type(value) in (list, dict):
@@ -101,7 +101,7 @@ class ClassCodec(Codec):
         self._fields = fields
 
     def encoded_default(self, value: object) -> bytes | None:
-        """Returns the bytes by which a writer knows a default, or None if it cannot."""
+        """Returns the bytes by which a writer recognizes a default, or None if the default cannot be recognized."""
         try:
             return self.encode_arguments(b"", (value,), None) if _is_plain(value) else None
         except Unstorable:
@@ -188,9 +188,9 @@ class ClassCodec(Codec):
         if description.container is not None and description.container.kind is tuple:
             if (*theirs,) != getattr(kind, "_fields", ()):
                 if kind in tolerant and own and own.keys() < theirs.keys() and not names:
-                    places = tuple([*own].index(each) if each in own else -1 for each in theirs)
+                    positions = tuple([*own].index(each) if each in own else -1 for each in theirs)
                     layout = functools.partial(Layout, kind, description.container, text, (), (), None, (), False)
-                    return layout(places=places, blank=lambda mark: [mark] * len(own))
+                    return layout(positions=positions, blank=lambda filler: [filler] * len(own))
                 raise Unknown(f"{kind.__name__} has other fields than {', '.join(theirs):.200}")
             own = theirs
         unknown = dict.fromkeys(each for each in theirs if each not in own)
@@ -202,7 +202,7 @@ class ClassCodec(Codec):
             raise Unknown(f"the field {kind.__name__}.{lacking[0]} is missing")
         if skipped := description.skipped.intersection(names).difference(unknown):
             raise Unknown(f"{kind.__name__}.{min(skipped)} is not stored")
-        # With a missing field, an unknown one may be its new name. The default would then hide the real value.
+        # If a field is missing, an unknown field may be the same one renamed. The default would then hide the real value.
         ignores = kind in tolerant and not missing
         refusals = {each: None if ignores else f"field {kind.__name__}.{each:.80}" for each in unknown}
         setters = [refusals[each] if each in unknown else setter_of(description, each) for each in names]

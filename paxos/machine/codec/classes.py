@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 _TRANSIENT: Final = "paxos.Transient"
 Transient: TypeAlias = Annotated[T, _TRANSIENT]
-"""Marks an attribute that is no part of the state, such as an index or a callback: ``by_name: Transient[dict[str, User]]``.
+"""Marks an attribute that is not part of the state, such as an index or a callback: ``by_name: Transient[dict[str, User]]``.
 
 Checkpoints do not contain the attribute. The method ``after_restore`` of its class sets it again."""
 
@@ -59,7 +59,7 @@ OLD_MEMBER_NAMES: Final = {
 
 
 class Description(msgspec.Struct, frozen=True):
-    """The fields of a class, and the places in which its objects keep their content."""
+    """The fields of a class, and where its objects keep their content."""
 
     kind: type
     style: str
@@ -70,7 +70,7 @@ class Description(msgspec.Struct, frozen=True):
     fields: Mapping[str, Any]
     """The annotations of the stored attributes, or of the items of a named tuple. An object may have more attributes."""
     defaults: Mapping[str, Callable[[], object]]
-    """Returns the default of a field. It has no factories of the user, because they must run only where an object is made."""
+    """For each field, a function that returns its default. The user's factories are left out: only a constructor may run them."""
     transient: frozenset[str]
     cached: frozenset[str]
     """The names of cached properties, which are not stored."""
@@ -124,7 +124,7 @@ def is_transient(hint: Any) -> bool:
         return is_transient(alias_value(hint))
     if typing.get_origin(hint) in (typing.Union, types.UnionType, Final):
         return any(map(is_transient, typing.get_args(hint)))
-    return any(mark is _TRANSIENT for mark in getattr(hint, "__metadata__", ()))
+    return any(extra is _TRANSIENT for extra in getattr(hint, "__metadata__", ()))
 
 
 def is_table(hint: Any) -> bool:
@@ -310,7 +310,7 @@ def _model_annotations(kind: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
     fields = {}
     for name, info in kind.model_fields.items():
         hint = resolved(info.annotation, kind.__module__, {kind.__name__: kind}, kind.__name__)
-        fields[name] = Annotated[hint, _TRANSIENT] if any(mark is _TRANSIENT for mark in info.metadata) else hint
+        fields[name] = Annotated[hint, _TRANSIENT] if any(extra is _TRANSIENT for extra in info.metadata) else hint
     if not kind.__private_attributes__:
         return fields, ()
     private = tuple(hint for name, hint in _inherited_annotations(kind).items() if name in kind.__private_attributes__)

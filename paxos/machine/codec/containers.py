@@ -30,7 +30,7 @@ class Container(NamedTuple):
     make: Callable[[type, list[Any]], object] | None = None
     """Makes an object of a subclass. It gets the items if the class is immutable. None: ``kind.__new__`` makes it."""
     keys: int = 0
-    """Every item with this distance, from the first one on, is hashed. 0: none is."""
+    """The stride of the hashed items, from the first item on: 2 means every other item. 0: no item is hashed."""
     copies: bool = False
     """Whether the object holds copies of its items, which are texts, bytes or numbers."""
 
@@ -72,7 +72,7 @@ def _partial_items(partial: Any) -> list[object]:
 
 def _fill_partial(partial: Any, items: list[Any]) -> None:
     function, arguments, keywords = items
-    # Python would copy other classes before they are complete. It calls and frees chains without a limit of recursion.
+    # Python would copy other containers while they are incomplete. It calls and frees nested partials without a recursion limit.
     if type(arguments) is not tuple or type(keywords) is not dict or isinstance(function, functools.partial):
         raise TypeError("a partial has wrong parts")
     functools.partial.__setstate__(partial, (*items, None))  # type: ignore[attr-defined]

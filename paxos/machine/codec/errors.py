@@ -29,12 +29,12 @@ class Undeclared(Unstorable):
 
 
 class Malformed(ValueError):
-    """Bytes cannot be decoded. All processes with the same schema say so."""
+    """Bytes cannot be decoded. All processes with the same schema raise this error for them."""
 
 
 class Unknown(Malformed):
     """Bytes name a class, a field or a member that the schema does not have. Code of another version may know it."""
 
 
-class Unavailable(RuntimeError):
+class MissingResource(RuntimeError):
     """This machine lacks something that a value needs, such as a time zone. Other machines may have it."""

@@ -23,7 +23,7 @@ _parsing: Final = threading.RLock()
 
 
 def parsed(source: str | bytes, path: str = "<unknown>", mode: str = "exec") -> Any:
-    """Is ``ast.parse``. Some Pythons raise SystemError if two threads parse at once (cpython#106905)."""
+    """Like ``ast.parse``. Some Pythons raise SystemError if two threads parse at once (cpython#106905)."""
     with _parsing:
         return ast.parse(source, path, mode)
 
@@ -49,7 +49,7 @@ def annotated_names(kind: type) -> frozenset[str]:
 
 
 def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str) -> Any:
-    """Returns an annotation without texts in it. Raises TypeError if it names something that does not exist."""
+    """Returns an annotation with its strings evaluated. Raises TypeError if it names something that does not exist."""
     if isinstance(hint, typing.ForwardRef):  # of a TypedDict; Python 3.14 would look for its inner texts in no module
         hint, module = hint.__forward_arg__, hint.__forward_module__ or module
     if isinstance(hint, str) and hint.isidentifier():
@@ -132,7 +132,7 @@ def choices_of(hint: Any) -> tuple[Any, ...]:
 
 
 def _written(annotated: Any, owner: type) -> dict[str, Any]:
-    """Returns the own annotations of a class, or of a method of ``owner``. No method or default hides a class in them.
+    """Returns the own annotations of a class, or of a method of ``owner``. Methods and defaults do not shadow types.
 
     Raises NameError, or TypeError if Python has lost the class already.
     """

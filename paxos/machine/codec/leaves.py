@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from paxos.machine.codec.errors import Malformed, Unavailable, Unstorable
+from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
 
 _DATE: Final = struct.Struct("<HBB")
 _TIME: Final = struct.Struct("<BBBIB")  # the last byte is the fold
@@ -73,7 +73,7 @@ def _pydantic(name: str) -> Any:
     try:
         return getattr(importlib.import_module("pydantic_core"), name)
     except ImportError:
-        raise Unavailable(f"a value contains a {name} of pydantic: install pydantic on this machine") from None
+        raise MissingResource(f"a value contains a {name} of pydantic: install pydantic on this machine") from None
 
 
 def _timedelta_bytes(value: timedelta) -> bytes:
@@ -107,7 +107,7 @@ def _named_zone(data: bytes) -> zoneinfo.ZoneInfo:
     try:
         return zoneinfo.ZoneInfo(key)
     except (KeyError, ValueError, OSError) as error:
-        raise Unavailable(
+        raise MissingResource(
             f"this machine does not know the time zone {key!r:.80}: install the package tzdata"
         ) from error
 

@@ -151,7 +151,7 @@ class OrderedSet(_Ordered[T], MutableSet[T]):
     __slots__ = ()
 
     def add(self, value: T) -> None:
-        """Adds an item at the end. An item that is there already keeps its place."""
+        """Adds an item at the end. An item that is there already keeps its position."""
         self._items[value] = None
 
     def discard(self, value: T) -> None:

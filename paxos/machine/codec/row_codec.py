@@ -40,7 +40,7 @@ class Form(msgspec.Struct, frozen=True, array_like=True):
     traits: tuple[str, ...] = ()
     """Whatever else gives the bytes their meaning."""
     irregular: bool = False
-    """Whether an object has lacked an attribute, or has had a further one. Its bytes name these."""
+    """Whether any object was written with a missing or an extra attribute. The bytes of that object name the difference."""
 
     def continues(self, old: Form) -> bool:
         """Whether each object that was written in an old form has the same bytes in this one."""
@@ -101,7 +101,7 @@ class RowCodec(Codec):
         return all(_forms_for(self.classes, kind)[name].continues(forms[name]) for name, kind in kinds.items())
 
     def adopt(self, forms: Mapping[str, Form]) -> None:
-        """Prepares for rows that this codec :meth:`continues`."""
+        """Prepares to use the rows of an old table, for which :meth:`continues` is true."""
         for name, old in forms.items():
             self.name_of(self.classes.class_named(name.encode()), None)
             if old.irregular:
@@ -134,8 +134,8 @@ class RowCodec(Codec):
             self.forms[self._names[text]] = replace(form, irregular=True)
             text += msgspec.msgpack.encode((lacking, further))
         order = tuple(each for each in _attributes(form, text) if each in names)
-        places = None if order == names else tuple(map(names.index, order))
-        return _for_row(Layout(type(value), None, text, order, order, None, (), False, None, places), form, order)
+        positions = None if order == names else tuple(map(names.index, order))
+        return _for_row(Layout(type(value), None, text, order, order, None, (), False, None, positions), form, order)
 
     def _has_default(self, kind: type, field: str, form: Form) -> bool:
         """Whether an object without an attribute gets the default from its class. A subclass may have another value there."""

@@ -21,7 +21,7 @@ from paxos.machine.deploy.constants import Constants, Variable
 from paxos.machine.deploy.imported import original
 from paxos.machine.deploy.program import Program, Silent, instrument_form, is_instrument
 from paxos.machine.deploy.source import checksum_of
-from paxos.machine.deploy.syntax import Use, assignments, says_nothing, unresolved_words
+from paxos.machine.deploy.syntax import Use, assignments, says_nothing, unresolved_tokens
 
 
 class Borrowed(msgspec.Struct, frozen=True):
@@ -34,19 +34,19 @@ class Borrowed(msgspec.Struct, frozen=True):
     definition: str
     """See :func:`definition_of`."""
     attributes: list[str]
-    """Those that the copy reads."""
+    """The attributes of the variable that the copy reads."""
     statements: list[tuple[str, int]]
     """The module and the number of each statement that binds or changes it. Imports have no number."""
 
 
 def definition_of(constants: Constants, variable: Variable) -> str:
-    """Returns a checksum of the source of a variable. That of an instrument stays when the variable is renamed."""
+    """Returns a checksum of the source of a variable. Renaming an instrument does not change its checksum."""
     if is_instrument(variable.value):
         calls = [each.value for name, each in assignments(variable.statements) if name == variable.name]
-        words = [word for each in calls or variable.statements for word in unresolved_words(each)]
-        return checksum_of([instrument_form(variable.value), "" if calls else variable.name, *words])
+        tokens = [token for each in calls or variable.statements for token in unresolved_tokens(each)]
+        return checksum_of([instrument_form(variable.value), "" if calls else variable.name, *tokens])
     statements = [statement for each in constants.behind(variable) for statement in constants.makers(each)]
-    return checksum_of(word for each in statements for word in unresolved_words(each))
+    return checksum_of(token for each in statements for token in unresolved_tokens(each))
 
 
 class _Builtins(dict[str, Any]):
@@ -72,12 +72,12 @@ class Borrower:
     def _lender(self, wanted: Borrowed) -> Variable | None:
         """Returns the variable of the live program that has the same meaning. It imports nothing for that."""
         constants, program = self._constants, self._constants.program
-        places = [(file, wanted.title) for file in program.loaded() if file.name == wanted.module]
+        locations = [(file, wanted.title) for file in program.loaded() if file.name == wanted.module]
         if wanted.sort == "instrument":  # it may have another name or module now
             files = sorted(program.loaded(), key=lambda file: file.name != wanted.module)
             files = [file for file in files if program.is_own(file.name)]
-            places += [(file, name) for file in files for name, each in [*file.names.items()] if is_instrument(each)]
-        for file, title in places:
+            locations += [(file, name) for file in files for name, each in [*file.names.items()] if is_instrument(each)]
+        for file, title in locations:
             module, path = program.module(file.name), tuple(title.split("."))
             for target in program.resolve(module, Use(path), set()) if module else ():
                 for each in constants.named(target)[len(path) - 1 :]:
@@ -102,7 +102,7 @@ class Borrower:
         for title, assignment in assignments(tree.body):
             if title in values:
                 assignment.value = _borrowed(title, assignment.value)
-        _LivePlace().visit(tree)
+        _LiveLocation().visit(tree)
 
         for number, statement in enumerate([each for each in tree.body if not says_nothing(each)]):
             if any((module, number) in each.statements for each in self._borrowed):
@@ -130,11 +130,13 @@ class Borrower:
         if variable.sort == "instrument":
             return Silent()
         with self._lock:
-            for place in () if variable.title in names else variable.statements:
-                its = vars(importlib.import_module(f"{self._top}.{place[0]}"))
+            for location in () if variable.title in names else variable.statements:
+                its = vars(importlib.import_module(f"{self._top}.{location[0]}"))
                 try:
-                    exec(compile(ast.Module([self._put_off[place]], []), its["__file__"], "exec"), its)
-                except Exception as error:  # other nodes may have the value, so this must be no result of a command
+                    exec(compile(ast.Module([self._put_off[location]], []), its["__file__"], "exec"), its)
+                except (
+                    Exception
+                ) as error:  # other nodes may have the value, so the error must not become a command's result
                     names.pop(variable.title, None)
                     raise ImportError(
                         f"a frozen copy needs {variable.module}.{variable.title}, but its old definition raises "
@@ -148,9 +150,9 @@ def _borrowed(title: str, old: ast.expr) -> ast.expr:
     return ast.fix_missing_locations(ast.copy_location(new, old))
 
 
-class _LivePlace(ast.NodeTransformer):
+class _LiveLocation(ast.NodeTransformer):
     """Lets a copy find the loggers and the data files of the live module."""
 
     def visit_Name(self, node: ast.Name) -> ast.expr:
-        is_place = node.id in ("__name__", "__file__") and isinstance(node.ctx, ast.Load)
-        return _borrowed(node.id, node) if is_place else node
+        is_location = node.id in ("__name__", "__file__") and isinstance(node.ctx, ast.Load)
+        return _borrowed(node.id, node) if is_location else node

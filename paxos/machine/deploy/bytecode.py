@@ -83,7 +83,7 @@ def set_by_constructor(kind: type) -> list[str]:
 
 
 def is_own_function(value: Any) -> bool:
-    """Whether a value is a function, but none of Python or of this library. Those differ between the nodes."""
+    """Whether a value is a function from outside Python and this library, whose functions may differ between nodes."""
     package = str(getattr(value, "__module__", "")).partition(".")[0] if inspect.isfunction(value) else "builtins"
     return package not in sys.stdlib_module_names and package not in ("paxos", "pydantic", "msgspec", "attr")
 
@@ -105,7 +105,7 @@ def _named(value: Any, owner: type) -> list[Any]:
 
 
 def named_by(value: object, owner: type = object) -> list[Any]:
-    """Returns a function or a class, and all that it names, also through other functions and the methods of ``owner``."""
+    """Returns a function or a class with everything it names, directly or through other functions and methods of ``owner``."""
     found, seen = [value], {id(value)}
     for each in found:
         new = {id(other): other for other in _named(each, owner) if id(other) not in seen}

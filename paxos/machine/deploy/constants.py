@@ -20,7 +20,7 @@ from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import is_immutable, type_name
 from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.deploy.imported import original
-from paxos.machine.deploy.program import TABLES, Module, Program, Target, is_instrument, parts_of
+from paxos.machine.deploy.program import TABLES, Module, NameTarget, Program, is_instrument, parts_of
 from paxos.machine.deploy.syntax import (
     DEFINITIONS,
     bindings,
@@ -31,13 +31,13 @@ from paxos.machine.deploy.syntax import (
     writes_of,
 )
 
-#: The statement of a constant may call these, and all that is in them.
+#: The definition of a constant may call these names and their members.
 _PURE: Final = re.compile(
     r"(abc|annotated_types|attrs?|base64|bisect|builtins|collections|contextlib|copy|dataclasses|datetime|decimal|enum|errno"
     r"|fractions|functools|hashlib|http\.HTTPStatus|ipaddress|itertools|json|math|msgspec|operator|pathlib\.Pure\w+|paxos"
     r"|pydantic|re|string|struct|textwrap|types|typing|typing_extensions|uuid\.(UUID|uuid3|uuid5)|zlib|zoneinfo)\b"
 )
-#: It must not even name these.
+#: The definition of a constant must not even mention these names.
 _OF_PROCESS: Final = re.compile(
     r"(os|sys(?!\.maxsize)|platform)\b|time\.(tzname|timezone)|datetime\..*\b(now|utcnow|today)$"
     r"|decimal\.getcontext|.*\.BaseSettings$"
@@ -110,7 +110,7 @@ class Constants:
                     return [variable]
         return []
 
-    def named(self, target: Target) -> list[Variable]:
+    def named(self, target: NameTarget) -> list[Variable]:
         """Returns the variables on a path such as ``Fees.CARD.real``. Code that has a whole module may read all of it."""
         module, path = target
         if module is not None and not path:
@@ -142,7 +142,7 @@ class Constants:
                 return why
         if variable.is_code:
             return None
-        target = Target(module, (variable.title,))
+        target = NameTarget(module, (variable.title,))
         changes = {
             each: at
             for at in self._users(variable)
@@ -154,19 +154,19 @@ class Constants:
         )
         if registers and any(map(callable, parts_of(variable.value))):
             return None  # the checksum and the copy have all the code that registers in this table
-        if places := [
+        if locations := [
             *self._writes(variable),
-            *map(module.place, statements[1:]),
-            *(at.place(each) for each, at in changes.items()),
+            *map(module.location, statements[1:]),
+            *(at.location(each) for each, at in changes.items()),
         ]:
-            return f"{places[0]} may change {variable.title} after its one statement"
+            return f"{locations[0]} may change {variable.title} after its one statement"
         value = variable.value() if any(map(is_cached_result, statements)) else variable.value
         if self.program.is_own(type(value).__module__) and not (hasattr(type(value), "__get__") or is_immutable(value)):
             return f"{variable.title} is an object that the program can change, because its class is not frozen"
         return f"{variable.title} does not have the value that its source gives it" if self._differs(variable) else None
 
     def flaw_in(self, module: Module, node: ast.AST, holder: type | None = None, called: bool = False) -> str | None:
-        """Returns why the part of a statement that runs at the import gives no constant. ``called``: its functions run, too."""
+        """Returns why the import-time part of a statement is not constant. With ``called``, it checks function bodies, too."""
         for at, use, calls in import_uses(node, called):
             beside = holder and use.at_import and use.path[0] in _members(module, holder)
             if beside and (why := self.flaw(Variable(module, use.path[0], holder), calls)):
@@ -176,19 +176,19 @@ class Constants:
                 if why := next(filter(None, (self.flaw(each, calls) for each in variables)), None):
                     return why
                 if not (variables or beside or _is_pure(("builtins",) * bool(target.module) + target.path, calls)):
-                    return f"{module.place(at)} uses `{'.'.join(use.path)}`"
+                    return f"{module.location(at)} uses `{'.'.join(use.path)}`"
         return None
 
     def _users(self, variable: Variable) -> list[Module]:
         return [variable.module, *self.program.importers(variable.module, variable.title.partition(".")[0])]
 
     def _writes(self, variable: Variable) -> list[str]:
-        """Returns the places that plainly change a variable, also if they have not run yet."""
+        """Returns the locations that plainly change a variable, also if they have not run yet."""
         body = _members(variable.module, variable.holder).values() if variable.holder else ()
         nodes = [node for statements in body for node in ast.walk(statements[0]) if isinstance(node, ast.Attribute)]
         own = [node for node in nodes if isinstance(node.ctx, ast.Store) and path_of(node) == ("cls", variable.name)]
-        return [*map(variable.module.place, own)] + [
-            module.place(node)
+        return [*map(variable.module.location, own)] + [
+            module.location(node)
             for module in self._users(variable)
             for statement in module.body
             for node, use in writes_of(statement)
@@ -200,7 +200,7 @@ class Constants:
     def is_filled(self, variable: Variable) -> bool:
         """Whether the running program gives a variable its value, and not the import of its module."""
         module, statements = variable.module, variable.statements
-        if len(statements) > 1 or Target(module, (variable.name,)) in self.program.changes(module):
+        if len(statements) > 1 or NameTarget(module, (variable.name,)) in self.program.changes(module):
             return False
         is_constant = not any(self.flaw_in(module, each, variable.holder) for each in statements)
         return bool(self._writes(variable)) or (is_constant and self._differs(variable))
@@ -231,7 +231,7 @@ class Constants:
         )
 
     def behind(self, variable: Variable) -> list[Variable]:
-        """Returns a variable, and all that its statements name, also through each other."""
+        """Returns a variable, and all variables that its statements name, directly or indirectly."""
         found = [variable]
         for each in found:
             for statement in self.makers(each):
@@ -243,7 +243,7 @@ class Constants:
 
     def makers(self, variable: Variable) -> list[ast.stmt]:
         """Returns the statements of its own module that bind or change a variable."""
-        changes = self.program.changes(variable.module).get(Target(variable.module, (variable.title,)), [])
+        changes = self.program.changes(variable.module).get(NameTarget(variable.module, (variable.title,)), [])
         return [*variable.statements, *changes]
 
     def content(self, value: Any, depth: int = 12) -> object:

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from paxos.machine.codec._objects import attributes
-from paxos.machine.codec.annotations import Place
+from paxos.machine.codec.annotations import AnnotationSite
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import resets_of
 from paxos.machine.codec.classes import describe, is_foreign, type_name
@@ -34,7 +34,7 @@ from paxos.machine.deploy.old_state import OldReader, OldWriter, can_hold, fill
 from paxos.machine.deploy.old_tables import reversing, stays, take_rows
 from paxos.machine.deploy.schema_changes import ANY, Changes, defaults_of, undeclared
 from paxos.machine.deploy.steps import Steps, next_name
-from paxos.machine.state import State, next_piece
+from paxos.machine.state import StateSpec, next_piece
 from paxos.machine.statemachine import SnapshotReader
 from paxos.machine.tables._transaction import TRANSACTIONS, store_of
 from paxos.machine.tables.stored import Stored, pinned, read_tables, tables_in
@@ -49,9 +49,9 @@ class _Uses(NamedTuple):
     assigns: set[str]
     """The attributes that it assigns in the object that gets the state."""
     changes: set[str]
-    """Those that it may use there in another way."""
+    """The attributes of that object that it may use without assigning them."""
     on_both_sides: set[str]
-    """Those that the method itself uses in both objects, and does not assign."""
+    """The attributes that the method itself uses in both objects, and does not assign."""
 
 
 @cached
@@ -66,13 +66,13 @@ def _uses(owner: type, name: str, source: int) -> _Uses:
     return _Uses(reads, others, new.writes, changes, (old.reads & new.reads) - new.writes)
 
 
-def check_conversion(schema: Mapping[str, str], after: State, steps: Steps, before: type = object) -> None:
+def check_conversion(schema: Mapping[str, str], after: StateSpec, steps: Steps, before: type = object) -> None:
     """Raises TypeError if a state of the old ``schema`` would lose a value, or lack one. ``before`` has the reverses."""
     if not after.rules.on_disk:
         _check(Changes(schema, after, steps.drop), after.rules.owner, steps, before)
 
 
-def needed_drops(schema: Mapping[str, str], after: State, steps: Steps, before: type = object) -> tuple[str, ...]:
+def needed_drops(schema: Mapping[str, str], after: StateSpec, steps: Steps, before: type = object) -> tuple[str, ...]:
     """Returns the ``drop`` with which :func:`check_conversion` passes. Raises its TypeError if none helps."""
 
     def passes(drop: set[str]) -> bool:
@@ -180,9 +180,13 @@ def _refusal(owner: type, steps: Steps, lines: dict[str, str]) -> str:
 
 
 def convert(
-    old: tuple[object, State] | SnapshotReader, schema: Mapping[str, str], machine: Any, after: State, steps: Steps
+    old: tuple[object, StateSpec] | SnapshotReader,
+    schema: Mapping[str, str],
+    machine: Any,
+    after: StateSpec,
+    steps: Steps,
 ) -> None:
-    """Gives a new object the state of the serving one, or the state that :meth:`State.write` wrote. ``schema`` is the old one.
+    """Gives a new object the state of the serving one, or the output of :meth:`StateSpec.write`. ``schema`` is the old one.
 
     Raises TypeError if a value would be lost or cannot be stored, ValueError if the bytes do not fit, and whatever
     a conversion raises. ``machine`` is of no use then. Otherwise the caller must call its ``after_restore``.
@@ -278,10 +282,10 @@ def _transaction(machine: object, stand_ins: dict[type, str], steps: Steps) -> I
         yield
         transaction.commit(machine)
     except TypeError as error:
-        place, found, _ = str(error).partition(" needs the class ")
+        where, found, _ = str(error).partition(" needs the class ")
         if found and isinstance(cause := error.__context__, Undeclared) and cause.kind in stand_ins:
             raise _still_old(
-                machine, place.removeprefix(type(machine).__name__), stand_ins[cause.kind], steps
+                machine, where.removeprefix(type(machine).__name__), stand_ins[cause.kind], steps
             ) from None
         raise
     finally:
@@ -307,7 +311,7 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
             raise TypeError(f"{step} assigns old.{wrong[0]}, which has no effect. Assign self.{wrong[0]}")
         passed_on |= assigned & uses.reads
         assigned |= uses.assigns | (uses.changes & tables_in(machine).keys())
-        # A default of the newest class has had all conversions already, so no later one may get it as an old value.
+        # The defaults of the newest class are already in their final form, so no conversion may get them as old values.
         real = (data.keys() - changes.left.keys()) | assigned
         data = data | {
             name: value for name, value in {**attributes(machine), **tables_in(machine)}.items() if name in real
@@ -323,7 +327,7 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
     _refuse_unknown(" or ".join(steps.up), attributes(machine).keys() - known)  # a helper may have assigned it
 
 
-def reverse(machine: object, schema: Mapping[str, str], after: State, steps: Steps) -> Mapping[str, str]:
+def reverse(machine: object, schema: Mapping[str, str], after: StateSpec, steps: Steps) -> Mapping[str, str]:
     """Calls the reverses of a copy of the state, and gives it what they assign to ``old``. Returns its new schema.
 
     ``old`` begins without data, because the newer code would compare that with its own classes. It only has the earlier classes.
@@ -339,25 +343,25 @@ def reverse(machine: object, schema: Mapping[str, str], after: State, steps: Ste
     for name in assigned - known:
         vars(machine).pop(name, None)
     replaced = {f"attribute {name}" for name in assigned}
-    return {place: text for place, text in schema.items() if place not in replaced}
+    return {key: text for key, text in schema.items() if key not in replaced}
 
 
 def surprise(changes: Changes, owner: type, name: str, value: object, initial: object) -> str:
-    """Returns why an attribute does not convert, if only its value shows this. The schema lacks it, or lacks its type."""
-    place, new = f"{owner.__name__}.{name}", changes.attributes.get(name, ANY)
+    """Returns why an attribute does not convert, judging by its value. This covers attributes without a type in the schema."""
+    where, new = f"{owner.__name__}.{name}", changes.attributes.get(name, ANY)
     if name.startswith("__pydantic_") or name in describe(owner).tables or changes.old[""].fields.get(name, ANY) != ANY:
         return ""
     if not can_hold(owner, name) or isinstance(inspect.getattr_static(owner, name, None), property):
-        return f"{place} is no longer stored"
+        return f"{where} is no longer stored"
     if new == ANY and {type(initial), type(value)} <= {list, dict, OrderedSet}:
         new = type_name(type(initial))
     # An annotation also allows these classes under other names, such as that of a TypedDict.
     is_clear = type(value) in (int, float, str, bytes, list, dict, OrderedSet) and type(value) is not type(initial)
-    return changes.why_not(place, type_name(type(value)), new) if is_clear and initial is not None else ""
+    return changes.why_not(where, type_name(type(value)), new) if is_clear and initial is not None else ""
 
 
-def _settle(machine: object, after: State, stand_ins: dict[type, str], steps: Steps) -> None:
-    """Writes the new state, and reads it again. That finds what is left of the old one, and renews transient fields."""
+def _settle(machine: object, after: StateSpec, stand_ins: dict[type, str], steps: Steps) -> None:
+    """Writes the new state, and reads it back. This finds leftovers of the old state, and rebuilds transient fields."""
     written = io.BytesIO()
     try:
         after.write(machine, written)
@@ -389,7 +393,7 @@ def new_like(kind: type, live: type, args: tuple[Any, ...], kwargs: dict[str, An
     init, known = inspect.getattr_static(kind, "__init__"), rules_of(kind).known.copy()
     signature, new = _parameters(kind), _parameters(live).parameters
     given = [name for name, each in new.items() if each.kind is each.POSITIONAL_OR_KEYWORD][: len(args)]
-    # A new parameter may stand before the old ones. But only its position tells a renamed one.
+    # Match by name, as a new parameter may precede the old ones. But a renamed parameter can only be matched by position.
     renames = signature.parameters.keys() - new.keys() and {*given} - signature.parameters.keys()
     if given == [*new][: len(args)] and len(given) == len(args) and not renames:
         args, kwargs = (), dict(zip(given, args, strict=True)) | kwargs
@@ -408,7 +412,7 @@ def new_like(kind: type, live: type, args: tuple[Any, ...], kwargs: dict[str, An
     with contextlib.suppress(TypeError):  # an annotation may exist only for type checkers
         for hint in annotations_of(init, kind).values() if args or kwargs else ():
             with contextlib.suppress(TypeError):  # such as that of a callback
-                known.shape(hint, Place(kind.__name__, False))
+                known.shape(hint, AnnotationSite(kind.__name__, False))
     found = [
         each for each in (*named_by(init, kind), *known.classes) if isinstance(each, type) and not is_foreign(each)
     ]

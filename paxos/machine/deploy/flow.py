@@ -1,4 +1,4 @@
-"""Where the values in one function come from, and where they go. If that is not plain to see, the answer is the harmless one."""
+"""Traces where the values in one function come from, and where they go. In doubt, it assumes that the code is harmless."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from paxos.machine.deploy.source import Definition
 from paxos.machine.deploy.syntax import FUNCTIONS, bindings, has_allow, path_of
 
 ALLOW: Final = "# paxos: allow"
-#: To what a value belongs. A "shared" one is in a module or in a class. "": to the running call, or it is not known.
+#: Where a value is stored. "shared": in a module or in a class. "": local to the running call, or unknown.
 #: A "table" differs from other state: it sorts its keys, and a query gets copies of its rows.
 Storage = Literal["state", "table", "transient", "shared", ""]
 
@@ -61,7 +61,7 @@ class Flow:
         #: The nodes that run, each with its parent.
         self.parents: dict[ast.AST, Any] = {}
         self._names: dict[tuple[str, bool], list[ast.Name]] = {}  # by the name, and by whether they read it
-        self._met: dict[object, set[ast.AST]] = {}  # by each open question
+        self._met: dict[object, set[ast.AST]] = {}  # the nodes that each running search has visited
         waiting = [node]
         for parent in waiting:
             idle = [
@@ -105,7 +105,7 @@ class Flow:
     # -- local variables
 
     def _answers(self, question: Callable[[Any], Any], nodes: list[Any]) -> list[Any]:
-        """Asks about the nodes that this search has not met yet. So it ends, although variables form cycles."""
+        """Applies ``question`` to the nodes that this search has not visited yet. So cycles of variables cannot make it loop."""
         begins, met = question not in self._met, self._met.setdefault(question, set())
         new = [each for each in nodes if each is None or each not in met]
         met.update(new)
@@ -115,7 +115,7 @@ class Flow:
         return answers
 
     def _values(self, name: str, *, items: bool = False) -> list[ast.expr | None]:
-        """Returns all that is assigned to a variable. None: an unknown value. With ``items``, a loop gives its container."""
+        """Returns the values assigned to a variable (None: unknown). With ``items``, a ``for`` loop contributes its iterable."""
         found: list[ast.expr | None] = [None] if name in self.parameters else []
         for target in self._names.get((name, False), ()):
             parent, statement = self.parents[target], self.statement(target)
@@ -135,7 +135,7 @@ class Flow:
     # -- where a value comes from
 
     def storage(self, node: ast.AST) -> Storage:
-        """Returns to what the value of an expression such as ``self.orders[3].items`` belongs."""
+        """Returns where the value of an expression such as ``self.orders[3].items`` is stored."""
         path: list[str] = []
         while not self.definition.is_global(node):
             match node:
@@ -272,7 +272,7 @@ class Flow:
         """Whether the order of the items of a set has an effect."""
         match parent := self.parents.get(node):
             case ast.For():
-                return any(self._depends_on_order(each) for line in parent.body for each in ast.walk(line))
+                return any(self._depends_on_order(each) for statement in parent.body for each in ast.walk(statement))
             case ast.comprehension() | ast.Starred():
                 return getattr(parent, "iter", node) is node and self._keeps_order(self.parents[parent])
             case ast.Attribute(attr="pop") | ast.AugAssign(op=ast.Add()):
@@ -285,7 +285,7 @@ class Flow:
         return called(parent) in _KEEP_ORDER and self._keeps_order(self.parents[node])
 
     def _keeps_order(self, node: ast.AST) -> bool:
-        """Whether the order of a list or a dict is used, or stays."""
+        """Whether the code uses or preserves the order of a list or a dict."""
         parent = self.parents[node]
         if reads := self._reads(parent):
             is_sorted = any(getattr(self.parents[each], "attr", "") == "sort" for each in reads)
@@ -297,7 +297,7 @@ class Flow:
         return called(parent) not in _IGNORE_ORDER and not isinstance(self.statement(node), ast.Raise)
 
     def _depends_on_order(self, node: ast.AST) -> bool:
-        """Whether a step in a loop does. To delete or to count does not."""
+        """Whether a step in a loop depends on the order of the items. Deleting and counting do not."""
         match node:
             case ast.Assign(targets=[ast.Subscript() as target]):
                 return self.storage(target) == "state"

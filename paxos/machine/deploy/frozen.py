@@ -1,7 +1,7 @@
 """Finds and loads the frozen copies of a class, which ``paxos freeze`` has written into the user's source tree.
 
-A copy is a package such as ``shop/paxos_frozen/shop_0003``. Its ``__init__.py`` has the :class:`Facts`. Below it are the user's
-modules under their own names, with relative imports. The copies whose names differ only in the number are a *series*.
+A copy is a package such as ``shop/paxos_frozen/shop_0003``. Its ``__init__.py`` has the :class:`CopyFacts`. Below it are the
+user's modules under their own names, with relative imports. The copies whose names differ only in the number are a *series*.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.borrowed import Borrowed, Borrower
 from paxos.machine.deploy.imported import FROZEN, defining_file, is_standard, original
 from paxos.machine.deploy.source import STATED, checksum_of, source_of
-from paxos.machine.deploy.syntax import says_nothing, unresolved_words
+from paxos.machine.deploy.syntax import says_nothing, unresolved_tokens
 
 #: Classes in memory that count as copies of a class, the oldest first. The simulator and tests fill it.
 EARLIER_CLASSES: Final[dict[type, tuple[type, ...]]] = {}
 INIT: Final = "__init__.py"
-#: The way out if two branches have each added copies.
+#: The advice for the user if two branches have each added copies.
 JOIN: Final = (
     "To join them, keep the folder paxos_frozen of the branch that was deployed: remove the folder, and run `git checkout "
     "BRANCH -- FOLDER`. Give the conversions of the other branch the next free numbers. Then run `paxos freeze`"
@@ -46,8 +46,8 @@ _RESTORE: Final = "Restore it from your version control. Or delete it, and make 
 
 
 @dataclass(frozen=True)
-class Copy:
-    """The code that a class had at some time. ``checksum`` and ``conversion`` are those of its :class:`Source`."""
+class FrozenCopy:
+    """The code that a class had at some time. ``checksum`` and ``conversion`` are those of its :class:`ClassSource`."""
 
     name: str
     checksum: str
@@ -58,7 +58,7 @@ class Copy:
     commands: Collection[str]
 
 
-class Facts(msgspec.Struct, frozen=True, rename="upper"):
+class CopyFacts(msgspec.Struct, frozen=True, rename="upper"):
     """The facts about a copy that a node needs before it loads the copy."""
 
     module: str
@@ -82,8 +82,8 @@ def text_checksum(files: Mapping[str, bytes], checksum: str, borrowed: list[Borr
             if isinstance(node, ast.Import | ast.ImportFrom):
                 origin = getattr(node, "level", 0), getattr(node, "module", "")
                 found |= {ascii((path, origin, each.name, each.asname)) for each in node.names}
-        words = [word for node in tree.body if not says_nothing(node) for word in unresolved_words(node)]
-        found.add(checksum_of([path, *words]))
+        tokens = [token for node in tree.body if not says_nothing(node) for token in unresolved_tokens(node)]
+        found.add(checksum_of([path, *tokens]))
     return checksum_of(sorted(found))
 
 
@@ -103,7 +103,7 @@ class Package(importlib.abc.SourceLoader):
         try:
             lines = [each for each in parsed(files[INIT]).body if isinstance(each, ast.Assign)]
             self.facts = msgspec.convert(
-                {ast.unparse(each.targets[0]): ast.literal_eval(each.value) for each in lines}, Facts
+                {ast.unparse(each.targets[0]): ast.literal_eval(each.value) for each in lines}, CopyFacts
             )
         except (KeyError, SyntaxError, ValueError) as error:
             raise ConfigError(f"the frozen copy {folder} has no valid {INIT}: {error}. {_RESTORE}") from None
@@ -206,8 +206,8 @@ def series_of(owner: type, packages: Sequence[Package]) -> list[Package]:
 
     def likeness(package: Package) -> float:
         facts = package.facts
-        place = package.folder.parent.parent.joinpath(*facts.module.split(".")[1:])
-        paths = [place / INIT, place.with_suffix(".py") if "." in facts.module else place / f"{facts.module}.py"]
+        stem = package.folder.parent.parent.joinpath(*facts.module.split(".")[1:])
+        paths = [stem / INIT, stem.with_suffix(".py") if "." in facts.module else stem / f"{facts.module}.py"]
         if facts.name == owner.__name__ and (facts.module == file.name or Path(file.path).absolute() in paths):
             return 3
         if any(
@@ -221,14 +221,14 @@ def series_of(owner: type, packages: Sequence[Package]) -> list[Package]:
 
 
 @cached
-def _on_disk(owner: type) -> list[Copy]:
+def _on_disk(owner: type) -> list[FrozenCopy]:
     packages = packages_in(folder) if (folder := folder_of(owner)) else []
     # The nodes may have run a base of this class before.
     bases = {(defining_file(base).name, base.__name__) for base in owner.__mro__[1:]} if packages else set()
     own = series_of(owner, packages) if packages else []
     found = [each for each in packages if (each.facts.module, each.facts.name) in bases and each not in own] + own
     return [
-        Copy(
+        FrozenCopy(
             each.folder.name,
             each.facts.checksum,
             each.facts.conversion,
@@ -240,14 +240,14 @@ def _on_disk(owner: type) -> list[Copy]:
     ]
 
 
-def _in_memory(kind: type) -> Copy:
+def _in_memory(kind: type) -> FrozenCopy:
     source = source_of(kind)
-    return Copy(
+    return FrozenCopy(
         kind.__name__, source.checksum, source.conversion, lambda: kind, kind.__name__, rules_of(kind).commands.methods
     )
 
 
-def copies_of(owner: type) -> Sequence[Copy]:
+def copies_of(owner: type) -> Sequence[FrozenCopy]:
     """Returns the copies of a class, the oldest first. The first call reads their files, but imports none. Raises ConfigError."""
     return [*_on_disk(owner), *map(_in_memory, EARLIER_CLASSES.get(owner, ()))]
 

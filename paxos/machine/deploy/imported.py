@@ -21,7 +21,7 @@ from paxos.errors import ConfigError
 FROZEN: Final = "_paxos_frozen_"
 
 
-class File:
+class ModuleFile:
     """The file of a loaded module."""
 
     def __init__(self, name: str, names: dict[str, Any]) -> None:
@@ -68,10 +68,10 @@ class File:
         )
 
 
-_files: Final[dict[str, File]] = {}
-#: What `loaded_files` has left out, by whether the program is installed. Else each class would look into thousands of modules.
+_files: Final[dict[str, ModuleFile]] = {}
+#: Caches the modules that `loaded_files` skips, or each class would scan thousands. The key: whether the program is installed.
 _left_out: Final[dict[bool, dict[str, object]]] = {False: {}, True: {}}
-_noted: Final[weakref.WeakKeyDictionary[type, Mapping[str, File]]] = weakref.WeakKeyDictionary()
+_noted: Final[weakref.WeakKeyDictionary[type, Mapping[str, ModuleFile]]] = weakref.WeakKeyDictionary()
 
 
 def _globals(module: object) -> dict[str, Any]:
@@ -79,11 +79,11 @@ def _globals(module: object) -> dict[str, Any]:
     return object.__getattribute__(module, "__dict__") if issubclass(type(module), ModuleType) else {}
 
 
-def file_of(name: str) -> File:
+def file_of(name: str) -> ModuleFile:
     """Returns the file of a module in ``sys.modules``."""
     names, file = _globals(sys.modules.get(name)), _files.get(name)
     if file is None or file.names is not names or file.spec is not names.get("__spec__"):  # a reload makes a new spec
-        file = _files[name] = File(name, names)
+        file = _files[name] = ModuleFile(name, names)
     return file
 
 
@@ -103,7 +103,7 @@ def is_installed(path: str) -> bool:
     return "/site-packages/" in path or "/dist-packages/" in path
 
 
-def loaded_files(beside: File) -> dict[str, File]:
+def loaded_files(beside: ModuleFile) -> dict[str, ModuleFile]:
     """Returns the loaded modules that may be of the same program as ``beside``, in the order in which their imports ended."""
     everywhere = is_installed(beside.path)
     files, left_out = {}, _left_out[everywhere]
@@ -126,11 +126,11 @@ def note_files(kind: type) -> None:
         _noted[kind] = loaded_files(own)
 
 
-def files_at(kind: type) -> Mapping[str, File]:
+def files_at(kind: type) -> Mapping[str, ModuleFile]:
     """Returns the files that were noted for a class, by the names of their modules."""
     return _noted.get(kind, {})
 
 
-def defining_file(kind: type) -> File:
+def defining_file(kind: type) -> ModuleFile:
     """Returns the file that has defined a class."""
     return files_at(kind).get(kind.__module__) or file_of(kind.__module__)

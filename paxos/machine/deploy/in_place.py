@@ -24,15 +24,15 @@ from paxos.machine.deploy.old_state import OldReader, can_hold, fill
 from paxos.machine.deploy.old_tables import stays
 from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
 from paxos.machine.deploy.schema_changes import Changes
-from paxos.machine.state import State
+from paxos.machine.state import StateSpec
 from paxos.machine.tables.stored import pinned, stores_in, tables_in
 
-#: The places of a schema that describe a state begin with these words.
+#: The keys of a schema that describe a state begin with these prefixes.
 _TYPES: Final = ("attribute ", "class ", "subclass ", "alias ", "note/", STORAGE)
 
 
 def plan(
-    root: object, old: object, before: State, machine: object, after: State, limit: float
+    root: object, old: object, before: StateSpec, machine: object, after: StateSpec, limit: float
 ) -> Callable[[], None] | None:
     """Returns a function that moves the state from ``old`` to the new ``machine``. Only that function changes anything.
 
@@ -46,7 +46,7 @@ def plan(
     if not all(stays(name, each, machine, changes) for name, each in tables.items()) or (
         tables_in(machine) and not tables
     ):
-        return None  # beside a first table, a commit must check the other attributes
+        return None  # the class gets its first table, so a commit must check the other attributes
     nested = [each for each in after.stored.classes if each is not type(machine) and not issubclass(each, enum.Enum)]
     if any(describe(each).transient for each in nested):
         return None  # their after_restore methods must run in the order of a restore
@@ -59,7 +59,7 @@ def plan(
         )
         new = dict(zip(owned.rest, _copies([*owned.rest.values()], before, reader, limit), strict=True))
     except (Unstorable, Malformed):
-        return None  # `convert` mends the value, or raises the error with its place
+        return None  # `convert` mends the value, or raises the error with its location
     stored = attributes(old)
     data = reader.defaults(changes.old[""]) | stored
     carried = {*initial, *stored, *reader.other_defaults(changes.old[""], type(machine))}
@@ -76,8 +76,8 @@ def plan(
     return move
 
 
-def _keeps_types(schema: Schema, after: State) -> bool:
-    types = {(place, text) for place, text in schema.items() if place.startswith(_TYPES) and "/initial " not in place}
+def _keeps_types(schema: Schema, after: StateSpec) -> bool:
+    types = {(key, text) for key, text in schema.items() if key.startswith(_TYPES) and "/initial " not in key}
     return schema[STORAGE] == IN_ATTRIBUTES and types <= schema_of(after).items()
 
 
@@ -87,7 +87,7 @@ def _transients(machine: object) -> list[object]:
     return [value for name, value in vars(machine).items() if name in names]
 
 
-def _class_for(before: State, changes: Changes, kind: type, names: tuple[str, ...]) -> type | None:
+def _class_for(before: StateSpec, changes: Changes, kind: type, names: tuple[str, ...]) -> type | None:
     """Returns the class that an object with these names in its ``__dict__`` takes in place, or None."""
     new: Any = changes.new.get(type_name(kind))
     if new is None or not before.codec.name_of(kind, kind) or hasattr(kind, "__del__") or hasattr(new, "__del__"):
@@ -113,7 +113,7 @@ def _is_ordinary(kind: type, name: object) -> bool:
     return setter is None or setter is inspect.getattr_static(kind, name)
 
 
-def _copies(values: list[object], before: State, reader: OldReader, limit: float) -> list[object]:
+def _copies(values: list[object], before: StateSpec, reader: OldReader, limit: float) -> list[object]:
     written = io.BytesIO()
 
     def write(piece: bytes) -> None:

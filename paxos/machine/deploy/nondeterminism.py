@@ -73,7 +73,7 @@ _FUNCTIONS: Final = {
     }.items()
     for name in names.split()
 }
-#: These functions are right with so many arguments.
+#: These functions are deterministic if they get this many arguments.
 _NEED_ARGUMENTS: Final = {
     "random.Random": (1, _RANDOM),
     "time.gmtime": (1, _CLOCK),
@@ -81,7 +81,7 @@ _NEED_ARGUMENTS: Final = {
     "time.strftime": (2, _CLOCK),
     "datetime.fromtimestamp": (2, _ZONE),
 }
-#: These functions are right unless the state gets their result.
+#: These functions are harmless unless their result goes into the state.
 _NOT_STORED: Final = {
     "time.perf_counter": _CLOCK,
     "builtins.id": _ID,
@@ -90,7 +90,7 @@ _NOT_STORED: Final = {
 }
 #: Installed libraries are allowed, but these objects of theirs hold the settings of the program.
 _SETTINGS: Final = "django.conf.settings", "flask.current_app.config", "decouple.config", "dynaconf.settings"
-#: People raise these for the rules of their domain.
+#: Users often raise these subclasses of OSError as errors of their own domain.
 _OS_ERRORS: Final = PermissionError, TimeoutError, FileExistsError, FileNotFoundError, ConnectionError
 _CONSTRUCTORS: Final = "__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init"
 _CONTAINERS: Final = dict, list, set, deque, bytearray, OrderedSet
@@ -237,7 +237,7 @@ class _Scan:
         return [each for each in found if each.is_function or not functions]
 
     def _methods(self, name: str) -> list[Flow]:
-        """Returns what an attribute of an unknown object may run. That is nothing if a field has this name, too."""
+        """Returns the methods that an attribute of an unknown object may run: none if a field has the same name."""
         found = [each for each in self._named.get(name, ()) if each.holder and not each.definition.member_of]
         return found if all(each.is_function for each in found) else []
 
@@ -441,7 +441,7 @@ _scan: Final = cached(_Scan)
 
 @cached
 def checked_constants(owner: type) -> set[Variable]:
-    """Returns the variables that the commands of a class read, and that are constants without the user's word."""
+    """Returns the variables that the commands of a class read, and that pass as constants without an ``allow`` comment."""
     mistakes_in(owner)
     passed = {each for (each, _), why in _scan(owner).constants.flaws.items() if not why}
     return {each for each in passed if not (each.is_code or each.is_allowed or is_instrument(each.value))}

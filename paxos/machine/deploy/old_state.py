@@ -17,10 +17,10 @@ from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
-from paxos.machine.state import State, value_checksum
+from paxos.machine.state import StateSpec, value_checksum
 
 _EXTRA, _PRIVATE = "__pydantic_extra__", "__pydantic_private__"
-#: Comes before the name of a class of the code that gets the state. A reverse makes objects of such classes.
+#: The prefix for the name of a class in the code that receives the state. A reverse makes objects of those classes.
 _READY = "="
 
 
@@ -29,9 +29,9 @@ class NoData:
 
 
 class OldWriter(ClassCodec):
-    """Also writes a state that no checkpoint can hold, because new code is the way out of such a state."""
+    """Writes any state, even one that no checkpoint can hold, because only new code can repair that state."""
 
-    def __init__(self, state: State, after: State) -> None:
+    def __init__(self, state: StateSpec, after: StateSpec) -> None:
         super().__init__(state.stored.classes, {**after.stored.fields, **state.stored.fields}, state.rules.owner)
         self._names = {kind: _READY + type_name(kind) for kind in after.stored.classes} | self._names
         #: The classes that the state holds, although no annotation names them.
@@ -124,7 +124,7 @@ def _fill_record(record: object, values: dict[str, Any]) -> None:
 class OldReader(ClassCodec):
     """Reads one old state. ``take`` gets the new state machine, and the stored attributes of the old one."""
 
-    def __init__(self, changes: Changes, after: State, take: Callable[[Any, dict[str, Any]], None]) -> None:
+    def __init__(self, changes: Changes, after: StateSpec, take: Callable[[Any, dict[str, Any]], None]) -> None:
         super().__init__(after.stored.classes, after.stored.fields, after.rules.owner)
         self._classes |= {_READY + name: kind for name, kind in self._classes.items()}
         self._changes, self._new, self._take = changes, after.codec, take
@@ -141,7 +141,7 @@ class OldReader(ClassCodec):
         return found | {name: self.decode_arguments(data, 0, (None,))[0] for name, data in old.encoded.items()}
 
     def other_defaults(self, old: OldClass, kind: type) -> dict[str, object]:
-        """Returns those of these values that the body of the new class does not have."""
+        """Returns the :meth:`defaults` that the body of the new class does not have."""
         found = self.defaults(old)
         same = [name for name, make in describe(kind).defaults.items() if exact(make()) == old.defaults.get(name)]
         return {name: found[name] for name in found if name not in same or name in describe(kind).slots}
@@ -150,9 +150,9 @@ class OldReader(ClassCodec):
         """Removes the dropped fields from the values of an object of the old class ``name``."""
         old = self._changes.old[name]
         for field in old.dropped.intersection(values):
-            value, place = values.pop(field), f"{name}.{field}".lstrip(".")
-            if place not in self.lost and not _is_default(old, field, value):
-                self.lost.add(place)
+            value, where = values.pop(field), f"{name}.{field}".lstrip(".")
+            if where not in self.lost and not _is_default(old, field, value):
+                self.lost.add(where)
         if old.dropped and FIELDS_SET in values:
             values[FIELDS_SET] -= old.dropped
 
@@ -257,7 +257,7 @@ class OldReader(ClassCodec):
         self, kind: Any, old: OldClass, text: bytes, names: tuple[str, ...], theirs: tuple[str, ...]
     ) -> Layout:
         description = describe(kind)
-        # Its after_restore could not work with records. It runs when upgrade_from has replaced them.
+        # after_restore cannot work with records, so it runs only after upgrade_from has replaced them.
         rebuilds = bool(description.transient) and not self._changes.changed_in(type_name(kind))
         setters = tuple(None if each in old.dropped else _setter(kind, each) for each in names)
         layout = functools.partial(
@@ -266,8 +266,8 @@ class OldReader(ClassCodec):
         if issubclass(kind, tuple):
             fields = getattr(kind, "_fields", ())
 
-            def blank(mark: object) -> list[object]:
-                return [mark if each in theirs else defaults_of(kind)[each]() for each in fields]
+            def blank(filler: object) -> list[object]:
+                return [filler if each in theirs else defaults_of(kind)[each]() for each in fields]
 
             return layout() if fields == theirs else layout(None, tuple(map(fields.index, theirs)), blank)
         lacking = [each for each in description.fields if each not in names]

@@ -1,4 +1,4 @@
-"""Brings tables to the code of another version. A table whose bytes do not fit that code goes there as a dict of its rows."""
+"""Moves tables to the code of another version. A table whose bytes do not fit that code is passed as a dict of its rows."""
 
 from __future__ import annotations
 

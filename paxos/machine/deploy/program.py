@@ -27,7 +27,7 @@ from paxos.machine.codec.hints import parsed
 from paxos.machine.codec.ordered_set import OrderedSet
 from paxos.machine.deploy.imported import (
     FROZEN,
-    File,
+    ModuleFile,
     defining_file,
     file_of,
     files_at,
@@ -47,7 +47,7 @@ _INSTRUMENTS: Final = {"logging", "loguru", "opentelemetry", "prometheus_client"
 class Module:
     """The source of a module."""
 
-    def __init__(self, file: File) -> None:
+    def __init__(self, file: ModuleFile) -> None:
         self.file, self.name, self.names = file, file.name, file.names
         data = file.data()
         #: A package without ``__init__.py`` has an empty source.
@@ -94,7 +94,7 @@ class Module:
         """Returns the statements that bind a name, without plain imports."""
         return [*{each: None for each, how in self.bound.get(name, ()) if how is None or how.statement is not each}]
 
-    def place(self, node: ast.AST) -> str:
+    def location(self, node: ast.AST) -> str:
         return f"{self.file.path}:{lines_of(node).start}"
 
     def origin(self, statement: ast.ImportFrom) -> str:
@@ -144,7 +144,7 @@ def _named(node: ast.AST, name: str) -> list[ast.AST]:
 _module: Final = cached(Module)
 
 
-class Target(NamedTuple):
+class NameTarget(NamedTuple):
     """The meaning of a name: a global name of a module, and then attributes. With an empty path, it is the module itself.
 
     Without a module, the path is the full name of something in a library.
@@ -165,8 +165,8 @@ class Program:
         self._noted = files_at(owner)
         self._root_file = defining_file(owner)
         self._own = {owner.__module__.partition(".")[0]: not is_standard(owner.__module__)}  # it may be __main__
-        self._changes: dict[Module, dict[Target, list[ast.stmt]]] = {}
-        self._loaded: list[File] = []
+        self._changes: dict[Module, dict[NameTarget, list[ast.stmt]]] = {}
+        self._loaded: list[ModuleFile] = []
         self._fillers: dict[tuple[Module, str], list[Module]] = {}
 
     def is_own(self, name: str) -> bool:
@@ -178,28 +178,28 @@ class Program:
             elif top == definer or top.startswith(FROZEN) or definer.startswith(FROZEN):
                 self._own[top] = top == definer
             else:
-                place, beside = self._place(top), self._place(definer)
-                self._own[top] = place is not None and _belongs(place, beside or Path())
+                path, beside = self._path(top), self._path(definer)
+                self._own[top] = path is not None and _belongs(path, beside or Path())
         return self._own[top]
 
-    def _file(self, name: str) -> File | None:
+    def _file(self, name: str) -> ModuleFile | None:
         if name == self._root_file.name:
             return self._root_file
         if name not in sys.modules and (script := file_of("__main__")).name == name:
-            return script  # to import it would run it again
+            return script  # importing the script would run it again
         return self._noted.get(name) or (file_of(name) if name in sys.modules else None)
 
-    def _place(self, top: str) -> Path | None:
+    def _path(self, top: str) -> Path | None:
         """Returns the file or the folder of a module that is in no package. It imports nothing."""
         if file := self._file(top):
-            places = [*file.names.get("__path__", ()), file.path]
+            paths = [*file.names.get("__path__", ()), file.path]
         else:
             spec = importlib.util.find_spec(top)
-            places = [*(spec.submodule_search_locations or ()), spec.origin] if spec else [None]
-        return Path(places[0]).absolute() if places[0] else None
+            paths = [*(spec.submodule_search_locations or ()), spec.origin] if spec else [None]
+        return Path(paths[0]).absolute() if paths[0] else None
 
     def module(self, name: str) -> Module | None:
-        """Returns a module of the user, or None. It imports the module now, because its file may be another one later."""
+        """Returns a module of the user, or None. It imports the module now, because its file may be replaced later."""
         if not self.is_own(name):
             return None
         if self._file(name) is None:
@@ -227,14 +227,14 @@ class Program:
         brought = {name for name in [*module.names] for star in stars if self._brings(module, star, name)}
         return sorted(module.bound.keys() - {"*"} | brought)
 
-    def resolve(self, module: Module, use: Use, trail: Trail) -> list[Target]:
+    def resolve(self, module: Module, use: Use, trail: Trail) -> list[NameTarget]:
         """Returns all that a name may stand for. Adds the imports on the way to ``trail``."""
         if use.imports:
             return [each for how in use.imports for each in self._imported(module, how, use.path, trail, ())]
-        return self._global(module, use.path, trail, ()) or [Target(module, use.path)]
+        return self._global(module, use.path, trail, ()) or [NameTarget(module, use.path)]
 
-    def _global(self, module: Module, path: tuple[str, ...], trail: Trail, way: tuple[Import, ...]) -> list[Target]:
-        found = [Target(module, path)] if module.defining(path[0]) else []
+    def _global(self, module: Module, path: tuple[str, ...], trail: Trail, way: tuple[Import, ...]) -> list[NameTarget]:
+        found = [NameTarget(module, path)] if module.defining(path[0]) else []
         stars = [each for each in module.bound.get("*", ()) if each[1] and self._brings(module, each[1], path[0])]
         for _, how in sorted([*module.bound.get(path[0], ()), *stars], key=lambda each: each[0].lineno):
             if how is not None and how not in way:
@@ -248,14 +248,14 @@ class Program:
 
     def _imported(
         self, module: Module, how: Import, path: tuple[str, ...], trail: Trail, way: tuple[Import, ...]
-    ) -> list[Target]:
+    ) -> list[NameTarget]:
         trail.add((module, how))
         if isinstance(how.statement, ast.ImportFrom):
             name, path = module.origin(how.statement), (how.alias.name, *path[1:])
         else:
             name, path = how.alias.name if how.alias.asname else path[0], path[1:]
         if (inner := self.module(name)) is None:
-            return [Target(None, (*filter(None, original(name).split(".")), *path))]
+            return [NameTarget(None, (*filter(None, original(name).split(".")), *path))]
         while path:
             if found := self._global(inner, path, trail, way):
                 return found
@@ -263,21 +263,21 @@ class Program:
                 break
             inner, path = below, path[1:]
         lazy = self._global(inner, ("__getattr__",), trail, way) if path else []
-        return [Target(inner, path), *lazy]
+        return [NameTarget(inner, path), *lazy]
 
     # -- statements that change what other statements have defined
 
-    def changes(self, module: Module) -> dict[Target, list[ast.stmt]]:
+    def changes(self, module: Module) -> dict[NameTarget, list[ast.stmt]]:
         """Returns the statements of a module that change a global when they are imported, by that global."""
         if module not in self._changes:
-            found: dict[Target, list[ast.stmt]] = {}
+            found: dict[NameTarget, list[ast.stmt]] = {}
             for statement in module.body:
                 for target in {*self.changed_by(module, statement, 0, set())}:
                     found.setdefault(target, []).append(statement)
             self._changes[module] = found
         return self._changes[module]
 
-    def changed_by(self, module: Module, node: ast.AST, calls: int, seen: set[object]) -> Iterator[Target]:
+    def changed_by(self, module: Module, node: ast.AST, calls: int, seen: set[object]) -> Iterator[NameTarget]:
         """Yields the globals that a statement changes, or a call of a function; see :func:`effects_of`."""
         if (node, calls) in seen:
             return
@@ -293,12 +293,12 @@ class Program:
                 ):
                     continue  # the program sets up its logger
                 if verb == "assigns" or (verb == "may change" and _can_change(value, path[1:])):
-                    yield Target(definer, path[:1])
+                    yield NameTarget(definer, path[:1])
                 elif verb != "may change":
                     for function in _called(definer, path):
                         yield from self.changed_by(definer, function, 1 if verb == "calls" else 2, seen)
                         given = [each for argument in arguments for each in self._globals(module, argument)]
-                        yield from (Target(at, name) for at, name in given if _is_table(at.names.get(name[0])))
+                        yield from (NameTarget(at, name) for at, name in given if _is_table(at.names.get(name[0])))
 
     def is_imported(self, module: Module, use: Use) -> bool:
         """Whether the imports of a name in a function have run."""
@@ -308,11 +308,11 @@ class Program:
         )
 
     def _globals(self, module: Module, use: Use) -> list[tuple[Module, tuple[str, ...]]]:
-        """Is :meth:`resolve` for code that the class may not reach. So it must not import a module for that code."""
+        """Like :meth:`resolve`, but for code that the class may not reach. So it must not import a module for that code."""
         found = self.resolve(module, use, set()) if self.is_imported(module, use) else []
         return [(definer, path) for definer, path in found if definer and path]
 
-    def loaded(self) -> list[File]:
+    def loaded(self) -> list[ModuleFile]:
         """Returns the loaded files that may be the user's, in the order in which their imports end."""
         if not self._loaded:
             files = {**loaded_files(self._root_file), **self._noted}
@@ -327,7 +327,7 @@ class Program:
         )
 
     def importers(self, module: Module, name: str) -> list[Module]:
-        """Returns the modules that have imported a global, or a function that changes it. To parse all would take too long."""
+        """Returns the modules that import a global, or a function that changes it. Parsing all modules would take too long."""
         if (module, name) in self._fillers:
             return self._fillers[module, name]
         value = module.names.get(name)
@@ -358,7 +358,7 @@ def _called(module: Module, path: tuple[str, ...]) -> Iterator[ast.AST]:
 
 @cached
 def _mentioning(module: Module, name: str) -> set[str]:
-    """Returns the globals whose call has an effect on a global of the same module, also through each other."""
+    """Returns the globals of a module that affect its global ``name`` when called, directly or indirectly."""
     effects = {
         each: {use.path[0] for node in _called(module, (each,)) for _, one, more in effects_of(node, 2) for use in (one, *more)}
         for each in module.bound
@@ -433,19 +433,19 @@ def is_instrument(value: object) -> bool:
 # -- distributions
 
 
-def _belongs(place: Path, definer: Path) -> bool:
-    """Whether the module at ``place`` is of the same distribution as that at ``definer``, or of none."""
-    if is_installed(str(place)) and place.parent != definer.parent:
+def _belongs(path: Path, definer: Path) -> bool:
+    """Whether the module at ``path`` is of the same distribution as that at ``definer``, or of none."""
+    if is_installed(str(path)) and path.parent != definer.parent:
         return False
-    own = _distributions(place)
-    return bool(own & _distributions(definer)) if own else not is_installed(str(place))
+    own = _distributions(path)
+    return bool(own & _distributions(definer)) if own else not is_installed(str(path))
 
 
 @cached
-def _distributions(place: Path) -> set[Path]:
-    if installed := {record for record, names in _records(place.parent).items() if place.name in names}:
+def _distributions(path: Path) -> set[Path]:
+    if installed := {record for record, names in _records(path.parent).items() if path.name in names}:
         return installed
-    return {*sorted(folder for folder in _editable() if place.resolve().is_relative_to(folder))[-1:]}
+    return {*sorted(folder for folder in _editable() if path.resolve().is_relative_to(folder))[-1:]}
 
 
 @cached

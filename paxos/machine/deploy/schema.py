@@ -22,18 +22,18 @@ from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.schema_changes import notes
 from paxos.machine.deploy.steps import Conversions
 from paxos.machine.inspection import of_library
-from paxos.machine.state import State
+from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine
 
-#: The type of each place, as text. It is the same on every Python. A place is a noun and a name, such as ``class Order``.
-#: A part of a place follows after ``_PART``, as in ``class Order/field note``.
+#: Maps each key to a type, as text. It is the same on every Python. A key is a noun and a name, such as ``class Order``.
+#: The name of a part follows after ``_PART``, as in ``class Order/field note``.
 Schema = Mapping[str, str]
 
-#: The places with the checksums of the user's code, of its conversions, and of the places that the user has declared.
+#: The keys of the checksums of the user's code, of its conversions, and of the entries that the user has declared.
 CODE, CONVERSIONS, _LAYOUT = "code", "conversion", "layout"
-#: A class with ``wake_at`` has this place.
+#: A class with ``wake_at`` has this key.
 TIMER: Final = "timer"
-#: The place that says where the state is, and its texts.
+#: The key that says where the state is, and its texts.
 STORAGE, IN_ATTRIBUTES, _IN_SNAPSHOTS, ON_DISK = "state", "in attributes", "in its own snapshots", "on disk"
 _PART: Final = "/"
 _ORDER: Final = "order of the fields"
@@ -41,26 +41,26 @@ _UNANNOTATED: Final = "not annotated"
 
 
 @cached
-def schema_of(state: State) -> Schema:
+def schema_of(state: StateSpec) -> Schema:
     """Returns the schema of the class that has this state."""
     from paxos.machine.deploy.source import source_of  # a client need not load the analysis of code
 
     owner: Any = state.rules.owner
-    places, source, apart = dict(_places(state)), source_of(owner), set(_library_places(state))
+    entries, source, apart = dict(_entries(state)), source_of(owner), set(_library_keys(state))
     recipes = [base.__name__ for base in owner.__mro__ if of_library(base) and _is_named_base(base, owner)]
-    places |= {STORAGE: _storage(owner), "bases": ", ".join(recipes)}
+    entries |= {STORAGE: _storage(owner), "bases": ", ".join(recipes)}
     # A subclass that no annotation names may come and go, because it may have nothing to do with the state.
     # Only a conversion reads the notes.
     own = {
-        place: text
-        for place, text in places.items()
-        if place.partition(_PART)[0] not in apart and not place.startswith(("subclass ", "note/"))
+        key: text
+        for key, text in entries.items()
+        if key.partition(_PART)[0] not in apart and not key.startswith(("subclass ", "note/"))
     }
     layout = hashlib.blake2b(msgspec.json.encode(own, order="sorted"), digest_size=8).hexdigest()
     if owner.wake_at is not StateMachine.wake_at:
-        places[TIMER] = "wake_at"
+        entries[TIMER] = "wake_at"
     parts = {f"{CODE}{_PART}{name}": checksum for name, checksum in source.parts.items()}
-    return places | {CODE: source.checksum, CONVERSIONS: source.conversion, _LAYOUT: layout} | parts
+    return entries | {CODE: source.checksum, CONVERSIONS: source.conversion, _LAYOUT: layout} | parts
 
 
 def identity(schema: Schema) -> tuple[str, str]:
@@ -87,8 +87,8 @@ def _storage(owner: Any) -> str:
     return IN_ATTRIBUTES if all(map(of_library, defining)) else _IN_SNAPSHOTS
 
 
-def _library_places(state: State) -> Iterator[str]:
-    """Yields the places that a recipe declares. The library changes those with its own ``versions``."""
+def _library_keys(state: StateSpec) -> Iterator[str]:
+    """Yields the keys that a recipe declares. The library changes those with its own ``versions``."""
     for base in filter(of_library, state.rules.owner.__mro__):
         yield from (f"attribute {name}" for name in annotated_names(base))
         yield from (f"command {name}" for name in vars(base))
@@ -96,9 +96,9 @@ def _library_places(state: State) -> Iterator[str]:
         yield from (f"class {type_name(kind)}", f"event {type_name(kind)}")
 
 
-def _places(state: State) -> Iterator[tuple[str, str]]:
+def _entries(state: StateSpec) -> Iterator[tuple[str, str]]:
     rules = state.rules
-    # A value in the class body is in no checkpoint until a command assigns the attribute. So another one changes the state.
+    # No checkpoint has a value from the class body until a command assigns the attribute. So editing it changes the state.
     yield from (
         (f"attribute {name}", shape.text + _default(rules.owner, name)) for name, shape in rules.attributes.items()
     )
@@ -111,31 +111,31 @@ def _places(state: State) -> Iterator[tuple[str, str]]:
     yield from ((f"event {shape.text}", "an event") for shape in rules.events.values())
     yield from ((f"alias {name}", text) for name, text in state.logged.aliases.items())
     for kind, name in names_for({**state.logged.classes, **state.logged.fields}).items():
-        yield from _class_places(f"class {name}", kind, state.logged)
+        yield from _class_entries(f"class {name}", kind, state.logged)
     for kind in state.stored.classes:
         if kind not in state.logged.classes:
-            yield from _class_places(f"subclass {type_name(kind)}", kind, state.stored)
+            yield from _class_entries(f"subclass {type_name(kind)}", kind, state.stored)
     yield from notes(state)
 
 
-def _class_places(place: str, kind: type, annotations: Annotations) -> Iterator[tuple[str, str]]:
+def _class_entries(key: str, kind: type, annotations: Annotations) -> Iterator[tuple[str, str]]:
     if is_foreign(kind):
-        yield place, "a class of a library"
+        yield key, "a class of a library"
     elif issubclass(kind, enum.Enum):
-        yield place, "an enum of flags" if issubclass(kind, enum.Flag) else "an enum"
-        yield from ((f"{place}{_PART}member {name}", exact(each._value_)) for name, each in kind.__members__.items())
+        yield key, "an enum of flags" if issubclass(kind, enum.Flag) else "an enum"
+        yield from ((f"{key}{_PART}member {name}", exact(each._value_)) for name, each in kind.__members__.items())
     else:
         description = None if typing_extensions.is_typeddict(kind) else describe(kind)
         bases = sorted(
             type_name(base) for base in kind.__mro__[1:] if base in annotations.classes and not is_foreign(base)
         )
         derived = "".join(f", derived from {name}" for name in bases if name != type_name(kind))
-        yield place, "a TypedDict" if description is None else description.style + derived
+        yield key, "a TypedDict" if description is None else description.style + derived
         if description is not None and not issubclass(kind, tuple) and len(annotations.fields[kind]) > 1:
             # The order shows in the bytes of a result, and so in the checksums that nodes compare.
-            yield f"{place}{_PART}{_ORDER}", ", ".join(annotations.fields[kind])
+            yield f"{key}{_PART}{_ORDER}", ", ".join(annotations.fields[kind])
         for name, shape in annotations.fields[kind].items():
-            yield f"{place}{_PART}field {name}", shape.text + ("" if description is None else _default(kind, name))
+            yield f"{key}{_PART}field {name}", shape.text + ("" if description is None else _default(kind, name))
 
 
 def _default(kind: type, name: str) -> str:
@@ -144,7 +144,7 @@ def _default(kind: type, name: str) -> str:
 
 
 def differences(stored: Schema, own: Schema) -> list[str]:
-    """Returns a sentence for each place in which the code differs from a stored schema."""
+    """Returns a sentence for each entry in which the code differs from a stored schema."""
     if identity(stored) == identity(own):
         return []
     old, new = ({at.partition(".")[0] for at in each if at.startswith(CODE) and "." in at} for each in (stored, own))
@@ -152,33 +152,33 @@ def differences(stored: Schema, own: Schema) -> list[str]:
         (was,), (now,) = old - new, new - old
         stored = {now + at[len(was) :] if at.partition(".")[0] == was else at: text for at, text in stored.items()}
     found, code = [], []
-    for place in dict.fromkeys([*stored, *own]):
-        whole, _, part = place.partition(_PART)
+    for key in dict.fromkeys([*stored, *own]):
+        whole, _, part = key.partition(_PART)
         noun = whole.partition(" ")[0]
         on_both_sides = whole in stored and whole in own
-        if stored.get(place) == own.get(place) or place in (CODE, CONVERSIONS, _LAYOUT):
+        if stored.get(key) == own.get(key) or key in (CODE, CONVERSIONS, _LAYOUT):
             continue
         if whole == CODE:
-            change = "is new" if place not in stored else "has changed" if place in own else "is gone"
+            change = "is new" if key not in stored else "has changed" if key in own else "is gone"
             declared = [f"{sort} {part.partition('.')[2]}" for sort in ("attribute", "command")]
             if all((each in stored) == (each in own) for each in declared):  # else another sentence names it
                 code.append(f"{part} {change}")
             continue
-        if part == _ORDER and {*stored.get(place, "").split(", ")} != {*own.get(place, "").split(", ")}:
+        if part == _ORDER and {*stored.get(key, "").split(", ")} != {*own.get(key, "").split(", ")}:
             continue  # other sentences name these fields
         if on_both_sides or not (part or noun == "subclass"):
-            found.append(_sentence(whole, part, stored.get(place), own.get(place)))
+            found.append(_sentence(whole, part, stored.get(key), own.get(key)))
     return found + code or ["the code has changed"]
 
 
 def _sentence(whole: str, part: str, stored: str | None, own: str | None) -> str:
     noun, _, name = part.partition(" ")
     if noun in ("field", "member"):
-        place = f"the {noun} {whole.partition(' ')[2]}.{name}"
+        subject = f"the {noun} {whole.partition(' ')[2]}.{name}"
     else:
-        place = f"the {part} of the {whole}" if part else f"the {whole}"
+        subject = f"the {part} of the {whole}" if part else f"the {whole}"
     if stored is None:
-        return f"{place} is new in this code ({own})"
+        return f"{subject} is new in this code ({own})"
     if own is None:
-        return f"{place} is missing in this code ({stored})"
-    return f"{place} is `{own}` in this code, but was `{stored}`"
+        return f"{subject} is missing in this code ({stored})"
+    return f"{subject} is `{own}` in this code, but was `{stored}`"

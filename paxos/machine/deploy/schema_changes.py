@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar, get_args
 
 from typing_extensions import is_typeddict
 
-from paxos.machine.codec.annotations import Place
+from paxos.machine.codec.annotations import AnnotationSite
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import (
     FIELDS_SET,
@@ -33,7 +33,7 @@ from paxos.machine.codec.hints import parsed
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.bytecode import is_deterministic, set_by_constructor
-from paxos.machine.state import State
+from paxos.machine.state import StateSpec
 
 ANY: Final = "Any"
 MODEL: Final = "a pydantic model"
@@ -52,8 +52,8 @@ _STANDARD: Final[dict[str, type]] = {
 # -- what a schema keeps for the time when its code is gone
 
 
-def notes(state: State) -> Iterator[tuple[str, str]]:
-    """Yields the places of a schema that only a conversion reads. They are no reason to refuse code."""
+def notes(state: StateSpec) -> Iterator[tuple[str, str]]:
+    """Yields the entries of a schema that only a conversion reads. They are no reason to refuse code."""
     owner = state.rules.owner
     if state.rules.on_disk:
         return
@@ -71,11 +71,11 @@ def notes(state: State) -> Iterator[tuple[str, str]]:
                     yield f"{_NOTE}/default {'' if kind is owner else type_name(kind)}.{name}", data.hex()
 
 
-def _items(state: State) -> str:
+def _items(state: StateSpec) -> str:
     """Returns the types in the brackets of the bases, as in ``Queue[Mail]``."""
     bases = [each for base in state.rules.owner.__mro__ for each in vars(base).get("__orig_bases__", ())]
     hints = [hint for base in bases for hint in get_args(base) if not isinstance(hint, TypeVar)]
-    return " | ".join(state.stored.copy().shape(hint, Place("", True)).text for hint in hints)
+    return " | ".join(state.stored.copy().shape(hint, AnnotationSite("", True)).text for hint in hints)
 
 
 def _class_notes(classes: Iterable[type]) -> Iterator[tuple[str, str]]:
@@ -99,16 +99,16 @@ def _unannotated(kind: type) -> list[str]:
 
 
 def undeclared(classes: list[type]) -> Iterator[tuple[str, str]]:
-    """Yields the places of classes that a state holds, although its schema lacks them."""
+    """Yields the entries of classes that a state holds, although its schema lacks them."""
     yield from _class_notes(classes)
     for kind in classes:
-        place = f"class {type_name(kind)}"
+        key = f"class {type_name(kind)}"
         if issubclass(kind, enum.Enum):
-            yield place, "an enum of flags" if issubclass(kind, enum.Flag) else "an enum"
-            yield from ((f"{place}/member {name}", exact(each.value)) for name, each in kind.__members__.items())
+            yield key, "an enum of flags" if issubclass(kind, enum.Flag) else "an enum"
+            yield from ((f"{key}/member {name}", exact(each.value)) for name, each in kind.__members__.items())
         else:
-            yield place, describe(kind).style
-            yield from ((f"{place}/field {name}", ANY) for name in describe(kind).fields)
+            yield key, describe(kind).style
+            yield from ((f"{key}/field {name}", ANY) for name in describe(kind).fields)
 
 
 # -- the texts of a schema
@@ -198,14 +198,14 @@ def defaults_of(kind: Any) -> dict[str, Callable[[], object]]:
 class Changes:
     """The differences between the state of a stored schema and that of new code. For ``drop``, see :class:`Steps`."""
 
-    def __init__(self, schema: Mapping[str, str], after: State, drop: Container[str] = ()) -> None:
+    def __init__(self, schema: Mapping[str, str], after: StateSpec, drop: Container[str] = ()) -> None:
         self._after = after
         #: The classes by name. The old state machine has the empty name.
         self.old: dict[str, OldClass] = collections.defaultdict(OldClass)
         self.new = _STANDARD | {type_name(kind): kind for kind in (*after.stored.classes, *after.stored.fields)}
         self._aliases: dict[str, str] = {}
-        for place in sorted(schema):
-            self._read(place, schema[place])
+        for key in sorted(schema):
+            self._read(key, schema[key])
         self.old_tables = {name for name, text in self.old[""].fields.items() if text.startswith(f"{TABLE}[")}
         #: The type of each attribute of the new state machine.
         self.attributes = dict.fromkeys(after.unannotated, ANY) | {
@@ -219,7 +219,7 @@ class Changes:
         #: The classes that do not convert by themselves, each with a reason.
         self.changed = {name: why for name in [*self.old] if name and (why := self._why_changed(name))}
         items = schema.get(f"{_NOTE}/items", ANY)
-        #: Those of them that the state is known to hold.
+        #: The changed classes that the state is known to hold.
         self.held = self.changed_in(
             " | ".join([items, schema.get(f"{_NOTE}/shown", ANY), *self.old[""].fields.values()])
         )
@@ -235,8 +235,8 @@ class Changes:
             if why and not name.startswith("__pydantic_"):
                 self.left[name] = why
 
-    def _read(self, place: str, text: str) -> None:
-        whole, _, part = place.partition("/")
+    def _read(self, key: str, text: str) -> None:
+        whole, _, part = key.partition("/")
         (noun, _, name), (sort, _, inner) = whole.partition(" "), part.partition(" ")
         match noun, sort:
             case "attribute", "":
@@ -278,14 +278,14 @@ class Changes:
             else found | dict.fromkeys(_unannotated(kind), ANY)
         )
 
-    def why_not(self, place: str, old: str, new: str | None) -> str:
-        """Returns why the values of an old type have no place in a new one, or an empty text."""
+    def why_not(self, where: str, old: str, new: str | None) -> str:
+        """Returns why the values of an old type do not fit a new one, or an empty text."""
         if new is None:
-            return f"{place} is gone"
-        return "" if self._fits(old, new, ()) else f"{place} was `{old}`, and is `{new}` now"
+            return f"{where} is gone"
+        return "" if self._fits(old, new, ()) else f"{where} was `{old}`, and is `{new}` now"
 
-    def _why_left(self, place: str, old: str, new: str | None) -> str:
-        return self.why_not(place, old, new) or next((self.changed[each] for each in self.changed_in(old)), "")
+    def _why_left(self, where: str, old: str, new: str | None) -> str:
+        return self.why_not(where, old, new) or next((self.changed[each] for each in self.changed_in(old)), "")
 
     def _why_changed(self, name: str) -> str:
         old, kind = self.old[name], self.new.get(name)

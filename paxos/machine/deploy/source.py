@@ -25,7 +25,7 @@ from paxos.machine.codec.classes import is_foreign, type_name
 from paxos.machine.codec.hints import is_type
 from paxos.machine.declarations import rules_of, subclasses
 from paxos.machine.deploy.imported import defining_file, files_at, is_standard
-from paxos.machine.deploy.program import Module, Program, Target, Trail, functions_in, parts_of
+from paxos.machine.deploy.program import Module, NameTarget, Program, Trail, functions_in, parts_of
 from paxos.machine.deploy.steps import CONVERT, is_step, methods_of, next_name
 from paxos.machine.deploy.syntax import (
     DEFINITIONS,
@@ -48,7 +48,7 @@ STATED: Final = "__checksums__"
 
 
 @dataclass(frozen=True)
-class Source:
+class ClassSource:
     """The identity of the code of a class. A frozen copy has the same one as its original."""
 
     checksum: str
@@ -58,7 +58,7 @@ class Source:
     """The names and checksums of the conversions; see :class:`paxos.machine.deploy.steps.Conversions`."""
 
 
-class Piece(NamedTuple):
+class CodePiece(NamedTuple):
     """A statement of a module, a member of the state machine's class, or a definition inside a function."""
 
     module: Module
@@ -81,7 +81,7 @@ class Definition:
     """The class of the state machine, or the base of it, that has this member."""
     roots: set[str]
     """Those of :data:`ROOTS` from which it is reached."""
-    _piece: Piece = field(repr=False)
+    _piece: CodePiece = field(repr=False)
     _outline: _Outline = field(repr=False)
 
     @property
@@ -130,7 +130,7 @@ def _names(node: ast.AST) -> list[str]:
 
 
 class _Outline:
-    """The members of the class of a state machine and of its bases, and the places of other objects in the source."""
+    """The members of the class of a state machine and of its bases, and the locations of other objects in the source."""
 
     def __init__(self, owner: type) -> None:
         self.owner, self.program = owner, Program(owner)
@@ -138,12 +138,12 @@ class _Outline:
         #: The user's classes among the class and its bases, with their statements.
         self.classes = {kind: found[-1] for kind in owner.__mro__ if (found := self.locate(kind))}
         self.others = [kind for kind in owner.__mro__ if kind not in self.classes]
-        #: Each member with its root. It has none if only its name leads to it.
-        self.members: dict[Piece, str] = {}
+        #: Each member with its root. A member that is reached only by its name has no root.
+        self.members: dict[CodePiece, str] = {}
         for kind, (module, node, _) in self.classes.items():
             assert isinstance(node, ast.ClassDef)
-            self.members[Piece(module, _head(node), kind)] = "class"
-            self.members |= {Piece(module, each, kind): self._root(kind, each) for each in in_order(node.body)}
+            self.members[CodePiece(module, _head(node), kind)] = "class"
+            self.members |= {CodePiece(module, each, kind): self._root(kind, each) for each in in_order(node.body)}
 
     def _root(self, kind: type, node: ast.stmt) -> str:
         name, *more = _names(node) or [""]
@@ -163,7 +163,7 @@ class _Outline:
             return "hook"
         return "" if is_ordinary_method(node) and not name.endswith("__") else "class"
 
-    def locate(self, value: type | FunctionType) -> list[Piece]:
+    def locate(self, value: type | FunctionType) -> list[CodePiece]:
         """Returns the definition of a class or a function. There may be none, or several with its name."""
         if isinstance(value, type):
             name, qualified = value.__module__, value.__qualname__
@@ -186,10 +186,10 @@ class _Outline:
                     if isinstance(cell.cell_contents, type | FunctionType | ModuleType | BuiltinFunctionType):
                         around[name] = cell.cell_contents
         self._around[value] = around
-        return [Piece(module, way[-1], value) for way in ways]
+        return [CodePiece(module, way[-1], value) for way in ways]
 
     def around(self, value: object) -> dict[str, Any]:
-        """Returns the variables of the functions around a located definition. Those with data are None."""
+        """Returns the variables of the functions that enclose a located definition. A variable that holds data maps to None."""
         return self._around.get(value, {})
 
 
@@ -205,15 +205,15 @@ class Reach:
     def __init__(self, owner: type, roots: Collection[str]) -> None:
         self.outline = outline = outline_of(owner)
         self.program = outline.program
-        #: The words of each piece, in which labels stand for the global names.
-        self.words: dict[Piece, list[str]] = {}
+        #: The tokens of each piece, in which labels stand for the global names.
+        self.tokens: dict[CodePiece, list[str]] = {}
         #: The label of each global, and of each object that has no global name.
         self.labels: dict[object, str] = {kind: f"<{at}>" for at, kind in enumerate(outline.classes)}
         #: The pieces that define or change the thing with each label. Code without source has none.
-        self.pieces: dict[str, list[Piece]] = {}
+        self.pieces: dict[str, list[CodePiece]] = {}
         self.trail: Trail = set()
         self._taken: Counter[str] = Counter()
-        self._waiting: deque[Piece] = deque()
+        self._waiting: deque[CodePiece] = deque()
         self._modules: set[Module] = set()
         #: The modules that the code uses as objects.
         self.whole: set[Module] = set()
@@ -237,10 +237,10 @@ class Reach:
                     self._object(kind)
         self._settle()
 
-    def _add(self, pieces: Iterable[Piece]) -> None:
+    def _add(self, pieces: Iterable[CodePiece]) -> None:
         for piece in pieces:
-            if piece not in self.words:
-                self.words[piece] = []
+            if piece not in self.tokens:
+                self.tokens[piece] = []
                 self._modules.add(piece.module)
                 self._waiting.append(piece)
 
@@ -252,16 +252,16 @@ class Reach:
             names = self._of_self | self._attributes if self._gives_self else self._of_self
             everything = self._gives_self and self._reflects
             self._add(each for each in self.outline.members if everything or names.intersection(_names(each.node)))
-            for target in [each for each in self.labels if isinstance(each, Target)]:
+            for target in [each for each in self.labels if isinstance(each, NameTarget)]:
                 self._add_changes(target)
             if not self._waiting:
                 return
 
-    def _read(self, piece: Piece) -> None:
+    def _read(self, piece: CodePiece) -> None:
         text = text_of(piece.node)
         for how in text.imports:
             self.program.run_import(piece.module, how)
-        self.words[piece] = [each if isinstance(each, str) else self._use(piece, each) for each in text.words]
+        self.tokens[piece] = [each if isinstance(each, str) else self._use(piece, each) for each in text.tokens]
         for name in text.quoted:
             if is_type(piece.module.names.get(name)):
                 self._use(piece, Use((name,), at_import=True))
@@ -276,50 +276,52 @@ class Reach:
             )
             self._gives_self |= text.gives_self or is_wrapped
 
-    def _use(self, piece: Piece, use: Use) -> str:
-        """Follows a name, and returns the word for it."""
+    def _use(self, piece: CodePiece, use: Use) -> str:
+        """Follows a name, and returns the token for it."""
         around = self.outline.around(piece.holder)
         if use.path[0] in around and not use.imports:
             value = around[use.path[0]]
-            if use.at_import and isinstance(piece.holder, type):  # no cell has the bases
+            if use.at_import and isinstance(piece.holder, type):  # base classes are not in closure cells
                 value = next((each for each in piece.holder.__bases__ if each.__name__ == use.path[0]), value)
             label = self._object(value) if isinstance(value, type | FunctionType) else use.path[0]
-            return self._word(label, use.path[1:], use)
+            return self._token(label, use.path[1:], use)
         if use.path in (("globals",), ("eval",), ("exec",), ("sys", "modules")):
             self._add_module(piece.module)
-        words = []
+        tokens = []
         for module, path in self.program.resolve(piece.module, use, self.trail):
             if module is None:
-                words.append(":" + ".".join(path))
+                tokens.append(":" + ".".join(path))
             elif not path:
-                words.append("a module")
+                tokens.append("a module")
                 self._add_module(module)
             elif (
-                path[0] in module.bound or module is not piece.module or self._changes(Target(module, path[:1]), module)
+                path[0] in module.bound
+                or module is not piece.module
+                or self._changes(NameTarget(module, path[:1]), module)
             ):
-                words.append(self._word(self._global(module, path[0]), path[1:], use))
+                tokens.append(self._token(self._global(module, path[0]), path[1:], use))
                 if use.at_import and module is piece.module:  # a later statement may give the name another value
-                    statements = {*module.defining(path[0]), *self._changes(Target(module, path[:1]), module)}
+                    statements = {*module.defining(path[0]), *self._changes(NameTarget(module, path[:1]), module)}
                     if len(statements) > 1:
-                        words.append(str(sum(each.lineno < lines_of(piece.node).start for each in statements)))
+                        tokens.append(str(sum(each.lineno < lines_of(piece.node).start for each in statements)))
             else:
-                words.append(".".join(path))  # built in
-        return "|".join(dict.fromkeys(words))
+                tokens.append(".".join(path))  # built in
+        return "|".join(dict.fromkeys(tokens))
 
-    def _word(self, label: str, attributes: tuple[str, ...], use: Use) -> str:
+    def _token(self, label: str, attributes: tuple[str, ...], use: Use) -> str:
         if label.startswith("<"):  # the class of the state machine
             self._of_self.update(attributes[:1])
             self._gives_self |= attributes[:1] == ("__dict__",) or not (attributes or use.at_import)
         return ".".join([label, *attributes])
 
-    def _label(self, key: object, name: str, pieces: list[Piece]) -> None:
+    def _label(self, key: object, name: str, pieces: list[CodePiece]) -> None:
         self._taken[name] += 1
         self.labels[key] = label = f"{name}#{self._taken[name]}"
         self.pieces[label] = pieces
         self._add(pieces)
 
     def _global(self, module: Module, name: str) -> str:
-        if (key := Target(module, (name,))) not in self.labels:
+        if (key := NameTarget(module, (name,))) not in self.labels:
             statements = module.defining(name)
             for kind, (definer, node, _) in self.outline.classes.items():
                 if (
@@ -330,7 +332,7 @@ class Reach:
                     self.labels[key] = self.labels[kind]
                     break
             else:
-                self._label(key, name, [Piece(module, each) for each in statements])
+                self._label(key, name, [CodePiece(module, each) for each in statements])
             self._modules.add(module)
         return self.labels[key]
 
@@ -338,7 +340,7 @@ class Reach:
         if module not in self.whole:
             self.whole.add(module)
             for name in self.program.all_names(module):
-                self._use(Piece(module, module.body[0]), Use((name,)))
+                self._use(CodePiece(module, module.body[0]), Use((name,)))
 
     def _object(self, value: type | FunctionType) -> str:
         """Follows a class or a function to which no global name has led, and returns its label."""
@@ -356,16 +358,16 @@ class Reach:
                     self._object(each)
         return self.labels[value]
 
-    def _changes(self, target: Target, module: Module) -> list[ast.stmt]:
+    def _changes(self, target: NameTarget, module: Module) -> list[ast.stmt]:
         return self.program.changes(module).get(target, [])
 
-    def _add_changes(self, target: Target) -> None:
+    def _add_changes(self, target: NameTarget) -> None:
         """Adds the statements that fill a global at the import, and the subclasses that a class keeps track of."""
         definer, (name,), label = target.module, target.path, self.labels[target]
         assert definer is not None
         value, is_machine = definer.names.get(name), label.startswith("<")
         modules = {*self._modules, *self.program.may_fill(definer, name)}
-        found = [Piece(module, each) for module in modules for each in self._changes(target, module)]
+        found = [CodePiece(module, each) for module in modules for each in self._changes(target, module)]
         # The rest of the program may register code. Its other changes are start-up code, and make a variable no constant.
         has_code = any(map(callable, parts_of(value)))
         found = [
@@ -374,10 +376,10 @@ class Reach:
         if isinstance(value, type) and not is_machine and self.program.is_own(value.__module__):
             registers = "__init_subclass__" in vars(value) or self.program.is_own(type(value).__module__)
             for kind in subclasses(value) if registers or "__subclasses__" in self._attributes else ():
-                found += [Piece(at, node) for at, node, _ in self.outline.locate(kind) if node in at.body]
+                found += [CodePiece(at, node) for at, node, _ in self.outline.locate(kind) if node in at.body]
         for kind, (module, node, _) in self.outline.classes.items():
-            if Piece(module, node) in found:  # a decorator registers methods
-                found.remove(Piece(module, node))
+            if CodePiece(module, node) in found:  # a decorator registers methods
+                found.remove(CodePiece(module, node))
                 self._add(
                     each for each in self.outline.members if each.holder is kind and not is_ordinary_method(each.node)
                 )
@@ -391,10 +393,10 @@ class Reach:
             )
             self._add(self.pieces[label])
 
-    def named(self) -> Iterator[tuple[str, str, list[Piece]]]:
+    def named(self) -> Iterator[tuple[str, str, list[CodePiece]]]:
         """Yields the label, the name for people, and the pieces of all that was reached."""
         for piece in self.outline.members:
-            if piece in self.words:
+            if piece in self.tokens:
                 name = ".".join(filter(None, [piece.holder.__name__, *_names(piece.node)[:1]]))
                 yield self.labels[piece.holder], name, [piece]
         classes = {self.labels[kind]: kind.__name__ for kind in self.outline.classes}
@@ -406,9 +408,9 @@ def _start(node: Any) -> tuple[int, int]:
     return node.lineno, node.col_offset
 
 
-def checksum_of(words: Iterable[str]) -> str:
+def checksum_of(tokens: Iterable[str]) -> str:
     """Returns 64 bits as text."""
-    return hashlib.sha256("\n".join(words).encode()).hexdigest()[:16]
+    return hashlib.sha256("\n".join(tokens).encode()).hexdigest()[:16]
 
 
 def _conversion(owner: type, name: str, reach: Reach) -> str:
@@ -431,15 +433,15 @@ def _conversion(owner: type, name: str, reach: Reach) -> str:
     for each in ast.walk(function.args):
         vars(each).pop("annotation", None)
 
-    def word(use: Use) -> str:
+    def token(use: Use) -> str:
         first, *rest = reach.program.resolve(pieces[-1].module, use, set())[0].path or ("",)
         return ".".join(["" if first == kind.__name__ else first, *rest])
 
-    return checksum_of(each if isinstance(each, str) else word(each) for each in text_of(function).words)
+    return checksum_of(each if isinstance(each, str) else token(each) for each in text_of(function).tokens)
 
 
 @cached
-def source_of(owner: type) -> Source:
+def source_of(owner: type) -> ClassSource:
     """Returns the identity of the code that decides what a class does with a value.
 
     Raises TypeError if the class has a mistake, and ConfigError if one of its files has changed since the import.
@@ -448,21 +450,21 @@ def source_of(owner: type) -> Source:
     whole: list[str] = []
     parts: dict[str, list[str]] = {}
     for label, name, pieces in reach.named():
-        checksum = checksum_of(word for piece in pieces for word in reach.words[piece])
+        checksum = checksum_of(token for piece in pieces for token in reach.tokens[piece])
         whole += label, checksum
         parts.setdefault(name, []).append(checksum)
     short = {name: checksum_of(each)[:8] for name, each in parts.items()}
     conversions = " ".join(f"{name}={_conversion(owner, name, reach)}" for name in methods_of(owner))
     # The search looks at the values of variables. A frozen copy borrows some of those, so it states its checksum.
     stated = defining_file(owner).names.get(STATED, {}).get(owner.__name__)
-    return Source(stated or checksum_of(whole), short, conversions)
+    return ClassSource(stated or checksum_of(whole), short, conversions)
 
 
 @cached
 def reached(owner: type) -> Sequence[Definition]:
     """Returns the code that a class reaches, also from its queries. Raises the errors of :func:`source_of`."""
     outline = outline_of(owner)
-    found: dict[Piece, Definition] = {}
+    found: dict[CodePiece, Definition] = {}
     for root in ROOTS:
         for _, name, pieces in Reach(owner, [root]).named():
             for piece in pieces:

@@ -123,7 +123,7 @@ class Conversions:
             )
 
     def edits_in(self, new: Conversions) -> Iterator[str]:
-        """Yields a warning for each conversion that ``new`` code has edited. Raises TypeError if it may be another one."""
+        """Yields a warning for each conversion that ``new`` has edited. Raises TypeError if one may be replaced or renumbered."""
         later = {new._checksums[number]: name for number, name in new._up.items() if number > self.count}
         for number, checksum in self._checksums.items():
             if new._checksums.get(number) == checksum:

@@ -1,6 +1,7 @@
 """Reads a piece of source: its normal form, and the names that it uses and changes. Nothing here looks at a running program.
 
-The checksums of code are made of these words. So a change of the words makes all frozen copies useless.
+The normal form is a list of tokens, from which the checksums of code are computed. So a change of the tokens makes
+all frozen copies useless.
 """
 
 from __future__ import annotations
@@ -92,7 +93,7 @@ def _body(node: Any) -> list[ast.AST]:
 
 
 def _running(nodes: Iterable[ast.AST], *, classes: bool) -> Iterator[ast.AST]:
-    """Yields the nodes that run with these, so not the bodies of functions."""
+    """Yields the nodes that run when the given nodes run. That excludes the bodies of functions."""
     waiting = [*nodes][::-1]
     while waiting:
         yield (node := waiting.pop())
@@ -136,17 +137,17 @@ def locals_of(function: Any, outer: Scope) -> Scope:
     return {name: how for name, how in {**outer, **own}.items() if how or name not in declared}
 
 
-# -- the words
+# -- the tokens
 
 
-class _Place(NamedTuple):
+class _NameContext(NamedTuple):
     scope: Scope
     at_import: bool = True
     in_annotation: bool = False
 
 
 def says_nothing(node: object) -> bool:
-    """Whether a statement has no words. An import shows where its names are used."""
+    """Whether a statement adds no tokens. An import adds tokens only where its names are used."""
     is_docstring = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
     return is_docstring or isinstance(node, ast.Pass | ast.Import | ast.ImportFrom)
 
@@ -159,7 +160,7 @@ def in_order(body: Iterable[ast.stmt]) -> list[ast.stmt]:
 
 
 def is_ordinary_method(node: ast.AST) -> TypeGuard[ast.FunctionDef | ast.AsyncFunctionDef]:
-    """Whether a statement defines a function that only its name leads to."""
+    """Whether a statement defines a function that is reachable only by its name, because no decorator can register it."""
     return isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and all(
         "".join(path_of(getattr(each, "func", each))[-1:]) in _ORDINARY_DECORATORS for each in node.decorator_list
     )
@@ -173,10 +174,10 @@ def _quoted(text: str) -> ast.expr | None:
 
 
 class Text:
-    """The words of a definition. They depend neither on its comments and its layout, nor on the release of Python."""
+    """The tokens of a definition. They depend neither on its comments and its layout, nor on the release of Python."""
 
     def __init__(self, node: ast.AST) -> None:
-        self.words: list[str | Use] = []
+        self.tokens: list[str | Use] = []
         #: The expressions that the uses come from.
         self.uses: dict[ast.AST, Use] = {}
         #: All names of attributes, and all strings that may be one.
@@ -195,59 +196,59 @@ class Text:
             first = [*node.args.posonlyargs, *node.args.args, node.args.vararg][0]
             self._self = first.arg if first else ""
         # A long chain of `elif` would be too deep for a recursion.
-        waiting: list[tuple[object, _Place]] = [(node, _Place({}))]
+        waiting: list[tuple[object, _NameContext]] = [(node, _NameContext({}))]
         while waiting:
-            value, place = waiting.pop()
+            value, context = waiting.pop()
             if isinstance(value, ast.AST):
-                waiting += [*self._parts(value, place)][::-1]
+                waiting += [*self._parts(value, context)][::-1]
             else:
-                self.words.append(value if isinstance(value, Use) else str(value))
+                self.tokens.append(value if isinstance(value, Use) else str(value))
 
-    def _parts(self, node: ast.AST, place: _Place) -> Iterator[tuple[object, _Place]]:
+    def _parts(self, node: ast.AST, context: _NameContext) -> Iterator[tuple[object, _NameContext]]:
         if path := path_of(node):
-            yield self._name(node, path, place), place
+            yield self._name(node, path, context), context
         elif isinstance(node, ast.Constant):
-            yield self._constant(node.value, place), place
+            yield self._constant(node.value, context), context
         elif isinstance(node, ast.JoinedStr):  # each Python cuts the text in other places
             for is_text, parts in itertools.groupby(node.values, lambda each: isinstance(each, ast.Constant)):
                 if not is_text:
-                    yield from ((each, place) for each in parts)
+                    yield from ((each, context) for each in parts)
                 elif text := "".join(vars(each)["value"] for each in parts):
-                    yield ascii(text), place
+                    yield ascii(text), context
         else:
-            self._note(node, place)
-            yield f"({type(node).__name__}", place
-            for field, value, inner in _fields(node, place):
+            self._note(node, context)
+            yield f"({type(node).__name__}", context
+            for field, value, inner in _fields(node, context):
                 # Later Pythons add fields, which are empty in older code.
                 values = value if isinstance(value, list) else [] if value is None else [value]
                 for each in values:
                     if isinstance(each, ast.Import | ast.ImportFrom):
                         self.imports += [Import(each, alias) for alias in each.names]
                 for each in itertools.filterfalse(says_nothing, values):
-                    yield f"{field}=", place
+                    yield f"{field}=", context
                     yield each, inner
-            yield ")", place
+            yield ")", context
 
-    def _name(self, node: ast.AST, path: tuple[str, ...], place: _Place) -> str | Use:
+    def _name(self, node: ast.AST, path: tuple[str, ...], context: _NameContext) -> str | Use:
         self.attributes.update(path[1:])
         self.reflects |= not _REFLECTION.isdisjoint(path)
-        if place.at_import:  # the body of a class sees its members
+        if context.at_import:  # the body of a class sees its members
             self.of_self.add(path[0])
         elif path[0] == self._self:
             self.of_self.update(path[1:2])
             self.gives_self |= len(path) == 1 or path[1] in ("__class__", "__getattribute__")
-        if use := _use(path, place.scope, place.at_import):
+        if use := _use(path, context.scope, context.at_import):
             self.uses[node] = use
         return use or ".".join(path)
 
-    def _constant(self, value: object, place: _Place) -> object:
+    def _constant(self, value: object, context: _NameContext) -> object:
         if isinstance(value, str):
-            if place.in_annotation and (meant := _quoted(value)):
+            if context.in_annotation and (meant := _quoted(value)):
                 return meant
             self.attributes.update(_NAME.findall(value) if "{" in value else [value])  # "{0.total}".format(self)
         return hex(value) if type(value) is int else ascii(value)
 
-    def _note(self, node: ast.AST, place: _Place) -> None:
+    def _note(self, node: ast.AST, context: _NameContext) -> None:
         if isinstance(node, ast.Attribute):
             self.attributes.add(node.attr)
             self.reflects |= node.attr in _REFLECTION
@@ -255,7 +256,7 @@ class Text:
                 self.of_self.add(node.attr)
         elif isinstance(node, ast.MatchClass):
             self.attributes.update(node.kwd_attrs)
-        elif place.at_import and (isinstance(node, ast.Subscript) or getattr(node, "arg", "") == "bound"):
+        elif context.at_import and (isinstance(node, ast.Subscript) or getattr(node, "arg", "") == "bound"):
             texts = [each.value for each in ast.walk(node) if isinstance(each, ast.Constant)]
             self.quoted += [name for each in texts if isinstance(each, str) for name in _NAME.findall(each)]
 
@@ -267,24 +268,24 @@ def _takes_values(node: ast.AST) -> bool:
     return isinstance(node, ast.Call)
 
 
-def _fields(node: ast.AST, place: _Place) -> Iterator[tuple[str, object, _Place]]:
-    """Yields the fields of a node, each with the place in which its names are looked up."""
+def _fields(node: ast.AST, context: _NameContext) -> Iterator[tuple[str, object, _NameContext]]:
+    """Yields the fields of a node, each with the context in which its names are looked up."""
     if isinstance(node, _COMPREHENSIONS):
-        yield "over", node.generators[0].iter, place
+        yield "over", node.generators[0].iter, context
         names = {name: () for each in node.generators for name, _ in bindings(each.target)}
-        place = place._replace(scope={**place.scope, **names})
+        context = context._replace(scope={**context.scope, **names})
     for field in sorted({*node._fields} - _WITHOUT_MEANING):
-        value, inner = getattr(node, field, None), place
+        value, inner = getattr(node, field, None), context
         if field == "body" and isinstance(node, FUNCTIONS):
-            inner = _Place(locals_of(node, place.scope), at_import=False)
+            inner = _NameContext(locals_of(node, context.scope), at_import=False)
         elif field == "body" and isinstance(node, ast.ClassDef):
             value = in_order(node.body)
-        elif field == "body" and isinstance(node, ast.If) and place.at_import and _is_skipped(node):
+        elif field == "body" and isinstance(node, ast.If) and context.at_import and _is_skipped(node):
             continue
         elif field in ("annotation", "returns"):
-            inner = place._replace(in_annotation=True)
-        elif place.in_annotation and _takes_values(node):
-            inner = place._replace(in_annotation=False)
+            inner = context._replace(in_annotation=True)
+        elif context.in_annotation and _takes_values(node):
+            inner = context._replace(in_annotation=False)
         elif isinstance(node, ast.Delete):  # formatters add and remove brackets
             value = [each for target in node.targets for each in getattr(target, "elts", [target])]
         yield field, value, inner
@@ -293,9 +294,9 @@ def _fields(node: ast.AST, place: _Place) -> Iterator[tuple[str, object, _Place]
 text_of: Final = cached(Text)
 
 
-def unresolved_words(node: ast.AST) -> list[str]:
-    """Returns the words of a definition, with the names as they are written."""
-    return [each if isinstance(each, str) else ".".join(each.path) for each in text_of(node).words]
+def unresolved_tokens(node: ast.AST) -> list[str]:
+    """Returns the tokens of a definition, with the names as they are written."""
+    return [each if isinstance(each, str) else ".".join(each.path) for each in text_of(node).tokens]
 
 
 @cached
@@ -332,7 +333,7 @@ def assignments(body: Iterable[ast.AST]) -> Iterator[tuple[str, Any]]:
 # -- what a statement changes
 
 
-class Effect(NamedTuple):
+class NameEffect(NamedTuple):
     """Something that a statement does to a global name."""
 
     verb: Literal["assigns", "may change", "calls", "calls the result of"]
@@ -349,8 +350,8 @@ def _holder(node: ast.AST) -> tuple[str, ...]:
 
 
 @cached
-def effects_of(node: ast.AST, calls: int = 0) -> list[Effect]:
-    """Returns the effects of a statement. With ``calls=1``, those of a call of this function; with 2, also of its result."""
+def effects_of(node: ast.AST, calls: int = 0) -> list[NameEffect]:
+    """Returns the effects of a statement. ``calls=1``: of calling this function. ``calls=2``: also of calling its result."""
     return [*(_of_call(node, {}, calls) if calls else _effects([node], {}))]
 
 
@@ -375,9 +376,9 @@ def writes_of(statement: ast.AST) -> list[tuple[ast.AST, Use]]:
     return found
 
 
-def _of_call(function: ast.AST, outer: Scope, calls: int) -> Iterator[Effect]:
+def _of_call(function: ast.AST, outer: Scope, calls: int) -> Iterator[NameEffect]:
     scope = locals_of(function, outer)
-    yield from (Effect("assigns", Use((name,))) for name in sorted(_declared_global(function)))
+    yield from (NameEffect("assigns", Use((name,))) for name in sorted(_declared_global(function)))
     yield from _effects(_body(function), scope)
     nodes = [*_running(_body(function), classes=True)]
     called = {path_of(each.func) for each in nodes if isinstance(each, ast.Call)}
@@ -385,15 +386,15 @@ def _of_call(function: ast.AST, outer: Scope, calls: int) -> Iterator[Effect]:
         if isinstance(node, FUNCTIONS) and (calls > 1 or (getattr(node, "name", ""),) in called):
             yield from _of_call(node, scope, 1)
         elif calls > 1 and (use := _use(path_of(node), scope)):  # return partial(add, name)
-            yield Effect("calls", use)
+            yield NameEffect("calls", use)
 
 
-def _effects(statements: Iterable[ast.AST], scope: Scope) -> Iterator[Effect]:
-    def effect(verb: Any, target: ast.AST, arguments: Iterable[ast.AST] = ()) -> Iterator[Effect]:
+def _effects(statements: Iterable[ast.AST], scope: Scope) -> Iterator[NameEffect]:
+    def effect(verb: Any, target: ast.AST, arguments: Iterable[ast.AST] = ()) -> Iterator[NameEffect]:
         if use := _use(_holder(target), scope):
-            yield Effect(verb, use, tuple(filter(None, [_use(path_of(each), scope) for each in arguments])))
+            yield NameEffect(verb, use, tuple(filter(None, [_use(path_of(each), scope) for each in arguments])))
 
-    def call(function: ast.AST, arguments: list[ast.expr], for_effect: bool) -> Iterator[Effect]:
+    def call(function: ast.AST, arguments: list[ast.expr], for_effect: bool) -> Iterator[NameEffect]:
         verb = "calls"
         if isinstance(function, ast.Call):
             arguments = [*_arguments(function), *arguments]

@@ -59,7 +59,7 @@ cdef bytes _tuple(object key_type, object key, bint whole):
 
 
 cdef bytes _part(object key_type, object key):
-    """A text needs an end mark within a tuple. The mark sorts before all characters."""
+    """A text needs a terminator within a tuple. The terminator sorts before all characters."""
     data = encode_key(key_type, key)
     return data.replace(b"\0", b"\0\1") + b"\0\0" if type(key_type) is int and key_type <= <int>BYTES else data
 
@@ -92,7 +92,7 @@ cdef bytes _scalar(int code, object key):
 
 
 cdef object _as_class(object kind, object key):
-    """Returns an equal key of the annotated class. That of a subclass, such as a StrEnum, comes back without its class."""
+    """Converts a key to the annotated class. A key of a subclass, such as a StrEnum, loses that subclass."""
     if kind is float and type(key) is int and key.bit_length() <= 53:
         return float(key)
     if not isinstance(key, kind) or type(key) is bool or (kind is date and isinstance(key, datetime)):

@@ -5,7 +5,7 @@ from typing import final
 class Rows:
     """Encoded rows in the order of their encoded keys. One thread may change them while others read.
 
-    ``pieces`` has the bytes from :meth:`pieces`, cut at any places. Raises ValueError if they are not valid.
+    ``pieces`` has the bytes from :meth:`pieces`, cut at any offsets. Raises ValueError if they are not valid.
     """
 
     def __init__(self, pieces: Iterable[bytes] = ()) -> None: ...
@@ -17,7 +17,7 @@ class Rows:
 
     def get(self, key: bytes) -> bytes | None: ...
     def swap(self, key: bytes, row: bytes | None) -> bytes | None:
-        """Stores a row, and returns the one before it. None stands for no row."""
+        """Stores a row, and returns the row that it replaces. None stands for no row."""
 
     def after(self, key: bytes, inclusive: bool) -> tuple[bytes, bytes] | None:
         """Returns the next key with its row, or None."""

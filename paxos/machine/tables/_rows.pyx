@@ -2,7 +2,7 @@
 """Encoded rows in the order of their encoded keys. See the stub _rows.pyi.
 
 An *entry* has the length of a key, that of its row, the key and the row. A *block* is a bytes object with one or more entries.
-So the garbage collector sees no row, and no step of the growth moves all rows. Sums wrap around on purpose.
+So the garbage collector sees no row, and a growing table never moves all rows at once. Sums wrap around on purpose.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -152,7 +152,7 @@ cdef class Rows:
         return low
 
     cdef bint find(self, bytes key, Entry *entry) except -1:
-        """Returns whether a key is there, and notes its place. If not, `entry` is empty, and lies where the key belongs."""
+        """Returns whether a key is there, and notes its position. If not, `entry` is empty, and lies where the key belongs."""
         cdef Py_ssize_t order = -1, line
         if key is not self.last_key:
             self.last_block, self.last_start = self.block_for(key, True), 0

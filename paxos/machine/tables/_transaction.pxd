@@ -4,21 +4,21 @@ from paxos.machine.codec._values cimport Codec
 
 # The stub _transaction.pyi explains the class.
 @cython.final
-cdef class Transaction:
+cdef class TableTransaction:
     cdef readonly dict tables
     cdef bint has_node
     cdef uint64_t written
     cdef Codec codec
     cdef frozenset exempt
     cdef dict attributes        # as they were at the last commit
-    cdef int queries            # that run now
+    cdef int queries            # the number of running queries
 
     # Of the open transaction:
     cdef unsigned long thread   # 0: none is open
     cdef list held              # all rows that it has used
-    cdef list recent            # the mutable ones that it has used since the last nested command began
-    cdef dict reachable         # the mutable ones to which its code may still refer, as keys
-    cdef dict asked             # the mutable ones that a nested query has used, with their bytes then; or None
+    cdef list recent            # the mutable rows used since the last nested command began
+    cdef dict reachable         # as keys: the mutable rows to which the command may still refer
+    cdef dict asked             # the mutable rows that a nested query has used, with their bytes at that time; or None
     cdef list deferred          # None: actions run at once
     cdef Py_ssize_t changes
     cdef uint64_t checksum_before

@@ -9,17 +9,19 @@ from paxos.machine.tables._rows import Rows
 _T = TypeVar("_T")
 
 #: By the id of each state machine that has a table.
-TRANSACTIONS: Final[dict[int, Transaction]]
+TRANSACTIONS: Final[dict[int, TableTransaction]]
 
 @final
-class Store:
-    """The inside of a table. ``name`` is such as ``Shop.products``."""
+class RowStore:
+    """The storage behind a table. ``name`` looks like ``Shop.products``."""
 
     rows: Final[Rows]
     codec: Final[RowCodec]
     name: Final[str]
     key_type: Final[Any]
-    def __init__(self, transaction: Transaction, name: str, key_type: Any, key_text: str, codec: RowCodec) -> None: ...
+    def __init__(
+        self, transaction: TableTransaction, name: str, key_type: Any, key_text: str, codec: RowCodec
+    ) -> None: ...
     def load(self, rows: Rows) -> None: ...
     def bound(self, key: object, is_prefix: bool) -> bytes: ...
     def scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
@@ -32,17 +34,17 @@ class Store:
 class BaseTable:
     """The compiled methods of :class:`paxos.Table`."""
 
-    def __new__(cls, store: Store) -> Self: ...
+    def __new__(cls, store: RowStore) -> Self: ...
     def __len__(self) -> int: ...
     def __contains__(self, key: object, /) -> bool: ...
     def __getitem__(self, key: Any, /) -> Any: ...
     def __setitem__(self, key: Any, row: Any, /) -> None: ...
     def __delitem__(self, key: Any, /) -> None: ...
 
-def store_of(table: BaseTable) -> Store: ...
+def store_of(table: BaseTable) -> RowStore: ...
 
 @final
-class Transaction:
+class TableTransaction:
     """The transactions of one state machine, one after the other. It does not undo the ``exempt`` attributes.
 
     It keeps no reference to the state machine, which could then never be freed.

@@ -1,7 +1,7 @@
 # cython: language_level=3, overflowcheck=False
 """Makes each command of a class with a table all or nothing (rule 77). See the stub _transaction.pyi.
 
-A transaction holds each row that its command uses, as an object and with its earlier bytes. Keys come and go at once, so that
+A transaction holds each row that its command uses, as an object and with its earlier bytes. Keys change immediately, so that
 ranges and lengths are right. A mutable row is encoded at the commit. The other attributes are immutable, so a copy of their dict
 undoes them. Sums wrap around on purpose.
 """
@@ -28,9 +28,9 @@ cdef extern from "Python.h":
     unsigned long PyThread_get_thread_ident()
 
 cdef enum:
-    FEW = 256       # rows; up to this many, each nested command begins with a look at all of them
-    EDGE = 32       # rows; otherwise it looks at this many first and last ones, and at the recent ones
-    LARGE = 100_000 # bytes of a row; the line for a slow call names its table
+    FEW = 256       # up to this many rows, a nested command first checks all rows for changes
+    EDGE = 32       # with more rows, it checks this many at each end, and the recent ones
+    LARGE = 100_000 # bytes of a row; the warning about a slow call names its table
 
 cdef object MISSING = object()
 #: The bytes of a new mutable row until the commit. No row has them.
@@ -43,10 +43,10 @@ TRANSACTIONS = {}
 @cython.internal
 @cython.no_gc
 @cython.freelist(16)
-cdef class Held:
+cdef class HeldRow:
     """A row that the open transaction has used. In place of bytes, None means that there is no row."""
 
-    cdef Store store
+    cdef RowStore store
     cdef bytes key
     cdef object row             # or MISSING
     cdef bytes before, stored   # in the table before the transaction, and now
@@ -54,7 +54,7 @@ cdef class Held:
     cdef Py_ssize_t added       # of a new key: the number of the addition
     cdef bint is_mutable, is_recent
 
-    cdef str place(self, part):
+    cdef str location(self, part):
         key = decode_key(self.store.key_type, self.key)
         return f"{self.store.name}[{key if isinstance(key, tuple) else brief(key)!s:.100}]{path_to(part, self.row)}"
 
@@ -68,24 +68,24 @@ cdef class Held:
         try:
             return self.store.codec.write_row(<PyObject *>self.row, shared)
         except Unstorable as error:
-            raise TypeError(f"{self.place(error.value)} {error}") from None
+            raise TypeError(f"{self.location(error.value)} {error}") from None
 
 
 @cython.final
-cdef class Store:
+cdef class RowStore:
     """See the stub _transaction.pyi."""
 
     cdef readonly Rows rows
     cdef readonly Codec codec
     cdef readonly object name, key_type
-    cdef Transaction transaction
+    cdef TableTransaction transaction
     cdef str key_text
     cdef uint64_t weight        # tells its checksum from that of another table with the same rows
     cdef bint has_datetimes
     cdef dict held              # by the encoded key
     cdef Py_ssize_t additions
 
-    def __init__(self, Transaction transaction not None, name, key_type, str key_text, Codec codec not None):
+    def __init__(self, TableTransaction transaction not None, name, key_type, str key_text, Codec codec not None):
         self.transaction, self.name, self.key_type, self.key_text, self.codec = transaction, name, key_type, key_text, codec
         self.rows, self.held, self.has_datetimes = Rows(), {}, has_datetimes(key_type)
         self.weight = zlib.crc32(name.rpartition(".")[2].encode()) | 1
@@ -101,14 +101,14 @@ cdef class Store:
 
     def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows):
         cdef Py_ssize_t additions = self.additions
-        cdef Held held
+        cdef HeldRow held
         cdef bytes key, data
         cdef tuple found = self.rows.before(high) if reverse else self.rows.after(low, True)
         while found is not None:
             key, data = found
             if (key < low) if reverse else (high is not None and key >= high):
                 return
-            # A loop that met the keys which it adds might never end.
+            # A loop that visited the keys that it adds might never end.
             if self.transaction.is_open():
                 held = self.held.get(key)
                 is_new = held is not None and held.added > additions
@@ -135,7 +135,7 @@ cdef class Store:
     cdef object fetch(self, bytes key, bytes data):
         """Returns a row, or MISSING. The caller gives its bytes if it has them."""
         cdef bint is_open = self.transaction.is_open()
-        cdef Held held = self.held.get(key) if is_open else None
+        cdef HeldRow held = self.held.get(key) if is_open else None
         if held is None:
             if data is None:
                 data = self.rows.get(key)
@@ -165,7 +165,7 @@ cdef class Store:
             if row is not MISSING:
                 data = self.codec.write_row(<PyObject *>row, None)
             old = self.rows.swap(key, data)
-        cdef Held held = self.held.get(key)
+        cdef HeldRow held = self.held.get(key)
         if held is None:
             held = self.hold(key, old)
         if old is None:
@@ -176,24 +176,24 @@ cdef class Store:
         return self.note_use(held)
 
     cdef int assign_alone(self, bytes key, row) except -1:
-        """Is for a unit test."""
+        """Stores or deletes a row outside a transaction, as a unit test does."""
         if self.transaction.has_node or self.transaction.queries or self.transaction.thread:
             raise TypeError(f"{self.name} must be equal on all nodes, so only a command, wake() or a conversion may change it")
-        cdef Held held = Held.__new__(Held)
+        cdef HeldRow held = HeldRow.__new__(HeldRow)
         held.store, held.key, held.row = self, key, row
         if self.rows.swap(key, None if row is MISSING else held.encoded([])) is None:
             self.additions += 1
         return 0
 
-    cdef Held hold(self, bytes key, bytes data):
-        cdef Held held = Held.__new__(Held)
+    cdef HeldRow hold(self, bytes key, bytes data):
+        cdef HeldRow held = HeldRow.__new__(HeldRow)
         held.store, held.key = self, key
         held.before = held.stored = held.seen = data
         self.transaction.held.append(held)
         self.held[key] = held
         return held
 
-    cdef int note_use(self, Held held) except -1:
+    cdef int note_use(self, HeldRow held) except -1:
         if held.is_mutable and not held.is_recent:
             held.is_recent = True
             self.transaction.recent.append(held)
@@ -203,10 +203,10 @@ cdef class Store:
 cdef class BaseTable:
     """See the stub _transaction.pyi."""
 
-    cdef Store store
+    cdef RowStore store
 
     def __cinit__(self, store=None, *more, **named):
-        if type(store) is not Store:
+        if type(store) is not RowStore:
             raise TypeError("a table needs no value: write only `name: paxos.Table[KEY, ROW]` in the body of your class")
         self.store = store
 
@@ -250,7 +250,7 @@ def store_of(BaseTable table not None):
 
 
 cdef int _store_rows(list rows) except -1:
-    cdef Held held, other
+    cdef HeldRow held, other
     cdef dict holders = None    # by address: a mutable object with several references, and its row
     for held in rows:
         if not held.is_mutable:
@@ -261,8 +261,8 @@ cdef int _store_rows(list rows) except -1:
             holders = holders or {}
             _, other = holders.setdefault(<size_t><PyObject *>part, (part, held))
             if other is not held:
-                raise TypeError(f"{other.place(part)} and {held.place(part)} are one {type(part).__name__} object, but rows "
-                                "are stored apart. Store the key of the other row, or a copy from copy.deepcopy()")
+                raise TypeError(f"{other.location(part)} and {held.location(part)} are one {type(part).__name__} object, but "
+                                "rows are stored apart. Store the key of the other row, or a copy from copy.deepcopy()")
         if data != held.stored:
             held.store.rows.swap(held.key, data)
             held.stored = data
@@ -270,7 +270,7 @@ cdef int _store_rows(list rows) except -1:
 
 
 @cython.final
-cdef class Transaction:
+cdef class TableTransaction:
     """See the stub _transaction.pyi."""
 
     def __init__(self, Codec codec not None, frozenset exempt not None):
@@ -288,7 +288,7 @@ cdef class Transaction:
         self.tables, self.attributes = {}, {}
 
     cdef bint is_open(self) noexcept:
-        """Other threads, such as one in `validate`, are no part of the transaction."""
+        """Other threads, such as one in `validate`, are not part of the transaction."""
         return self.thread != 0 and self.thread == PyThread_get_thread_ident()
 
     cpdef uint64_t checksum(self) except? 0:
@@ -326,7 +326,7 @@ cdef class Transaction:
         return 0
 
     cpdef int undo(self, machine) except -1:
-        cdef Held held
+        cdef HeldRow held
         if not self.is_open():
             return 0
         for held in self.held:
@@ -338,8 +338,8 @@ cdef class Transaction:
     cdef int end(self) except -1:
         self.thread, self.deferred, self.half_done = 0, None, None
         for held in self.held:
-            (<Held>held).store.held.clear()
-            (<Held>held).note_size()
+            (<HeldRow>held).store.held.clear()
+            (<HeldRow>held).note_size()
         self.reachable.clear()
         PyList_SetSlice(self.recent, 0, len(self.recent), ())       # `del` would make a slice object
         PyList_SetSlice(self.held, 0, len(self.held), ())
@@ -404,7 +404,7 @@ cdef class Transaction:
         return 0
 
     cdef object nested(self, function, machine, tuple args, dict kwargs):
-        """There is no savepoint, because the caller may hold the same objects. So this only finds out who has changed them."""
+        """Runs a nested command, and notes if it raises after a change. No savepoint: the caller may hold the same rows."""
         if len(self.held) <= FEW:
             self.note_changes([*self.reachable])
         else:       # a caller that holds many rows must not take quadratic time
@@ -421,7 +421,7 @@ cdef class Transaction:
             raise
 
     cdef object nested_query(self, function, machine, tuple args, dict kwargs):
-        """Elsewhere a query gets copies, so it may have changed them for its answer. Here it has the rows of its caller."""
+        """Runs a query within a command, and refuses changes. Elsewhere a query may change its rows, because they are copies."""
         cdef Py_ssize_t changes = self.changes
         cdef dict attributes = self.attributes_of(machine), asked = {}
         self.asked = asked
@@ -429,7 +429,9 @@ cdef class Transaction:
             return function(machine, *args, **kwargs)
         finally:
             self.asked = None
-            rows_differ = any([(<Held>held).encoded(None) != data for held, data in asked.items() if (<Held>held).is_mutable])
+            rows_differ = any([
+                (<HeldRow>held).encoded(None) != data for held, data in asked.items() if (<HeldRow>held).is_mutable
+            ])
             if rows_differ or self.changes != changes or self.differs(machine, attributes):
                 error = TypeError(f"the query {function.__qualname__} changes the state within a command. Let it change a copy")
                 self.half_done = function.__qualname__, error
@@ -437,7 +439,7 @@ cdef class Transaction:
 
     cdef int note_changes(self, list rows) except -1:
         """Counts the changes in place, in these rows and in the recent ones."""
-        cdef Held held
+        cdef HeldRow held
         rows, self.recent = rows + self.recent, []
         for held in rows:
             held.is_recent = False

@@ -11,7 +11,7 @@ from paxos.machine.codec.row_codec import RowCodec
 from paxos.machine.declarations import rules_of
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import in_transaction
-from paxos.machine.tables._transaction import TRANSACTIONS, Store, Transaction
+from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, TableTransaction
 from paxos.machine.tables.declared import key_hint, key_type, of_recipes, text_of
 from paxos.machine.tables.table import Table
 
@@ -31,10 +31,10 @@ def give_tables(machine: object) -> None:
     if not _has_tables(owner := type(machine)):
         return
     rules, description = rules_of(owner), describe(owner)
-    transaction = Transaction(RowCodec(rules.rows), description.transient | of_recipes(owner))
+    transaction = TableTransaction(RowCodec(rules.rows), description.transient | of_recipes(owner))
     for name in sorted(description.tables):
         keys = key_hint(rules.hints[name])
-        store = Store(transaction, f"{owner.__name__}.{name}", key_type(keys), text_of(keys), RowCodec(rules.rows))
+        store = RowStore(transaction, f"{owner.__name__}.{name}", key_type(keys), text_of(keys), RowCodec(rules.rows))
         vars(machine)[name] = transaction.tables[name] = Table(store)
     TRANSACTIONS[id(machine)] = transaction
     weakref.finalize(machine, _forget, id(machine)).atexit = False

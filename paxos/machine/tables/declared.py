@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
 from paxos.machine.codec._shapes import Shape
-from paxos.machine.codec.annotations import Annotations, Place
+from paxos.machine.codec.annotations import Annotations, AnnotationSite
 from paxos.machine.codec.classes import (
     MISPLACED_TABLE,
     TABLE,
@@ -30,7 +30,7 @@ _OWN_STORAGE: Final = "snapshot", "restore", "open_files", "last_applied"
 
 
 def _bare(hint: Any) -> Any:
-    """Returns an annotation without the marks that say nothing about its class."""
+    """Returns an annotation without the qualifiers that say nothing about its class."""
     if get_origin(hint) in (Annotated, Final):
         return _bare(get_args(hint)[0])
     if is_alias(hint):
@@ -44,7 +44,7 @@ def text_of(hint: Any) -> str:
 
 
 def key_hint(table: Any) -> Any:
-    """Returns the annotation of the keys in that of a table."""
+    """Returns the ``K`` of an annotation ``Table[K, V]``."""
     parts = get_args(_bare(table))
     return parts[0] if len(parts) == 2 else Any
 
@@ -68,9 +68,9 @@ def _recipes(owner: type) -> list[type]:
     return [base for base in owner.__mro__ if base.__module__.startswith(("paxos.recipes.", "paxos.sql."))]
 
 
-def table_shape(annotations: Annotations, hint: Any, place: Place) -> Shape:
-    """Is :meth:`Annotations.shape` for an attribute that is a table."""
-    return Shape(f"{TABLE}[{', '.join(annotations.shape(each, place).text for each in get_args(_bare(hint)))}]")
+def table_shape(annotations: Annotations, hint: Any, site: AnnotationSite) -> Shape:
+    """Like :meth:`Annotations.shape`, but for an attribute that is a table."""
+    return Shape(f"{TABLE}[{', '.join(annotations.shape(each, site).text for each in get_args(_bare(hint)))}]")
 
 
 def check_tables(owner: type) -> None:
@@ -106,29 +106,29 @@ def _mistakes_in(owner: type) -> Iterator[str]:
 
 
 def _mistakes_of_attribute(owner: type, name: str, hint: Any) -> Iterator[str]:
-    place = f"{owner.__name__}.{name}"
+    where = f"{owner.__name__}.{name}"
     if is_transient(hint):
         if not _is_callback(hint):
             yield (
-                f"{place} is Transient, so a command that raises would leave it changed. Beside a table, only a callback may be "
+                f"{where} is Transient, so a command that raises would leave it changed. Beside a table, only a callback may be "
                 f"Transient. For an index, write `{name}: paxos.Table[KEY, ROW]`. A logger belongs into the module"
             )
     elif is_table(hint):
         if key_type(key_hint(hint)) is None:
             yield (
-                f"{place} cannot have the keys `{text_of(key_hint(hint))}`. Write `paxos.Table[KEY, ROW]`, where KEY is one of "
+                f"{where} cannot have the keys `{text_of(key_hint(hint))}`. Write `paxos.Table[KEY, ROW]`, where KEY is one of "
                 f"{', '.join(each.__name__ for each in CODES)}, or a tuple such as tuple[str, int]. For an enum, use the "
                 "class of its values, and give the `.value` of a member"
             )
         if _names_table(get_args(_bare(hint))):
-            yield f"a row of {place} {MISPLACED_TABLE}"
+            yield f"a row of {where} {MISPLACED_TABLE}"
         if isinstance(getattr(owner, name, None), Mapping):
-            yield f"{place} is a table, which begins empty. Remove its value, and add any first rows in __init__"
+            yield f"{where} is a table, which begins empty. Remove its value, and add any first rows in __init__"
     elif _names_table(get_args(hint)):
-        yield f"{place} {MISPLACED_TABLE}"
+        yield f"{where} {MISPLACED_TABLE}"
     elif _is_mutable(hint, []):
         yield (
-            f"{place} is `{text_of(hint)}`, which can change in place. So a command that raises could not be undone. Beside a "
+            f"{where} is `{text_of(hint)}`, which can change in place. So a command that raises could not be undone. Beside a "
             f"table, {_instead(name, _bare(choices_of(hint)[0]))}"
         )
 
@@ -157,7 +157,7 @@ def _is_mutable(hint: Any, seen: list[Any]) -> bool:
     if isinstance(kind, type) and len(choices_of(hint)) == 1 and not issubclass(kind, enum.Enum):
         if issubclass(kind, abc.Mapping | abc.MutableSequence | abc.MutableSet):
             return True
-        (known := Annotations()).shape(kind, Place(kind.__name__, False))
+        (known := Annotations()).shape(kind, AnnotationSite(kind.__name__, False))
         if kind in known.classes and not known.abstract:
             parts += describe(kind).fields.values()
             if not is_value(kind):

@@ -11,7 +11,7 @@ from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.row_codec import Form, RowCodec
 from paxos.machine.tables._keys import decode_key
 from paxos.machine.tables._rows import Rows
-from paxos.machine.tables._transaction import TRANSACTIONS, Store, store_of
+from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, store_of
 from paxos.machine.tables.table import Table
 
 
@@ -28,11 +28,11 @@ class Stored(NamedTuple):
     forms: dict[str, Form]
     rows: Rows
 
-    def fits(self, table: Store) -> bool:
+    def fits(self, table: RowStore) -> bool:
         """Whether a table would write the same bytes for these keys and rows."""
         return self.key_type == table.key_type and table.codec.continues(self.forms)
 
-    def give_to(self, table: Store) -> None:
+    def give_to(self, table: RowStore) -> None:
         """Replaces the content of a table that :meth:`fits`. It reads no row."""
         table.codec.adopt(self.forms)
         table.load(self.rows.copy())
@@ -54,7 +54,7 @@ def tables_in(machine: object) -> Mapping[str, Table[Any, Any]]:
     return TRANSACTIONS[id(machine)].tables if id(machine) in TRANSACTIONS else {}
 
 
-def stores_in(machine: object) -> dict[str, Store]:
+def stores_in(machine: object) -> dict[str, RowStore]:
     return {name: store_of(table) for name, table in tables_in(machine).items()}
 
 
@@ -107,7 +107,7 @@ def restore_tables(machine: object, stored: Mapping[str, Stored]) -> None:
         if stored[name].fits(table):
             stored[name].give_to(table)
             continue
-        # A subclass that no annotation names may go without a new version. That is harmless if no row has it any more.
+        # A subclass that no annotation names can be removed without a new version. That is harmless if no row uses it.
         table.load(Rows())
         old = RowCodec(table.codec.classes, stored[name].forms)
         for key, row in stored[name].encoded():

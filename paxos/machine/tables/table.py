@@ -41,10 +41,10 @@ class Table(BaseTable, MutableMapping[K, V]):
     **Keys** are ``str``, ``bytes``, ``int``, ``float``, ``date``, ``datetime``, ``time``, ``UUID``, or tuples of these. A key of
     another type than the annotated one raises TypeError, and NaN raises ValueError. A datetime with a zone comes back in UTC.
 
-    **Rows** are stored as bytes. A command changes them in place, and its end stores them again. It fails with TypeError if a
+    **Rows** are stored as bytes. A command changes them in place, and stores them when it ends. It fails with TypeError if a
     row cannot be stored, or if two rows share a mutable object. ``__init__`` counts as a command. Elsewhere, a row is a copy.
 
-    **Loops** may delete rows. In a command they may also add rows, and do not meet those.
+    **Loops** may delete rows. In a command they may also add rows, and do not visit the new rows.
 
     Any thread may read a table. With a node, only commands, ``wake`` and conversions may change it; others get TypeError.
     """
@@ -71,7 +71,7 @@ class Table(BaseTable, MutableMapping[K, V]):
         raise TypeError(f"{store_of(self).name} is a table, which belongs to its object. Copy its rows with dict(...)")
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Any:
-        """Within a copy of its state machine, it is the table of that copy. Otherwise it is a dict."""
+        """Returns a dict. But if the whole state machine is being copied, returns the table of the copy."""
         rows = copy.deepcopy(dict(self.items()), memo)
         for id_ in memo.keys() & TRANSACTIONS.keys():
             if TRANSACTIONS[id_].tables.get(name := store_of(self).name.rpartition(".")[2]) is self:
@@ -82,7 +82,7 @@ class Table(BaseTable, MutableMapping[K, V]):
     def keys(self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False) -> KeysView[K]:
         """Returns a view of the keys from ``start`` on and before ``stop``. It decodes no row.
 
-        :param start: a key, which need not be in the table. Of a tuple, the first parts are enough.
+        :param start: a key, which need not be in the table. For a tuple key, its first parts are enough.
         :param stop: the same, as in ``stop=(deadline,)``.
         :param prefix: the beginning of a ``str`` or of ``bytes``, or the first parts of a tuple, as in ``prefix=("alice",)``.
         :param reverse: gives the same keys, the last one first.

@@ -13,7 +13,7 @@ leader also wakes from time to time while one of its members is silent, and when
 The heartbeats of the first group and their replies count as signs of life, too. A node that gets them needs no ALIVE.
 
 ALIVE also carries the wall clock of its sender; see _peer_clocks. For this purpose, each node sends ALIVE to all others
-every one or two seconds, also if it has only one group.
+every one or two seconds, even if it has only one group.
 
 **Long log writes.** On a slow disk, the log write of a large value takes longer than an election timeout. During the
 write, the engine's thread neither reads nor handles frames. The other nodes would elect another leader, and the new
@@ -33,7 +33,7 @@ from paxos.native.engine._busy cimport busy_wake
 from paxos.native.engine._chosen_cache cimport frame_head
 from paxos.native.engine._effects cimport execute_effects, group_member_index, node_member_indexes, note_sign_of_life
 from paxos.native.engine._queues cimport clock_now
-from paxos.native.engine._state cimport Group, Host
+from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.engine._peer_clocks cimport peer_clocks_check_own, peer_clocks_note
 from paxos.native.protocol._codec cimport crc32c, out_free
 from paxos.native.protocol._election cimport election_deaf
@@ -46,7 +46,7 @@ from paxos.native.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIV
 
 cdef int64_t WALL_EVERY = 1000000000    # ns between two ALIVE frames to all members
 cdef uint32_t DOUBT_EVERY = 20          # periods between two checks of a sleeping leader that misses a member
-cdef uint32_t DOUBTS_AT_ONCE = 16       # with many groups, the checks are rarer: about so many in each period
+cdef uint32_t DOUBTS_AT_ONCE = 16       # with many groups, the checks are rarer: about this many in each period
 
 
 cdef inline int64_t _period(const Host *h) noexcept nogil:
@@ -95,7 +95,7 @@ cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
     h.link.send(h.link.context, peers & ~bit(h.formation.self), out, sizeof(out), NULL)
 
 
-cdef void _rouse(Host *h, Group *g, uint32_t member_index) noexcept nogil:
+cdef void _rouse(Host *h, HostedGroup *g, uint32_t member_index) noexcept nogil:
     """Makes a sleeping leader talk to a member, as after a new connection. One of the two may have missed an election."""
     if member_index != NOWHERE and g.replica.asleep and g.replica.role == ROLE_LEADER:
         replica_peer(g.replica, h.now, member_index, True)
@@ -108,7 +108,7 @@ cdef void _doubt(Host *h) noexcept nogil:
     cdef uint32_t k = <uint32_t>(h.now // _period(h) % elections_begun) + 1
     cdef uint32_t i, heard
     cdef bint silent
-    cdef Group *g
+    cdef HostedGroup *g
     while k < h.group_count:
         g = h.groups[k]
         k += elections_begun
@@ -151,8 +151,8 @@ cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
                 busy_wake(h, h.groups[i])
 
 
-cdef void _check_majority(Host *h, Group *g) noexcept nogil:
-    """Reports the silent members to a leader, if the others are no majority. In its sleep it would not notice that it is cut off.
+cdef void _check_majority(Host *h, HostedGroup *g) noexcept nogil:
+    """Reports the silent members to a leader, if the others are no majority. A sleeping leader would not notice them itself.
 
     A leader that is still awake must know it, too. Otherwise it may fall asleep before its own timeout.
     """
@@ -169,7 +169,7 @@ cdef void _check_majority(Host *h, Group *g) noexcept nogil:
 
 cdef void _lost(Host *h, uint32_t index) noexcept nogil:
     cdef uint32_t i, member_index
-    cdef Group *g
+    cdef HostedGroup *g
     for i in range(1, h.group_count):
         g = h.groups[i]
         member_index = group_member_index(g, index)
@@ -225,7 +225,7 @@ cdef int64_t alive_deadline(const Host *h) noexcept nogil:
 
 # ---- long log writes ----
 
-cdef void _show(Host *h, Group *g) noexcept nogil:
+cdef void _show(Host *h, HostedGroup *g) noexcept nogil:
     # The log may also write while the host carries out the effects of a step. So these effects must stay as they are.
     cdef Outbox out = g.replica.out
     cdef Effect *e

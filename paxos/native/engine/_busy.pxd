@@ -5,19 +5,19 @@ A group is *busy* from any step of its replica until the end of the round in whi
 groups have a timer, which ends when their replica must handle its next timeout. The first group is always busy.
 """
 from libc.stdint cimport int64_t, uint32_t
-from paxos.native.engine._state cimport Group, Host
+from paxos.native.engine._state cimport Host, HostedGroup
 
 # Adds a group to Host.groups, and makes the group busy.
-cdef void busy_add(Host *h, Group *g) noexcept nogil
-cdef void busy_remove(Host *h, Group *g) noexcept nogil
+cdef void busy_add(Host *h, HostedGroup *g) noexcept nogil
+cdef void busy_remove(Host *h, HostedGroup *g) noexcept nogil
 # Makes a group busy. Loops over Host.busy may call it for the group at hand, because that group is busy already.
-cdef void busy_wake(Host *h, Group *g) noexcept nogil
+cdef void busy_wake(Host *h, HostedGroup *g) noexcept nogil
 # Makes all groups busy whose timers have ended.
 cdef void busy_due(Host *h) noexcept nogil
 # Group Host.busy[at] has nothing to do until `due`. The last busy group moves to its index.
 cdef void busy_rest(Host *h, uint32_t at, int64_t due) noexcept nogil
 # Notes that the log has records of this group that need a seal.
-cdef void busy_unsealed(Host *h, Group *g) noexcept nogil
+cdef void busy_unsealed(Host *h, HostedGroup *g) noexcept nogil
 # Delays the election of a group, so that the elections of many groups follow each other. When a node dies, thousands of
 # groups may lose their leader. If all elections began at once, each would take longer than its timeout, and none would end.
-cdef void busy_delay_election(Host *h, Group *g) noexcept nogil
+cdef void busy_delay_election(Host *h, HostedGroup *g) noexcept nogil

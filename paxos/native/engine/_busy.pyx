@@ -2,7 +2,7 @@
 """Finds the groups that have something to do. The .pxd file describes the functions."""
 from libc.stdint cimport int64_t, uint32_t
 from paxos.native.engine._ids cimport ids_put, ids_remove
-from paxos.native.engine._state cimport Group, Host
+from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.native.protocol._types cimport xrealloc
 
@@ -13,13 +13,13 @@ cdef enum:
 
 # ---- the heap of timers ----
 
-cdef inline void _put(Host *h, Group *g, uint32_t at) noexcept nogil:
+cdef inline void _put(Host *h, HostedGroup *g, uint32_t at) noexcept nogil:
     h.timers[at] = g
     g.timer = at + 1
 
 
-cdef void _sift(Host *h, Group *g, uint32_t at) noexcept nogil:
-    """Moves a group from index `at` of the heap to the place where its timer belongs."""
+cdef void _sift(Host *h, HostedGroup *g, uint32_t at) noexcept nogil:
+    """Moves a group from index `at` of the heap to the index where its timer belongs."""
     cdef uint32_t next
     while at > 0 and g.due < h.timers[(at - 1) // 2].due:
         _put(h, h.timers[(at - 1) // 2], at)
@@ -35,7 +35,7 @@ cdef void _sift(Host *h, Group *g, uint32_t at) noexcept nogil:
     _put(h, g, at)
 
 
-cdef void _stop_timer(Host *h, Group *g) noexcept nogil:
+cdef void _stop_timer(Host *h, HostedGroup *g) noexcept nogil:
     cdef uint32_t at
     if g.timer != 0:
         at = <uint32_t>g.timer - 1
@@ -47,12 +47,12 @@ cdef void _stop_timer(Host *h, Group *g) noexcept nogil:
 
 # ---- groups ----
 
-cdef void busy_add(Host *h, Group *g) noexcept nogil:
+cdef void busy_add(Host *h, HostedGroup *g) noexcept nogil:
     if h.group_count == h.group_room:
         h.group_room = max(<uint32_t>4, 2 * h.group_room)
-        h.groups = <Group **>xrealloc(h.groups, h.group_room * sizeof(Group *))
-        h.busy = <Group **>xrealloc(h.busy, h.group_room * sizeof(Group *))
-        h.timers = <Group **>xrealloc(h.timers, h.group_room * sizeof(Group *))
+        h.groups = <HostedGroup **>xrealloc(h.groups, h.group_room * sizeof(HostedGroup *))
+        h.busy = <HostedGroup **>xrealloc(h.busy, h.group_room * sizeof(HostedGroup *))
+        h.timers = <HostedGroup **>xrealloc(h.timers, h.group_room * sizeof(HostedGroup *))
     h.groups[h.group_count] = g
     h.group_count += 1
     g.status_changed = True
@@ -61,8 +61,8 @@ cdef void busy_add(Host *h, Group *g) noexcept nogil:
     busy_wake(h, g)
 
 
-cdef void busy_remove(Host *h, Group *g) noexcept nogil:
-    cdef Group **link = &h.unsealed
+cdef void busy_remove(Host *h, HostedGroup *g) noexcept nogil:
+    cdef HostedGroup **link = &h.unsealed
     cdef uint32_t i
     _stop_timer(h, g)
     for i in range(h.busy_count):
@@ -83,7 +83,7 @@ cdef void busy_remove(Host *h, Group *g) noexcept nogil:
     ids_remove(&h.ids, g.id)
 
 
-cdef void busy_wake(Host *h, Group *g) noexcept nogil:
+cdef void busy_wake(Host *h, HostedGroup *g) noexcept nogil:
     if not g.busy:
         g.busy = True
         h.busy[h.busy_count] = g
@@ -94,7 +94,7 @@ cdef void busy_wake(Host *h, Group *g) noexcept nogil:
 
 
 cdef void busy_due(Host *h) noexcept nogil:
-    cdef Group *g
+    cdef HostedGroup *g
     if h.now >= h.period_end:
         h.period_end = h.now + h.options.heartbeat
         h.period += 1
@@ -107,7 +107,7 @@ cdef void busy_due(Host *h) noexcept nogil:
 
 
 cdef void busy_rest(Host *h, uint32_t at, int64_t due) noexcept nogil:
-    cdef Group *g = h.busy[at]
+    cdef HostedGroup *g = h.busy[at]
     h.busy_count -= 1
     h.busy[at] = h.busy[h.busy_count]
     g.busy = False
@@ -121,18 +121,18 @@ cdef void busy_rest(Host *h, uint32_t at, int64_t due) noexcept nogil:
     _sift(h, g, <uint32_t>g.timer - 1)
 
 
-cdef void busy_unsealed(Host *h, Group *g) noexcept nogil:
+cdef void busy_unsealed(Host *h, HostedGroup *g) noexcept nogil:
     if not g.unsealed:
         g.unsealed = True
         g.next_unsealed = h.unsealed
         h.unsealed = g
 
 
-cdef void busy_delay_election(Host *h, Group *g) noexcept nogil:
+cdef void busy_delay_election(Host *h, HostedGroup *g) noexcept nogil:
     cdef Replica *r = g.replica
     if g.id == 0 or r.asleep or r.role == ROLE_LEADER or h.now < r.election_deadline:
         return
-    if g.election_at + h.options.election_min < h.now:     # the group has no time for its election, or has not used that time
+    if g.election_at + h.options.election_min < h.now:     # no election is scheduled, or the group has missed its turn
         g.election_at = h.next_election_at = max(h.next_election_at, h.now)
         h.next_election_at += ELECTION_GAP
     if h.now < g.election_at:

@@ -4,7 +4,7 @@
 Python gets new values from memory, and older values from the log. Peers get all values from the log.
 """
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
-from paxos.native.engine._state cimport Group, Host
+from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.protocol._types cimport Frame, Value, ValueHead
 
 # Fills in the header of a frame that this node sends. The caller sets the remaining fields: the crc, and the fields
@@ -12,19 +12,19 @@ from paxos.native.protocol._types cimport Frame, Value, ValueHead
 cdef void frame_head(Host *h, Frame *f, uint8_t type, size_t length) noexcept nogil
 
 # Stores a newly chosen value in memory, and delivers it to Python if the queue has room.
-cdef void cache_chosen(Host *h, Group *g, uint64_t instance, Value *value) noexcept nogil
+cdef void cache_chosen(Host *h, HostedGroup *g, uint64_t instance, Value *value) noexcept nogil
 # Continues the delivery to Python at `instance`. Call this after Python has restored a checkpoint of all earlier
 # instances.
-cdef void cache_jump(Host *h, Group *g, uint64_t instance) noexcept nogil
+cdef void cache_jump(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil
 # Returns whether the next instance for Python must be read from the log.
-cdef bint cache_behind(const Group *g) noexcept nogil
+cdef bint cache_behind(const HostedGroup *g) noexcept nogil
 # Reads the next instances for Python from the log. One call reads only a limited number of instances.
-cdef void cache_refill(Host *h, Group *g) noexcept nogil
-# Sends one LEARNED frame to the member at place `index`, which has asked for values. Returns False if no frame was
+cdef void cache_refill(Host *h, HostedGroup *g) noexcept nogil
+# Sends one LEARNED frame to the member in row `index`, which has asked for values. Returns False if no frame was
 # sent.
-cdef bint cache_serve(Host *h, Group *g, uint32_t index) noexcept nogil
+cdef bint cache_serve(Host *h, HostedGroup *g, uint32_t index) noexcept nogil
 # Returns whether a record contains the value of this instance. If it does, fills in *head and points *data at the bytes
 # of the value. The caller must have verified the crc of the record.
 cdef bint value_in(const uint8_t *record, uint32_t size, uint32_t group, uint64_t instance, ValueHead *head,
                    const uint8_t **data) noexcept nogil
-cdef void cache_free(Group *g) noexcept nogil
+cdef void cache_free(HostedGroup *g) noexcept nogil

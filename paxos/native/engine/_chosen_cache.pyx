@@ -50,7 +50,7 @@ cdef void frame_head(Host *h, Frame *f, uint8_t type, size_t length) noexcept no
 
 # ---- to Python ----
 
-cdef void tail_pop(Group *g) noexcept nogil:
+cdef void tail_pop(HostedGroup *g) noexcept nogil:
     cdef Value *v = g.tail[g.tail_first & (TAIL - 1)]
     g.tail_bytes -= v.size
     g.tail_first += 1
@@ -58,7 +58,7 @@ cdef void tail_pop(Group *g) noexcept nogil:
     value_unref(v)
 
 
-cdef void deliver(Host *h, Group *g) noexcept nogil:
+cdef void deliver(Host *h, HostedGroup *g) noexcept nogil:
     while g.tail_count:
         if g.tail_first > g.cursor:
             return                  # the next instance is no longer in memory: cache_refill() reads it from the log
@@ -70,7 +70,7 @@ cdef void deliver(Host *h, Group *g) noexcept nogil:
         tail_pop(g)
 
 
-cdef void cache_jump(Host *h, Group *g, uint64_t instance) noexcept nogil:
+cdef void cache_jump(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil:
     g.cursor = instance
     # The instances in memory must have no gap. So all instances below the new cursor are dropped.
     while g.tail_count and g.tail_first < instance:
@@ -90,7 +90,7 @@ cdef bint handed_in_here(const Host *h, const Value *value) noexcept nogil:
     return False
 
 
-cdef bint awaited(const Group *g, uint64_t instance) noexcept nogil:
+cdef bint awaited(const HostedGroup *g, uint64_t instance) noexcept nogil:
     """Returns whether a proposal or a read at this node may wait for an instance that was chosen just now.
 
     Reads under a lease do not pass through the engine.
@@ -98,7 +98,7 @@ cdef bint awaited(const Group *g, uint64_t instance) noexcept nogil:
     return g.replica.pending_first < g.replica.pending_end or instance < g.read_index or g.leased
 
 
-cdef void cache_chosen(Host *h, Group *g, uint64_t instance, Value *value) noexcept nogil:
+cdef void cache_chosen(Host *h, HostedGroup *g, uint64_t instance, Value *value) noexcept nogil:
     if not g.delivers:
         return                      # Python gets this instance from the log later
     if instance < g.cursor:
@@ -150,7 +150,7 @@ cdef bint value_in(const uint8_t *record, uint32_t size, uint32_t group, uint64_
     return value_check(head, data[0], size - before) == 0
 
 
-cdef uint8_t *read_value(Host *h, Group *g, uint64_t instance, uint64_t position, ValueHead *head,
+cdef uint8_t *read_value(Host *h, HostedGroup *g, uint64_t instance, uint64_t position, ValueHead *head,
                          const uint8_t **data) noexcept nogil:
     """Reads and verifies the record that holds the value of an instance, and points *data at the value.
 
@@ -170,7 +170,7 @@ cdef uint8_t *read_value(Host *h, Group *g, uint64_t instance, uint64_t position
     return record
 
 
-cdef bint cache_behind(const Group *g) noexcept nogil:
+cdef bint cache_behind(const HostedGroup *g) noexcept nogil:
     """Returns whether the next instance for Python must be read from the log.
 
     This is necessary if the instance is chosen, but is no longer in memory. The function returns False for two kinds of
@@ -183,7 +183,7 @@ cdef bint cache_behind(const Group *g) noexcept nogil:
             and (g.tail_count == 0 or g.cursor < g.tail_first) and index_get(&g.index, g.cursor) != NOT_LOGGED)
 
 
-cdef void cache_refill(Host *h, Group *g) noexcept nogil:
+cdef void cache_refill(Host *h, HostedGroup *g) noexcept nogil:
     cdef uint64_t position
     cdef ValueHead head
     cdef const uint8_t *data = NULL
@@ -214,7 +214,7 @@ cdef void cache_refill(Host *h, Group *g) noexcept nogil:
 
 # ---- to peers ----
 
-cdef bint cache_serve(Host *h, Group *g, uint32_t index) noexcept nogil:
+cdef bint cache_serve(Host *h, HostedGroup *g, uint32_t index) noexcept nogil:
     cdef ReadJob *job = &g.reads[index]
     cdef uint64_t limit = job.left if job.left < LEARNED_BYTES else <uint64_t>LEARNED_BYTES
     cdef uint64_t position
@@ -292,7 +292,7 @@ cdef Value *value_from(const uint8_t *data, size_t size) noexcept nogil:
     return value_copy(&head, data)
 
 
-cdef void cache_free(Group *g) noexcept nogil:
+cdef void cache_free(HostedGroup *g) noexcept nogil:
     while g.tail_count:
         tail_pop(g)
     free(g.tail)

@@ -5,11 +5,11 @@ An effect is an action that a step of the protocol requests, such as sending a f
 """
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from paxos.native.engine._queues cimport Submission
-from paxos.native.engine._state cimport Group, HeldQueue, Host
+from paxos.native.engine._state cimport HeldQueue, Host, HostedGroup
 from paxos.native.protocol._types cimport Membership, Outbox, Value
 
 # Carries out the effects in `out`. g is the group whose step returned them, or NULL for a step of the formation.
-cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil
+cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil
 # Sends a frame to members of the first group, and completes its header. After groups_stop_voting, sends nothing.
 cdef void send(Host *h, uint32_t peers, uint8_t *head, size_t size, Value *value) noexcept nogil
 # Sends the frames that have waited for log records with numbers up to `durable`.
@@ -17,19 +17,19 @@ cdef void held_release(Host *h, HeldQueue *q, uint64_t durable) noexcept nogil
 cdef void held_free(HeldQueue *q) noexcept nogil
 
 # Copies the membership of a replica to all other parts of this node.
-cdef void members_changed(Host *h, Group *g) noexcept nogil
+cdef void members_changed(Host *h, HostedGroup *g) noexcept nogil
 # Translates bits of members of a group into bits of members of the first group. The network uses the latter.
-cdef uint32_t node_member_indexes(const Group *g, uint32_t members) noexcept nogil
-# Returns the place in a group of the node that has the place `index` in the first group, or NOWHERE.
-cdef uint32_t group_member_index(const Group *g, uint32_t index) noexcept nogil
-cdef void tell_lease(Host *h, Group *g) noexcept nogil          # tells Python whether this node holds the lease
-cdef void make_replica(Host *h, Group *g, const Membership *members) noexcept nogil
-cdef void begin(Host *h, Group *g) noexcept nogil               # starts a replica; a second call does nothing
+cdef uint32_t node_member_indexes(const HostedGroup *g, uint32_t members) noexcept nogil
+# Returns a node's row in a group, or NOWHERE. `index` is the node's row in the first group.
+cdef uint32_t group_member_index(const HostedGroup *g, uint32_t index) noexcept nogil
+cdef void tell_lease(Host *h, HostedGroup *g) noexcept nogil    # tells Python whether this node holds the lease
+cdef void make_replica(Host *h, HostedGroup *g, const Membership *members) noexcept nogil
+cdef void begin(Host *h, HostedGroup *g) noexcept nogil         # starts a replica; a second call does nothing
 # Begins the delivery of chosen values to Python, from `instance` on. First sends Python the state of the group.
-cdef void begin_delivery(Host *h, Group *g, uint64_t instance) noexcept nogil
+cdef void begin_delivery(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil
 # Restores a record of the log in the replica of group g. If the record contains a value, stores the position of the
 # record in the index of instances. Returns 0, or -1 if the record contradicts earlier records.
-cdef int restore_record(Group *g, uint8_t type, uint64_t instance, const uint8_t *body, uint32_t size,
+cdef int restore_record(HostedGroup *g, uint8_t type, uint64_t instance, const uint8_t *body, uint32_t size,
                         uint64_t position, uint64_t segment) noexcept nogil
 # Gives a submitted chunk to the replica of its group. Before the cluster is formed, the chunk waits in the host.
 cdef void submit(Host *h, const Submission *s) noexcept nogil

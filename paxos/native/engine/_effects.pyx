@@ -115,12 +115,12 @@ cdef void tell_leader(Host *h, uint32_t group, uint32_t leader, uint64_t round, 
     event.b = settled
 
 
-cdef inline void _note_learned(Host *h, Group *g, uint64_t end) noexcept nogil:
+cdef inline void _note_learned(Host *h, HostedGroup *g, uint64_t end) noexcept nogil:
     g.learned = end
     g.learned_at = clock_now(&h.queues.clock)       # h.now may be older than the frame that has brought the news
 
 
-cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
+cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
     cdef size_t i
     cdef Effect *e
     cdef Event *event
@@ -211,7 +211,7 @@ cdef void execute_effects(Host *h, Outbox *out, Group *g) noexcept nogil:
     out_clear(out)
 
 
-cdef void tell_lease(Host *h, Group *g) noexcept nogil:
+cdef void tell_lease(Host *h, HostedGroup *g) noexcept nogil:
     cdef int64_t until = leadership_lease(g.replica)
     g.leased = until != 0
     queues_lease(&h.queues, g.id, g.replica.chosen, until)
@@ -219,7 +219,7 @@ cdef void tell_lease(Host *h, Group *g) noexcept nogil:
 
 # ---- members ----
 
-cdef uint32_t node_member_indexes(const Group *g, uint32_t members) noexcept nogil:
+cdef uint32_t node_member_indexes(const HostedGroup *g, uint32_t members) noexcept nogil:
     cdef uint32_t i, mask = 0
     if g == NULL or g.id == 0:
         return members
@@ -229,7 +229,7 @@ cdef uint32_t node_member_indexes(const Group *g, uint32_t members) noexcept nog
     return mask
 
 
-cdef uint32_t group_member_index(const Group *g, uint32_t index) noexcept nogil:
+cdef uint32_t group_member_index(const HostedGroup *g, uint32_t index) noexcept nogil:
     cdef uint32_t i
     if g.id == 0:
         return index
@@ -239,13 +239,13 @@ cdef uint32_t group_member_index(const Group *g, uint32_t index) noexcept nogil:
     return NOWHERE
 
 
-cdef void _find_member_indexes(Host *h, Group *g) noexcept nogil:
+cdef void _find_member_indexes(Host *h, HostedGroup *g) noexcept nogil:
     cdef uint32_t i
     for i in range(g.replica.members.count):
         g.member_indexes[i] = membership_index(&h.formation.members, g.replica.members.members[i].node)
 
 
-cdef void _without_leader(Host *h, Group *g) noexcept nogil:
+cdef void _without_leader(Host *h, HostedGroup *g) noexcept nogil:
     """Ends the sleep of a group whose leader is no member of the first group any more. No other message would do so."""
     cdef uint32_t member_index = membership_index(&g.replica.members, g.replica.leader)
     if member_index != NOWHERE and member_index != g.replica.self and g.member_indexes[member_index] == NOWHERE:
@@ -253,11 +253,11 @@ cdef void _without_leader(Host *h, Group *g) noexcept nogil:
         execute_effects(h, &g.replica.out, g)
 
 
-cdef void members_changed(Host *h, Group *g) noexcept nogil:
+cdef void members_changed(Host *h, HostedGroup *g) noexcept nogil:
     """Copies the membership of the replica to Python.
 
     The membership of the first group is also copied to the formation and the network. Afterwards, all parts of this
-    node find the same member at the same place of the table.
+    node find the same member in the same row of the table.
     """
     cdef const Replica *r = g.replica
     cdef size_t size = membership_size(&r.members)
@@ -275,7 +275,7 @@ cdef void members_changed(Host *h, Group *g) noexcept nogil:
         if moved:
             memset(h.alive, 0, sizeof(h.alive))
         for i in range(1, h.group_count if moved else 1):
-            busy_wake(h, h.groups[i])           # a sleeping group names the place of its leader
+            busy_wake(h, h.groups[i])           # a sleeping group names the row of its leader
             _find_member_indexes(h, h.groups[i])
             _without_leader(h, h.groups[i])
         return
@@ -290,7 +290,7 @@ cdef uint64_t next_seed(uint64_t seed) noexcept nogil:
     return seed * <uint64_t>6364136223846793005 + <uint64_t>1442695040888963407
 
 
-cdef void make_replica(Host *h, Group *g, const Membership *members) noexcept nogil:
+cdef void make_replica(Host *h, HostedGroup *g, const Membership *members) noexcept nogil:
     h.options.group = g.id
     h.seed = next_seed(h.seed)
     g.replica = replica_new(&h.options, members, h.formation.sig_lo, h.formation.inc_hi, h.formation.inc_lo,
@@ -301,7 +301,7 @@ cdef void make_replica(Host *h, Group *g, const Membership *members) noexcept no
         g.replica.link_indexes = g.member_indexes
 
 
-cdef int restore_record(Group *g, uint8_t type, uint64_t instance, const uint8_t *body, uint32_t size,
+cdef int restore_record(HostedGroup *g, uint8_t type, uint64_t instance, const uint8_t *body, uint32_t size,
                         uint64_t position, uint64_t segment) noexcept nogil:
     cdef size_t i
     if replica_restore(g.replica, type, instance, body, size) != 0:
@@ -316,7 +316,7 @@ cdef int restore_record(Group *g, uint8_t type, uint64_t instance, const uint8_t
     return 0
 
 
-cdef void begin(Host *h, Group *g) noexcept nogil:
+cdef void begin(Host *h, HostedGroup *g) noexcept nogil:
     """Starts a replica. Tells the replica which members are connected, and whether it may lead."""
     cdef uint32_t i, member_index
     cdef uint32_t up = h.link.connected(h.link.context)
@@ -339,7 +339,7 @@ cdef void begin(Host *h, Group *g) noexcept nogil:
             execute_effects(h, &g.replica.out, g)
 
 
-cdef void begin_delivery(Host *h, Group *g, uint64_t instance) noexcept nogil:
+cdef void begin_delivery(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil:
     cdef const Replica *r = g.replica
     cdef Event *event
     g.delivers = True
@@ -370,7 +370,7 @@ cdef void form(Host *h) noexcept nogil:
 
 
 cdef void submit(Host *h, const Submission *s) noexcept nogil:
-    cdef Group *g = group_of(h, s.group)
+    cdef HostedGroup *g = group_of(h, s.group)
     cdef const ChunkHead *head = <const ChunkHead *>s.chunk.data
     cdef Event *event
     if g == NULL:                   # the group was dropped

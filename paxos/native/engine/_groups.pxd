@@ -1,11 +1,11 @@
 # cython: language_level=3
 """Groups come and go while the node runs. All groups share the log and the connections of the node."""
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
-from paxos.native.engine._state cimport Group, Host
+from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.protocol._types cimport Value
 
 # Adds a group that has no replica yet.
-cdef Group *groups_add(Host *h, uint32_t id) noexcept nogil
+cdef HostedGroup *groups_add(Host *h, uint32_t id) noexcept nogil
 cdef void groups_free(Host *h) noexcept nogil
 # Makes the replica of a new group. `members` is the first membership of the group, in its encoded form. Does nothing if
 # the group exists, or if it was dropped.
@@ -16,12 +16,12 @@ cdef bint groups_dropped(const Host *h, uint32_t id) noexcept nogil     # whethe
 cdef void groups_log(Host *h) noexcept nogil
 # Recovery: restores a RECORD_DROPPED. Returns 0, or -1 if it is malformed.
 cdef int groups_restore(Host *h, const uint8_t *body, uint32_t size, uint64_t segment) noexcept nogil
-# Asks for the places of this node in groups that know only an earlier incarnation of it (rule 10).
+# Asks to rejoin the groups that know only an earlier incarnation of this node (rule 10).
 cdef void groups_ask(Host *h) noexcept nogil
 # Gives a replica the timestamp for new batches (rule 37). Returns False if these batches must wait.
-cdef bint group_stamp(Host *h, Group *g) noexcept nogil
+cdef bint group_stamp(Host *h, HostedGroup *g) noexcept nogil
 # Tells one replica, or all of them, whether they may lead now: see may_stand.
-cdef void group_stand(Host *h, Group *g) noexcept nogil
+cdef void group_stand(Host *h, HostedGroup *g) noexcept nogil
 cdef void groups_stand(Host *h) noexcept nogil
 # From now on, this node neither votes nor leads, because its log is wrong or old (rules 28 and 31).
 cdef void groups_stop_voting(Host *h) noexcept nogil

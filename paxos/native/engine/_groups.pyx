@@ -31,14 +31,14 @@ from paxos.native.protocol._types cimport (
 )
 
 cdef enum:
-    ROWS = 1024                     # maximum number of rows in one RECORD_DROPPED
+    MAX_RANGES = 1024               # maximum number of ranges in one RECORD_DROPPED
     ASK_EVERY = 100000000           # ns between two calls of groups_ask that send something
     ASK_FOR = 8                     # number of groups for which this node asks at a time
-    ASK_FIRST = 6                   # maximum number of endangered groups among those, which are asked out of order
+    ASK_FIRST = 6                   # at most this many of them are endangered groups, which jump the queue
 
 
-cdef Group *groups_add(Host *h, uint32_t id) noexcept nogil:
-    cdef Group *g = <Group *>xzalloc(sizeof(Group))
+cdef HostedGroup *groups_add(Host *h, uint32_t id) noexcept nogil:
+    cdef HostedGroup *g = <HostedGroup *>xzalloc(sizeof(HostedGroup))
     g.id = id
     g.may_lead = True
     g.served = id == 0
@@ -46,7 +46,7 @@ cdef Group *groups_add(Host *h, uint32_t id) noexcept nogil:
     return g
 
 
-cdef void _free(Group *g) noexcept nogil:
+cdef void _free(HostedGroup *g) noexcept nogil:
     cache_free(g)
     held_free(&g.held)
     index_free(&g.index)
@@ -75,7 +75,7 @@ cdef void groups_free(Host *h) noexcept nogil:
 
 cdef void groups_make(Host *h, uint32_t id, const Value *members) noexcept nogil:
     cdef Membership m
-    cdef Group *g
+    cdef HostedGroup *g
     cdef uint64_t segment = h.store.writer.segment
     memset(&m, 0, sizeof(Membership))
     # NodeEngine.make_group() has checked the bytes, and that the cluster is formed.
@@ -94,7 +94,7 @@ cdef void groups_make(Host *h, uint32_t id, const Value *members) noexcept nogil
     g.replica.election_deadline += (<uint64_t>g.replica.self + id) % m.count * (h.options.election_min + slack_of_voters(g.replica))
 
 
-cdef bint group_stamp(Host *h, Group *g) noexcept nogil:
+cdef bint group_stamp(Host *h, HostedGroup *g) noexcept nogil:
     cdef Replica *r = g.replica
     if r.queue_head == NULL:
         return True
@@ -122,7 +122,7 @@ cdef bint group_stamp(Host *h, Group *g) noexcept nogil:
 # ---- dropped groups ----
 
 cdef size_t _after(const Host *h, uint32_t id) noexcept nogil:
-    """Returns the index of the first row with an id above `id`."""
+    """Returns the index of the first range with an id above `id`."""
     cdef size_t low = 0, high = h.dropped_count, middle
     while low < high:
         middle = (low + high) // 2
@@ -139,7 +139,7 @@ cdef bint groups_dropped(const Host *h, uint32_t id) noexcept nogil:
 
 
 cdef void _note(Host *h, uint32_t first, uint32_t last) noexcept nogil:
-    """Adds the ids from `first` to `last`. Rows that overlap or follow each other become one row."""
+    """Adds the ids from `first` to `last`. Ranges that overlap or follow each other become one range."""
     cdef size_t at = _after(h, first), end
     if at > 0 and h.dropped[at - 1].last + 1 >= first:
         at -= 1
@@ -157,11 +157,11 @@ cdef void _note(Host *h, uint32_t first, uint32_t last) noexcept nogil:
     h.dropped[at].last = last
 
 
-cdef bint _log(Host *h, const Dropped *rows, size_t count) noexcept nogil:
-    """Adds rows to the pending log write. Returns False if the log has no room, or if older records wait for room."""
+cdef bint _log(Host *h, const Dropped *ranges, size_t count) noexcept nogil:
+    """Adds ranges to the pending log write. Returns False if the log has no room, or if older records wait for room."""
     cdef int error = 0
     if h.backlog.count or store_append(
-            h.store, RECORD_DROPPED, 0, 0, rows, count * sizeof(Dropped), NULL, 0, &error) == 0:
+            h.store, RECORD_DROPPED, 0, 0, ranges, count * sizeof(Dropped), NULL, 0, &error) == 0:
         return False
     if h.groups[0].replica != NULL:
         busy_unsealed(h, h.groups[0])       # a later write must prove that these ids are durable (rule 13)
@@ -169,15 +169,15 @@ cdef bint _log(Host *h, const Dropped *rows, size_t count) noexcept nogil:
 
 
 cdef void groups_drop(Host *h, uint32_t id) noexcept nogil:
-    cdef Group *g = group_of(h, id)
-    cdef Dropped row
+    cdef HostedGroup *g = group_of(h, id)
+    cdef Dropped id_range
     if id == 0 or groups_dropped(h, id):
         return
     if h.dropped_segment == 0:
         h.dropped_segment = h.store.writer.segment
     _note(h, id, id)
-    row.first = row.last = id
-    if not _log(h, &row, 1):
+    id_range.first = id_range.last = id
+    if not _log(h, &id_range, 1):
         h.dropped_unlogged = True
     if h.oldest_log_user == id:
         h.log_pinned = False
@@ -195,30 +195,30 @@ cdef void groups_log(Host *h) noexcept nogil:
     if not h.dropped_unlogged:
         return
     while at < h.dropped_count:
-        if not _log(h, h.dropped + at, min(h.dropped_count - at, <size_t>ROWS)):
-            return                  # a later write contains all rows
-        at += ROWS
+        if not _log(h, h.dropped + at, min(h.dropped_count - at, <size_t>MAX_RANGES)):
+            return                  # a later write contains all ranges
+        at += MAX_RANGES
     h.dropped_unlogged = False
     h.dropped_segment = segment
 
 
 cdef int groups_restore(Host *h, const uint8_t *body, uint32_t size, uint64_t segment) noexcept nogil:
-    cdef Dropped row
+    cdef Dropped id_range
     cdef uint32_t i
     if size == 0 or size % sizeof(Dropped) != 0:
         return -1
     for i in range(size // <uint32_t>sizeof(Dropped)):
-        memcpy(&row, body + i * sizeof(Dropped), sizeof(Dropped))
-        if not 0 < row.first <= row.last <= GROUP_MAX:
+        memcpy(&id_range, body + i * sizeof(Dropped), sizeof(Dropped))
+        if not 0 < id_range.first <= id_range.last <= GROUP_MAX:
             return -1
-        _note(h, row.first, row.last)
+        _note(h, id_range.first, id_range.last)
     h.dropped_segment = segment
     return 0
 
 
 # ---- all groups of a node ----
 
-cdef void _join(Host *h, const Group *g) noexcept nogil:
+cdef void _join(Host *h, const HostedGroup *g) noexcept nogil:
     cdef uint8_t out[80]
     cdef Frame f
     cdef Join join
@@ -231,7 +231,7 @@ cdef void _join(Host *h, const Group *g) noexcept nogil:
     send(h, node_member_indexes(g, g.replica.members.present & ~bit(g.replica.self)), out, sizeof(out), NULL)
 
 
-cdef bint _endangered(const Group *g, uint32_t connected) noexcept nogil:
+cdef bint _endangered(const HostedGroup *g, uint32_t connected) noexcept nogil:
     """Whether a group has a majority without this node, but would lose it with one more node."""
     cdef uint32_t voters = g.replica.members.voters
     return popcount(node_member_indexes(g, voters & ~bit(g.replica.self)) & connected) == popcount(voters) // 2 + 1
@@ -243,7 +243,7 @@ cdef void groups_ask(Host *h) noexcept nogil:
     A group without a majority cannot answer. So such a group must not use up the JOINs of the other groups.
     """
     cdef uint32_t i, connected, sent = 0
-    cdef const Group *g
+    cdef const HostedGroup *g
     if h.outside == 0 or h.now < h.ask_due:
         return
     h.ask_due = h.now + ASK_EVERY
@@ -262,7 +262,7 @@ cdef void groups_ask(Host *h) noexcept nogil:
             _join(h, h.groups[h.asked])
 
 
-cdef inline bint _lost_place(const Host *h) noexcept nogil:
+cdef inline bint _lost_membership(const Host *h) noexcept nogil:
     """Whether the first group has removed or replaced the incarnation of this node.
 
     No other node can then tell whether this node runs on an old copy (rules 10 and 31). The other nodes ignore its votes.
@@ -272,8 +272,8 @@ cdef inline bint _lost_place(const Host *h) noexcept nogil:
     return first != NULL and first.outsider and first.was_member
 
 
-cdef void group_stand(Host *h, Group *g) noexcept nogil:
-    cdef bint may_lead = may_stand(h, g) and not (g.id != 0 and _lost_place(h))
+cdef void group_stand(Host *h, HostedGroup *g) noexcept nogil:
+    cdef bint may_lead = may_stand(h, g) and not (g.id != 0 and _lost_membership(h))
     if g.replica != NULL:
         g.replica.disk_full = h.disk_full
         if g.replica.may_lead != may_lead:

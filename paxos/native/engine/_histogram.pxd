@@ -4,15 +4,15 @@ from libc.stdint cimport int64_t
 
 cdef extern from * nogil:
     """
-    #define paxos_shared_get(place) __atomic_load_n(place, __ATOMIC_RELAXED)
-    #define paxos_shared_set(place, value) __atomic_store_n(place, value, __ATOMIC_RELAXED)
+    #define paxos_shared_get(address) __atomic_load_n(address, __ATOMIC_RELAXED)
+    #define paxos_shared_set(address, value) __atomic_store_n(address, value, __ATOMIC_RELAXED)
     static const long long paxos_bounds[] __attribute__((unused)) = {
         10000, 25000, 50000, 100000, 250000, 500000, 1000000, 2500000, 5000000, 10000000, 25000000, 50000000,
         100000000, 250000000, 500000000, 1000000000, 2500000000, 5000000000, 10000000000};
     """
     # Read and write a number that another thread uses, too.
-    int64_t shared_get "paxos_shared_get"(const int64_t *place)
-    void shared_set "paxos_shared_set"(int64_t *place, int64_t value)
+    int64_t shared_get "paxos_shared_get"(const int64_t *address)
+    void shared_set "paxos_shared_set"(int64_t *address, int64_t value)
     const long long *BOUNDS "paxos_bounds"      # the longest duration in each bucket, in ns
 
 cdef enum:

@@ -1,14 +1,14 @@
 # cython: language_level=3
-"""A map from the ids of groups to pointers. Id 0 has no place in it: the first group always exists."""
+"""A map from the ids of groups to pointers. It cannot hold id 0: the first group always exists."""
 from libc.stdint cimport uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memset
 from paxos.native.protocol._types cimport xzalloc
 
-cdef struct Ids:                    # a hash table. After a collision, an id is at the next free place
-    uint32_t *ids                   # 0: this place is free
+cdef struct Ids:                    # a hash table. After a collision, an id is at the next free slot
+    uint32_t *ids                   # 0: this slot is free
     void **items
-    size_t room                     # number of places: a power of two, or 0 while the map was never used
+    size_t room                     # number of slots: a power of two, or 0 while the map was never used
     size_t count
 
 cdef inline size_t _ids_bucket(const Ids *x, uint32_t id) noexcept nogil:
@@ -16,7 +16,7 @@ cdef inline size_t _ids_bucket(const Ids *x, uint32_t id) noexcept nogil:
 
 
 cdef inline size_t _ids_at(const Ids *x, uint32_t id) noexcept nogil:
-    """Returns the place of an id, or the free place where the id belongs."""
+    """Returns the slot of an id, or the free slot where the id belongs."""
     cdef size_t at = _ids_bucket(x, id)
     while x.ids[at] != 0 and x.ids[at] != id:
         at = (at + 1) & (x.room - 1)
@@ -50,7 +50,7 @@ cdef inline void ids_put(Ids *x, uint32_t id, void *item) noexcept nogil:
 
 
 cdef inline void ids_remove(Ids *x, uint32_t id) noexcept nogil:
-    """Removes an id. Later ids move to the free place, unless they would then be before the place of their hash."""
+    """Removes an id. Later ids move to the free slot, unless they would then be before the slot of their hash."""
     cdef size_t hole, at
     if ids_get(x, id) == NULL:
         return

@@ -1,7 +1,7 @@
 # cython: language_level=3
 """Writes records to the log. While the disk is full, keeps them in memory."""
 from libc.stdint cimport UINT64_MAX, uint8_t, uint32_t
-from paxos.native.engine._state cimport Group, Host
+from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._types cimport Effect, Frame
 
@@ -15,7 +15,7 @@ cdef extern from *:
 
 # Writes the record of an effect to the log. If the log has no room, adds the record to the backlog. g is NULL for a
 # record of the formation.
-cdef void log_record(Host *h, uint32_t group, const Effect *e, const uint8_t *head, Group *g) noexcept nogil
+cdef void log_record(Host *h, uint32_t group, const Effect *e, const uint8_t *head, HostedGroup *g) noexcept nogil
 # Returns whether the log has room for records of `size` bytes. The room that a checkpoint needs to free old segments
 # does not count.
 cdef bint log_takes(Host *h, size_t size) noexcept nogil

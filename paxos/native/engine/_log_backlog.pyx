@@ -37,7 +37,7 @@ from paxos.native.protocol._types cimport (
 )
 
 
-cdef uint64_t _append(Host *h, Group *g, uint8_t type, uint32_t group, uint64_t instance, const uint8_t *head,
+cdef uint64_t _append(Host *h, HostedGroup *g, uint8_t type, uint32_t group, uint64_t instance, const uint8_t *head,
                       size_t size, Value *value) noexcept nogil:
     """Appends a record to the log. Returns the position of the record, or 0 if the log has no room."""
     cdef int error = 0
@@ -62,7 +62,7 @@ cdef uint64_t _append(Host *h, Group *g, uint8_t type, uint32_t group, uint64_t 
     return position
 
 
-cdef void _wait(Host *h, Group *g, const Effect *e, const uint8_t *head, uint32_t group) noexcept nogil:
+cdef void _wait(Host *h, HostedGroup *g, const Effect *e, const uint8_t *head, uint32_t group) noexcept nogil:
     cdef LogBacklog *q = &h.backlog
     cdef BacklogRecord *u
     if q.count == q.capacity:
@@ -82,7 +82,7 @@ cdef void _wait(Host *h, Group *g, const Effect *e, const uint8_t *head, uint32_
         index_set(&g.index, u.instance, NOT_LOGGED)
 
 
-cdef void log_record(Host *h, uint32_t group, const Effect *e, const uint8_t *head, Group *g) noexcept nogil:
+cdef void log_record(Host *h, uint32_t group, const Effect *e, const uint8_t *head, HostedGroup *g) noexcept nogil:
     if h.backlog.count or _append(h, g, <uint8_t>e.code, group, e.instance, head, e.head_size, e.value) == 0:
         _wait(h, g, e, head, group)
 
@@ -101,7 +101,7 @@ cdef bint log_takes_queue(Host *h, const Replica *r) noexcept nogil:
 cdef void log_backlog(Host *h) noexcept nogil:
     cdef LogBacklog *q = &h.backlog
     cdef BacklogRecord *u
-    cdef Group *g
+    cdef HostedGroup *g
     while q.first < q.count:
         u = &q.items[q.first]
         g = NULL if u.formation else group_of(h, u.group)

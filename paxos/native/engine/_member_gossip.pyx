@@ -19,7 +19,7 @@ cdef enum:
 
 
 cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
-    cdef Group *g = group_of(h, frame.group)
+    cdef HostedGroup *g = group_of(h, frame.group)
     cdef const Replica *first = h.groups[0].replica
     # The first group decides which incarnation of a node belongs to the cluster. A copy of the node may ask the other
     # groups, too.
@@ -38,8 +38,8 @@ cdef bint _is_alone(const Host *h, const Replica *r) noexcept nogil:
     A node that is the only voter has chosen its members itself, so that node believes no other node.
     """
     cdef int64_t since = max(h.awake, max(h.met_at, r.heard_leader))
-    cdef int64_t patience = max(ALONE * <int64_t>1000000000, max(2 * h.options.election_max, 3 * r.leader_every))
-    return r.role != ROLE_LEADER and not membership_alone(r) and h.now - since >= patience
+    cdef int64_t max_wait = max(ALONE * <int64_t>1000000000, max(2 * h.options.election_max, 3 * r.leader_every))
+    return r.role != ROLE_LEADER and not membership_alone(r) and h.now - since >= max_wait
 
 
 cdef void members_met(Host *h) noexcept nogil:
@@ -79,7 +79,7 @@ cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
     believes a member only if that member answers at its address.
     """
     cdef Membership members
-    cdef Group *g = h.groups[0]     # the sender's membership is that of the first group
+    cdef HostedGroup *g = h.groups[0]     # the sender's membership is that of the first group
     cdef bint known = membership_index(&h.formation.members, frame.sender) != NOWHERE
     if g.replica == NULL or not (answers or (starts_newest(&h.formation.starts, frame) if known
                                              else _is_alone(h, g.replica))):
@@ -122,7 +122,7 @@ cdef bint _keeps_majority(const Host *h, const Membership *next) noexcept nogil:
     return lost == 0 or 2 * (voters - lost) > voters
 
 
-cdef void members_change(Host *h, Group *g, const Value *value) noexcept nogil:
+cdef void members_change(Host *h, HostedGroup *g, const Value *value) noexcept nogil:
     cdef Membership next
     cdef Change head
     if g.replica == NULL:

@@ -13,9 +13,9 @@ class Meter:
 
     #: Whether the meter counts values, proposals and errors, and fills its histograms.
     counts: bool
-    #: ``Callers`` hears of each call that takes at least this long.
+    #: ``Callers`` is told about each call that takes at least this long.
     limit: int
-    #: ``Callers`` hears of each instance and read for which the state machines need at least this long.
+    #: ``Callers`` is told about each instance and read for which the state machines need at least this long.
     notable: int
     #: The meter notes the sums for ``log_time_at`` and ``busy_at`` at most once in this time.
     grain: int

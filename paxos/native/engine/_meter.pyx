@@ -81,7 +81,7 @@ cdef class Meter:
         return total if self.applying.count <= SAMPLES else None
 
     def unpack(self, moment):
-        # Each half has lost its high bits, which the present values have. See `stamp_events` in _round.pyx.
+        # Both halves are truncated, so take their high bits from the present values. See `stamp_events` in _round.pyx.
         now = clock_now(&self.clock)
         ticks, written = <object>now >> 14, <object>self.log_time(now) // 1000 >> 4
         ticks -= (ticks - (moment >> 32)) % WRAP

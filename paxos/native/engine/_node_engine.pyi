@@ -15,7 +15,7 @@ from typing_extensions import disjoint_base
 
 from paxos.native.engine._meter import Meter, _Histogram
 from paxos.native.engine._receiver import Callers, Receiver
-from paxos.native.engine.engine_events import Event
+from paxos.native.engine.engine_events import EngineEvent
 from paxos.native.engine.engine_status import EngineLink, EngineStatus, Recovered
 from paxos.native.log._log_tail import LogTail
 from paxos.native.log._python_files import Files
@@ -59,7 +59,7 @@ class NodeEngine:
         """Returns the id up to which the log says that all groups were dropped, or 0. Call it only before the start."""
 
     # -- events
-    def drain(self, max_values: int) -> list[Event]:
+    def drain(self, max_values: int) -> list[EngineEvent]:
         """Returns the next events in order, until they contain about ``max_values`` values. Never blocks.
 
         fileno() stays readable while more events are left. Each call also shows the engine that the Python side is
@@ -68,7 +68,7 @@ class NodeEngine:
     def drain_groups(
         self,
         max_values: int,
-        parts: dict[int, list[Event]],
+        parts: dict[int, list[EngineEvent]],
         receivers: Mapping[int, Receiver],
         applied: dict[int, None],
     ) -> None:
@@ -269,9 +269,9 @@ class GroupEngine:
     def ask_chain(self, instance: int) -> None:
         """Asks for the chain checksum after an instance. A ChainAnswer event reports the checksum."""
     def distrust(self, first: int, why: str) -> None:
-        """Writes a durable mark, which says that the log is wrong from instance ``first`` on (rule 28).
+        """Writes a durable marker file, which says that the log is wrong from instance ``first`` on (rule 28).
 
-        Because of this mark, the next start of the node sets aside the log and all checkpoints that contain this
+        Because of this marker, the next start of the node sets aside the log and all checkpoints that contain this
         instance. May be called on any thread.
         """
 

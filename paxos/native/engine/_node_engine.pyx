@@ -27,7 +27,7 @@ from paxos.native.engine._round cimport host_free, host_restore, host_restore_fi
 from paxos.native.log._data_dir cimport DataDir
 from paxos.native.log._segments cimport LogStore
 from paxos.native.engine._receiver cimport Callers, receive_events
-from paxos.native.engine._state cimport LinkFigures, Group, Host
+from paxos.native.engine._state cimport LinkFigures, Host, HostedGroup
 from paxos.native.log._log_writer cimport index_chain
 from paxos.native.protocol._starts cimport starts_own
 from paxos.native.engine._pending_proposals cimport (
@@ -155,7 +155,7 @@ cdef class NodeEngine:
     cdef int recover(self, object directory, object segment_size, bint direct, bint quarantine, uint64_t seed,
                      uint64_t fresh_hi, uint64_t fresh_lo) except -1:
         cdef Host *h = self.host
-        cdef bint unused = False        # whether the log knows no cluster, so that nobody can lose anything with it
+        cdef bint unused = False        # true if the log belongs to no cluster, and so holds no data
         folder = directory if isinstance(directory, DataDir) else DataDir(directory)
         try:
             self.open_log(folder, segment_size, direct)
@@ -220,9 +220,9 @@ cdef class NodeEngine:
         return 0
 
     cdef int put_aside(self, DataDir folder, str why) except -1:
-        """Moves the damaged log into the quarantine. Then removes the mark that distrust() has written.
+        """Moves the damaged log into the quarantine. Then removes the marker that distrust() has written.
 
-        Only the log may know the present members, and the next start needs them, also if the quarantine is gone by then.
+        Only the log may know the present members, and the next start needs them, even if the quarantine is gone by then.
         """
         folder.open()
         try:
@@ -253,7 +253,7 @@ cdef class NodeEngine:
 
     cdef int replay(self, uint64_t seed, uint64_t fresh_hi, uint64_t fresh_lo) except -1:
         cdef Host *h = self.host
-        cdef Group *g
+        cdef HostedGroup *g
         cdef size_t n
         h.store = self.log.store
         h.restart_count = self.log.restart_count
@@ -295,7 +295,7 @@ cdef class NodeEngine:
         return 0
 
     cdef int log_is_gone(self) except -1:
-        """Handles a data directory that contains traces of an earlier life, but no log (rule 9).
+        """Handles a data directory that contains traces of an earlier run, but no log (rule 9).
 
         If other nodes can take this node in again, this node dials the addresses that those nodes had last. Those nodes
         may be missing in ``cluster=``.
@@ -505,7 +505,7 @@ cdef class NodeEngine:
         return 0
 
     def knows_cluster(self):
-        return bool(self.host.formation.lost)       # constant since the start
+        return bool(self.host.formation.lost)       # constant since startup
 
     def formed(self):
         cdef Status s
@@ -606,7 +606,7 @@ cdef class GroupEngine:
         deadline = now + <int64_t>(timeout * 1e9)
         entry = (completion, deadline, callers.meter.call_begins(now))
         # From the submission on, this thread keeps the GIL until the caller is in `waiting`. So the applying thread finds it
-        # there. For this, nothing that the garbage collector counts may be made in between.
+        # there. No object that the garbage collector tracks may be allocated in between: a collection could release the GIL.
         callers.waiting[proposals_submit_one(&self.host.queues, self.id, callers.machine, value, now, deadline)] = entry
         return True
 

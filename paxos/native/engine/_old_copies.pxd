@@ -8,7 +8,7 @@ from paxos.native.protocol._types cimport Frame
 # Handles a HELLO that a node has sent on its own connection. Returns a RefuseReason.
 cdef int copies_hello(Host *h, const Frame *frame) noexcept nogil
 # Handles the HELLO with which a dialled node has answered. Only the process that answers at the address of a member
-# becomes its newest start. A copy that runs elsewhere does not.
+# becomes its newest run. A copy that runs elsewhere does not.
 cdef void copies_answer(Host *h, const Frame *frame) noexcept nogil
 # Handles a STARTS frame.
 cdef void copies_told(Host *h, const Frame *frame) noexcept nogil

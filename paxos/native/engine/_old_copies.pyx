@@ -2,7 +2,7 @@
 """Finds data directories that are old copies (rule 31). The .pxd file describes the functions.
 
 Each frame without a value names the position up to which the sender's log is durable (_effects.send). Each node keeps
-the highest position of every other node, and the start that has named this position. The node adds these positions to its
+the highest position of every other node, and the run that has named this position. The node adds these positions to its
 next log write, and sends them to the other members. A HELLO contains what the sender knows about the receiver.
 
 So a node learns from others how far its log once reached. If the log was shorter when the node started, the directory
@@ -49,7 +49,7 @@ cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
 
 
 cdef void _proved(Host *h, uint32_t node, const Start *claim) noexcept nogil:
-    """Handles a HELLO. This HELLO and an earlier one may prove that this start of the node answers at its address."""
+    """Handles a HELLO. This HELLO and an earlier one may prove that this run of the node answers at its address."""
     _claimed(h, node, claim)
     if (h.formation.members.present & ~bit(h.formation.self) & ~h.link.connected(h.link.context)) == 0:
         formation_try(&h.formation)
@@ -57,16 +57,16 @@ cdef void _proved(Host *h, uint32_t node, const Start *claim) noexcept nogil:
 
 
 cdef bint _lives(Host *h, const Start *next) noexcept nogil:
-    """Whether another start of the sender is alive. That start then keeps its connections."""
+    """Whether another run of the sender is alive. That run then keeps its connections."""
     cdef const Replica *r = h.groups[0].replica
     cdef const Starts *s = &h.formation.starts
     cdef uint32_t member_index = membership_index(&h.formation.members, next.node), at = 0
-    while at < s.count and s.rows[at].node != next.node:
+    while at < s.count and s.entries[at].node != next.node:
         at += 1
-    if (r == NULL or member_index == NOWHERE or at == s.count or s.rows[at].number == next.number
-            or s.greeted[at] == 0 or s.greeted[at] != s.rows[at].number or r.down & bit(member_index)):
+    if (r == NULL or member_index == NOWHERE or at == s.count or s.entries[at].number == next.number
+            or s.greeted[at] == 0 or s.greeted[at] != s.entries[at].number or r.down & bit(member_index)):
         return False
-    if s.rows[at].inc_hi == next.inc_hi and s.rows[at].inc_lo == next.inc_lo:
+    if s.entries[at].inc_hi == next.inc_hi and s.entries[at].inc_lo == next.inc_lo:
         return r.heard[member_index] != 0 and h.now - r.heard[member_index] < h.options.election_max
     # The sender is a copy of an earlier incarnation, or the node has lost its log and answers at its address.
     return s.met[at].number != next.number
@@ -77,7 +77,7 @@ cdef int copies_hello(Host *h, const Frame *frame) noexcept nogil:
     cdef const Start *known
     memcpy(&hello, frame + 1, sizeof(Hello))
     if hello.own.node != frame.sender or hello.own.inc_hi != frame.inc_hi or hello.own.inc_lo != frame.inc_lo:
-        return REFUSE_NONE          # the sender does not tell its start, so its log positions do not count
+        return REFUSE_NONE          # the sender does not tell its run, so its log positions do not count
     if h.formation.state == STATE_FORMED:
         # The sender may know no cluster yet, because its log was copied before the member had joined.
         known = starts_find(&h.formation.starts, frame.sender, frame.inc_hi, frame.inc_lo)
@@ -103,17 +103,17 @@ cdef void copies_answer(Host *h, const Frame *frame) noexcept nogil:
 
 
 cdef void copies_told(Host *h, const Frame *frame) noexcept nogil:
-    cdef const Start *rows = <const Start *>(frame + 1)
-    cdef Start row
+    cdef const Start *entries = <const Start *>(frame + 1)
+    cdef Start entry
     cdef size_t i
     if not starts_proved(&h.formation.starts, frame.sender):
         return
     for i in range((frame.length - sizeof(Frame)) // sizeof(Start)):
-        memcpy(&row, rows + i, sizeof(Start))
-        if row.node == h.options.node:
-            _claimed(h, frame.sender, &row)
-        elif row.node != frame.sender:
-            starts_learn(&h.formation.starts, &h.formation.members, &row)
+        memcpy(&entry, entries + i, sizeof(Start))
+        if entry.node == h.options.node:
+            _claimed(h, frame.sender, &entry)
+        elif entry.node != frame.sender:
+            starts_learn(&h.formation.starts, &h.formation.members, &entry)
 
 
 cdef void copies_tell(Host *h) noexcept nogil:
@@ -133,28 +133,28 @@ cdef void copies_tell(Host *h) noexcept nogil:
 
 
 cdef void copies_log(Host *h) noexcept nogil:
-    cdef Start rows[STARTS_MAX]
+    cdef Start entries[STARTS_MAX]
     cdef uint64_t segment = h.store.writer.segment
     cdef int error = 0
     if not h.formation.starts.unlogged or h.now < h.starts_due or h.backlog.count:
         return
     # If the log has no room now, a later write contains the record.
-    if store_append(h.store, RECORD_STARTS, 0, 0, rows, starts_write(&h.formation.starts, rows), NULL, 0, &error) != 0:
+    if store_append(h.store, RECORD_STARTS, 0, 0, entries, starts_write(&h.formation.starts, entries), NULL, 0, &error) != 0:
         h.formation.starts.unlogged = False
         h.starts_due = h.now + EVERY
         h.starts_segment = segment
 
 
 cdef int copies_restore(Host *h, const uint8_t *body, uint32_t size, uint64_t segment) noexcept nogil:
-    cdef Start row
+    cdef Start entry
     cdef uint32_t i
     if size == 0 or size > sizeof(Start) * STARTS_MAX or size % sizeof(Start) != 0:
         return -1
     for i in range(size // <uint32_t>sizeof(Start)):
-        memcpy(&row, body + i * sizeof(Start), sizeof(Start))
-        if row.node == h.options.node:
-            starts_own(&h.formation.starts, &row)
+        memcpy(&entry, body + i * sizeof(Start), sizeof(Start))
+        if entry.node == h.options.node:
+            starts_own(&h.formation.starts, &entry)
         else:
-            starts_learn(&h.formation.starts, NULL, &row)
+            starts_learn(&h.formation.starts, NULL, &entry)
     h.starts_segment = segment
     return 0

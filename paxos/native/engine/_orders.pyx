@@ -16,7 +16,7 @@ from paxos.native.engine._queues cimport (
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING,
     ORDER_TRANSFER, ORDER_ABSTAIN, ORDER_WALL, ORDER_TRIM_LOG, Order, queues_event, queues_orders,
 )
-from paxos.native.engine._state cimport PEER_BACKLOG, Group, group_of
+from paxos.native.engine._state cimport PEER_BACKLOG, HostedGroup, group_of
 from paxos.native.engine._step_log cimport step_log_switch
 from paxos.native.log._log_writer cimport index_chain
 from paxos.native.protocol._codec cimport chain_next, crc32c
@@ -37,7 +37,7 @@ cdef void send_peer_message(Host *h, uint32_t group, uint32_t node, Value *bytes
     memcpy(out, &f, sizeof(Frame))
     f.crc = crc32c(crc32c(0, out + 12, sizeof(out) - 12), bytes.data, bytes.size)
     memcpy(out, &f, sizeof(Frame))
-    if node == 0:                   # for the nodes that ask to join, which have no place
+    if node == 0:                   # for the nodes that ask to join, which are not members yet
         h.link.send(h.link.context, 0, out, sizeof(out), bytes)
         return
     for i in range(h.formation.members.count):
@@ -60,7 +60,7 @@ cdef uint32_t _accepted_chain(Replica *r, uint64_t instance) noexcept nogil:
     return chain
 
 
-cdef void tell_chain(Host *h, const Group *g, uint64_t instance) noexcept nogil:
+cdef void tell_chain(Host *h, const HostedGroup *g, uint64_t instance) noexcept nogil:
     """The fields `a` and `b` of the event are `chain` and `logged` of a ChainAnswer."""
     cdef Event *event = queues_event(&h.queues, EVENT_CHAIN, g.id)
     event.instance = instance
@@ -93,7 +93,7 @@ cdef bint _for_node(Host *h, const Order *o) noexcept nogil:
     return True
 
 
-cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
+cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
     """Carries out an order that concerns a group.
 
     Before the cluster is formed, the first group has no replica. Then most orders have no effect. Python sees this in
@@ -163,7 +163,7 @@ cdef void _for_group(Host *h, Group *g, const Order *o) noexcept nogil:
 
 cdef void handle_orders(Host *h) noexcept nogil:
     cdef Order *orders = NULL
-    cdef Group *g
+    cdef HostedGroup *g
     cdef size_t n
     for n in range(queues_orders(&h.queues, &orders)):
         if not _for_node(h, &orders[n]):

@@ -9,7 +9,7 @@ from libc.stdint cimport int64_t, uint32_t
 from libc.stdio cimport snprintf
 
 from paxos.native.engine._queues cimport ALARM_CLOCK_WRONG, clock_now, queues_alarm
-from paxos.native.engine._state cimport Group, Host, PeerClock
+from paxos.native.engine._state cimport Host, HostedGroup, PeerClock
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._types cimport NOWHERE, bit, popcount
@@ -32,7 +32,7 @@ cdef bint peer_clocks_note(Host *h, uint32_t node, int64_t wall) noexcept nogil:
     return new
 
 
-cdef uint32_t _offsets(const Host *h, const Group *g, uint32_t voters, int64_t *out) noexcept nogil:
+cdef uint32_t _offsets(const Host *h, const HostedGroup *g, uint32_t voters, int64_t *out) noexcept nogil:
     """Writes the offsets of the known wall clocks of these voters to `out`, the latest first. Returns their number."""
     cdef uint32_t i, at, member_index, node, count = 0
     cdef int64_t offset
@@ -56,7 +56,7 @@ cdef uint32_t _offsets(const Host *h, const Group *g, uint32_t voters, int64_t *
     return count
 
 
-cdef int64_t peer_clocks_reached(const Host *h, const Group *g, int64_t now) noexcept nogil:
+cdef int64_t peer_clocks_reached(const Host *h, const HostedGroup *g, int64_t now) noexcept nogil:
     cdef const Replica *r = g.replica
     cdef int64_t offsets[32]
     cdef uint32_t voters = r.members.before if r.next_instance < r.members.in_force else r.members.voters
@@ -65,7 +65,7 @@ cdef int64_t peer_clocks_reached(const Host *h, const Group *g, int64_t now) noe
 
 
 cdef void peer_clocks_check_own(Host *h) noexcept nogil:
-    cdef const Group *first = h.groups[0]
+    cdef const HostedGroup *first = h.groups[0]
     cdef int64_t offsets[32]
     cdef char text[256]
     cdef uint32_t i, far = 0, majority = popcount(first.replica.members.voters) // 2 + 1

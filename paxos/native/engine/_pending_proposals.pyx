@@ -28,7 +28,7 @@ from paxos.native.log._values cimport chunk_head, chunk_values
 
 from paxos.alarm import text_of_peer
 from paxos.native.engine.engine_events import (
-    AppliedAhead, ChainAnswer, ChainsDiffer, Chosen, ChunkFailed, ClusterFormed, FellBehind, LogLine, LeaderChanged,
+    AppliedAhead, ChainAnswer, ChainsDiffer, Chosen, ChunkFailed, ClusterFormed, FellBehind, LogMessage, LeaderChanged,
     LeadershipChosen, MembershipChanged, PeerMessage, ReadAnswer,
 )
 from paxos.errors import NodeClosed, Overloaded, ValueTooLarge
@@ -91,7 +91,7 @@ cdef GroupQueue *proposals_queue(Queues *d, uint32_t group) except NULL:
 cdef bint _room(const Queues *d, const GroupQueue *q, uint64_t size) noexcept nogil:
     """Returns whether `size` more bytes may wait.
 
-    All groups share the limit, and one group can reach it alone. So there is a reserve for groups of which little is
+    All groups share the limit, and one group can reach it alone. So there is a reserve for groups that have few bytes
     waiting. It is an eighth of the limit.
     """
     if d.pending_bytes + size <= d.max_pending_bytes:
@@ -238,7 +238,7 @@ cdef object to_python(Queues *d, const Event *e):
     if e.type == EVENT_LEADER:
         return LeaderChanged(e.group, e.a, e.instance, e.b != 0)
     if e.type == EVENT_LOG:
-        return LogLine(<int>e.a, text_of_peer(<bytes>e.text), ALARMS[<int>e.b])
+        return LogMessage(<int>e.a, text_of_peer(<bytes>e.text), ALARMS[<int>e.b])
     if e.type == EVENT_FORMED:
         return ClusterFormed()
     if e.type == EVENT_AHEAD:
@@ -256,7 +256,7 @@ cdef object to_python(Queues *d, const Event *e):
     if e.type == EVENT_READ_INDEX:
         return ReadAnswer(e.group, e.instance, e.a)
     if e.type == EVENT_STEP:
-        return LogLine(DEBUG, step_text(<const Step *>e.value.data, e.a), None)
+        return LogMessage(DEBUG, step_text(<const Step *>e.value.data, e.a), None)
     return ChainsDiffer(e.group, e.instance, e.a)
 
 

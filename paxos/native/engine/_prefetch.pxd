@@ -1,5 +1,5 @@
 # cython: language_level=3
-# The state of thousands of groups does not fit into the caches of a processor. So loops over groups ask for the memory of
+# The state of thousands of groups does not fit into the caches of a processor. So loops over groups prefetch the memory of
 # the next groups while they work on the present one.
 
 cdef extern from * nogil:

@@ -33,7 +33,7 @@ from paxos.native.protocol._formation cimport formation_rewrite
 from paxos.native.engine._chosen_cache cimport cache_jump
 from paxos.native.protocol._acceptor cimport acceptor_log_again
 from paxos.native.protocol._replica cimport Pending, Replica
-from paxos.native.engine._state cimport Group, Host
+from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.log._log_writer cimport highs_at, highs_below, index_chain, index_get, index_trim, store_newest
 from paxos.native.protocol._types cimport CHUNK_WINDOW, Membership, SETTLE_UNKNOWN, bit, is_majority
 
@@ -57,7 +57,7 @@ cdef bint prune_rotates(const Host *h) noexcept nogil:
     return h.damaged_segment >= h.store.writer.segment and not h.disk_full
 
 
-cdef void _rewritten(Host *h, Group *g, uint64_t segment) noexcept nogil:
+cdef void _rewritten(Host *h, HostedGroup *g, uint64_t segment) noexcept nogil:
     """Call this after a RECORD_BASE was appended to the log. The record is in `segment` or in a newer segment."""
     g.base_segment = segment
     index_trim(&g.index, g.replica.first_instance)
@@ -76,7 +76,7 @@ cdef void _rewrite_node(Host *h, uint64_t segment) noexcept nogil:
     h.dropped_unlogged = h.dropped_count > 0
 
 
-cdef void prune_base(Host *h, Group *g, uint64_t instance) noexcept nogil:
+cdef void prune_base(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil:
     cdef uint64_t first = instance, segment = h.store.writer.segment
     cdef uint64_t newest
     cdef uint32_t i
@@ -106,7 +106,7 @@ cdef void prune_base(Host *h, Group *g, uint64_t instance) noexcept nogil:
     _rewritten(h, g, segment)
 
 
-cdef void _passed_over(Host *h, Group *g, uint64_t first, uint64_t end) noexcept nogil:
+cdef void _passed_over(Host *h, HostedGroup *g, uint64_t first, uint64_t end) noexcept nogil:
     """Reports an unknown outcome for chunks of this process that were chosen in the instances `first` to `end` - 1.
 
     Python gets these instances as part of a checkpoint, so Python never sees the results of the chunks.
@@ -122,7 +122,7 @@ cdef void _passed_over(Host *h, Group *g, uint64_t first, uint64_t end) noexcept
             event.a = SETTLE_UNKNOWN
 
 
-cdef void prune_install(Host *h, Group *g, uint64_t instance, uint32_t chain, const Membership *members) noexcept nogil:
+cdef void prune_install(Host *h, HostedGroup *g, uint64_t instance, uint32_t chain, const Membership *members) noexcept nogil:
     cdef uint64_t segment = h.store.writer.segment
     if g.cursor < instance:
         _passed_over(h, g, g.cursor, instance)
@@ -134,12 +134,12 @@ cdef void prune_install(Host *h, Group *g, uint64_t instance, uint32_t chain, co
     _rewritten(h, g, segment)
 
 
-cdef bint _pins(Group *g, uint64_t segment) noexcept nogil:
+cdef bint _pins(HostedGroup *g, uint64_t segment) noexcept nogil:
     """Returns whether the log needs a segment, or an older one, because of this group."""
     return g.base_segment <= segment or not highs_below(&g.highs, segment, g.replica.first_instance)
 
 
-cdef bint _can_move(const Group *g) noexcept nogil:
+cdef bint _can_move(const HostedGroup *g) noexcept nogil:
     """Returns whether a checkpoint covers everything that the group has chosen."""
     cdef const Replica *r = g.replica
     if r.chosen != max(g.covered, r.first_instance):
@@ -149,7 +149,7 @@ cdef bint _can_move(const Group *g) noexcept nogil:
     return g.id != 0 or r.chosen != 0       # without a checkpoint, the first group needs its log from the beginning
 
 
-cdef void _move(Host *h, Group *g) noexcept nogil:
+cdef void _move(Host *h, HostedGroup *g) noexcept nogil:
     """Logs everything again that a group needs from the log."""
     cdef uint64_t segment = h.store.writer.segment
     if g.replica.first_instance < g.replica.chosen:

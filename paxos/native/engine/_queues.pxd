@@ -33,7 +33,7 @@ cdef enum EventType:                # the kinds of events for Python
     EVENT_CHAIN = 10                # a: the chain checksum after `instance`; 0: this node does not know it
     EVENT_LEADERSHIP = 12           # a leadership was chosen. a: leader; b: version; instance: length of leases in ns
     EVENT_READ_INDEX = 11           # the answer to ORDER_READ. a: token of the read; instance: the read index
-    EVENT_STEP = 13                 # a line of the debug log. value: a Step; a: number of lines lost before this line
+    EVENT_STEP = 13                 # a message of the debug log. value: a Step; a: number of messages lost before this message
 
 cdef enum AlarmKind:                # the alarm that an EVENT_LOG raises; 0: none
     ALARM_DISK_FULL = 1
@@ -55,7 +55,7 @@ cdef struct Event:
     Value *value                    # owned by the event
     char *text                      # owned by the event, and freed with free()
 
-cdef struct Step:                   # a line of the debug log, see _step_log
+cdef struct Step:                   # a message of the debug log, see _step_log
     int what
     int64_t at
     Ballot ballot
@@ -90,11 +90,12 @@ cdef enum OrderType:
     ORDER_GROUP_MAKE = 15           # make the replica of a new group. value: its first membership
     ORDER_GROUP_DROP = 16           # drop the group
     ORDER_MEMBERS = 17              # another node has sent the membership of this group. value: the membership
-    ORDER_TIMESTAMPS = 18               # the timestamps of new batches of this group. node: Group.timestamps_wait; chain: Group.version
+    ORDER_TIMESTAMPS = 18           # the timestamps of new batches of this group.
+                                    # node: HostedGroup.timestamps_wait; chain: HostedGroup.version
     ORDER_WALL = 19                 # instance: Host.wall_offset
     ORDER_PROMOTE_ONLY = 20         # node: Replica.admitted
     ORDER_ABSTAIN = 21              # take no more values of this group into the log, until the process ends
-    ORDER_PATIENT = 22              # node: Group.patient
+    ORDER_PATIENT = 22              # node: HostedGroup.patient
 
 cdef struct Order:
     int type
@@ -195,7 +196,7 @@ cdef struct Queues:
     uint64_t head
     uint64_t tail
     uint64_t bytes                  # size of the queued values, plus EVENT_WEIGHT for each value
-    uint64_t leader_mark            # 1 + position of the newest EVENT_LEADER in the ring; 0: there is none
+    uint64_t leader_event           # 1 + position of the newest EVENT_LEADER in the ring; 0: there is none
     uint64_t oldest_segment         # see Status.oldest
     bint signalled                  # true while wake_python is readable
     bint sleeping                   # true while the engine sleeps; writing wake_engine wakes it
@@ -231,14 +232,14 @@ cdef struct Queues:
     int64_t seen_due                # `inbox_due` if queues_take() has left submissions in the inbox, else 0
     size_t unawaited                # number of fresh events that no call at this node waits for
     int64_t wake_every              # such events wake Python at most once in this many ns
-    size_t patient                  # number of such events that may wait longer; see Group.patient
+    size_t patient                  # number of such events that may wait longer; see HostedGroup.patient
     int64_t wake_due                # time at which the engine must wake Python for such events; 0: there are none
     uint64_t seen_bytes             # copy of `bytes` for use without the mutex; `bytes` itself may be lower by now
     bint seen_orders                # true if orders were waiting. The engine must then call queues_orders()
     bint seen_signalled             # copy of `signalled` for use without the mutex
     int64_t seen_drain              # `last_drain`, or `signalled_at` if that is later and Python has not reacted yet
-    uint64_t logs_dropped           # number of log lines dropped because too many events were waiting
-    uint64_t steps_lost             # number of debug log lines dropped since the last queued line
+    uint64_t logs_dropped           # number of log messages dropped because too many events were waiting
+    uint64_t steps_lost             # number of debug log messages dropped since the last queued message
     # GIL
     uint64_t pending_bytes          # of all groups
     bint crowded                    # true after the pending bytes reached their limit, until 1/8 of the limit is free
@@ -272,7 +273,7 @@ cdef void queues_chosen(Queues *d, uint32_t group, uint64_t instance, uint32_t c
 cdef bint queues_room(const Queues *d) noexcept nogil
 cdef void queues_log(Queues *d, int level, const char *text) noexcept nogil
 cdef void queues_alarm(Queues *d, int kind, int level, const char *text) noexcept nogil
-# Queues a line of the debug log. The line is dropped if too many events are waiting. The next line reports the loss.
+# Queues a message of the debug log. The message is dropped if too many events are waiting. The next message reports the loss.
 cdef void queues_step(Queues *d, uint32_t group, const Step *s) noexcept nogil
 # Gives the events of this round to Python, and wakes Python if necessary. `status` must not be older than the events.
 cdef void queues_publish(Queues *d, const Status *status, bint blocked) noexcept nogil

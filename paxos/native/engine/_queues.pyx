@@ -9,11 +9,11 @@ The other queue brings events from the engine to Python. The engine adds events 
 log write. The engine signals Python only if the last signal is cleared. drain() clears the signal only
 after the queue has become empty.
 
-To wake Python costs more than to apply a hundred small values. So values that no call at this node waits for wake Python
+Waking Python costs more than applying a hundred small values. So values that no call at this node waits for wake Python
 at most once in `wake_every` ns. The first value after a pause is not delayed.
 
-An instance of a state on disk runs much code, which is several times as fast while it is in the caches of the processor.
-So the values of a *patient* group wait PATIENCE times as long.
+Applying an instance to a state on disk runs a lot of code. That code is several times as fast while it is in the CPU cache.
+So the values of a *patient* group wait DELAY_FACTOR times as long.
 """
 from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -39,10 +39,10 @@ cdef extern from "<pthread.h>" nogil:
 cdef enum:
     QUEUE_BYTES = 67108864          # maximum bytes of values in the queue to Python; later values stay in the log
     EVENT_WEIGHT = 64               # the event of a queued value counts as this many bytes, in addition to the value
-    MAX_CONTROL = 65536             # if more events than this are queued, new log lines are dropped and counted
+    MAX_CONTROL = 65536             # if more events than this are queued, new log messages are dropped and counted
     ORDER_BYTES = 16777216          # maximum bytes of queued orders. A full queue drops messages to other nodes
     GATHER_BYTES = 131072           # this many bytes are worth a log write of their own
-    PATIENCE = 10
+    DELAY_FACTOR = 10
     LEASE_BYTES = 24                # of the file that shows a lease
     COALESCE = 4096                 # if more events than this are queued, a new EVENT_LEADER replaces the previous one
 
@@ -117,7 +117,7 @@ cdef void withdraw_lease(GroupQueue *q) noexcept nogil:
 
 
 cdef int show_lease(GroupQueue *q, uint64_t chosen, int64_t until) noexcept nogil:
-    """Returns 0 or an errno. Readers take no lock. The checksum tells them if they have met a write."""
+    """Returns 0 or an errno. Readers take no lock. The checksum tells them if a read overlapped a write."""
     cdef uint64_t[3] words = [chosen, <uint64_t>until, 0]
     words[2] = crc32c(0, words, 16)
     if store_in_map(q.lease_file, words, LEASE_BYTES):
@@ -148,7 +148,7 @@ cdef void queues_remove(Queues *d, uint32_t group) noexcept nogil:
 cdef void queues_forget(Queues *d) noexcept nogil:
     cdef size_t i
     for i in range(d.others.room):
-        while d.others.ids[i] != 0:     # another id may move to this place
+        while d.others.ids[i] != 0:     # another id may move to this slot
             queues_remove(d, d.others.ids[i])
 
 
@@ -257,11 +257,11 @@ cdef void push(Queues *d, const Event *e) noexcept nogil:
         return
     if e.type == EVENT_LEADER:
         # While Python is stuck, many elections may happen. Python needs only the newest leader.
-        if d.tail - d.head >= COALESCE and d.leader_mark > d.head:
-            if d.ring[(d.leader_mark - 1) & (d.ring_size - 1)].group == e.group:
-                d.ring[(d.leader_mark - 1) & (d.ring_size - 1)] = e[0]
+        if d.tail - d.head >= COALESCE and d.leader_event > d.head:
+            if d.ring[(d.leader_event - 1) & (d.ring_size - 1)].group == e.group:
+                d.ring[(d.leader_event - 1) & (d.ring_size - 1)] = e[0]
                 return
-        d.leader_mark = d.tail + 1
+        d.leader_event = d.tail + 1
     if d.tail - d.head == d.ring_size:
         ring = <Event *>xalloc(d.ring_size * 2 * sizeof(Event))
         n = d.head
@@ -304,7 +304,7 @@ cdef void queues_publish(Queues *d, const Status *status, bint blocked) noexcept
     for i in range(d.fresh_count):
         push(d, &d.fresh[i])
     wake = d.head != d.tail and not d.signalled
-    cdef int64_t due = d.signalled_at + d.wake_every * (PATIENCE if d.patient == d.fresh_count else 1)
+    cdef int64_t due = d.signalled_at + d.wake_every * (DELAY_FACTOR if d.patient == d.fresh_count else 1)
     if d.wake_due:
         due = min(due, d.wake_due)  # earlier events may be less patient
     d.wake_due = 0
@@ -418,7 +418,7 @@ cdef void queues_put(Queues *d, uint32_t group, int64_t deadline, Value *chunk) 
 
 
 cdef void join_burst(Queues *d) noexcept nogil:
-    """Is `handed_over` for a submission or a message. These wait for the end of a burst, if one has begun."""
+    """Like `handed_over`, for a submission or a message. These wait for the end of a burst, if one has begun."""
     if d.inbox_bytes + d.order_bytes >= GATHER_BYTES:
         d.inbox_due = 0
     elif d.inbox_due:
@@ -534,7 +534,7 @@ cdef int queues_share_lease(Queues *d, uint32_t group, int descriptor) noexcept 
     cdef int code = 0
     if q == NULL or d.clock.now != _boottime:      # no other process has a simulated clock
         return 0
-    # Only the map keeps this open file, and with it the lock. So thousands of groups need no descriptors for their leases.
+    # The memory map alone keeps the file open and locked. So thousands of groups need no descriptors for their leases.
     cdef int own = open_again(descriptor)
     if own < 0:
         return errno

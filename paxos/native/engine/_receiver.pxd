@@ -44,7 +44,7 @@ cdef class Receiver:
 
     cdef bint takes(self, const Event *e) noexcept
     cdef int take(self, Queues *d, const Event *e) except -1
-    cdef list unwrap(self, const uint8_t *p, const uint8_t *end, list entries, list places)
+    cdef list unwrap(self, const uint8_t *p, const uint8_t *end, list entries, list starts)
 
 # Takes events from the queue. Gives chosen values to the receivers whose fast path is open. Appends all other events
 # to `parts`, which has a list for each group.

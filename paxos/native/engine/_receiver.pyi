@@ -19,7 +19,7 @@ _AfterValues: TypeAlias = Callable[[int, int, list[bytes], list[object]], object
 def raw_size(values: list[Any]) -> int:
     """Returns the number of bytes that the values take in a chunk, or -1 unless they all have the type ``bytes``."""
 
-class Batch(list[bytes]):
+class TrackedValues(list[bytes]):
     """The values of an instance for one state machine. The list remembers which value the state machine took last."""
     def last_taken(self) -> int | None:
         """Returns the index of the value that ``apply_batch`` was working on, or None if this is not known.
@@ -97,10 +97,10 @@ class Receiver:
     def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R, apart: bool = False) -> _T:
         """Returns ``apply(instance, runs)``, and tells the meter how long it took. ``apart``: on another thread."""
     def raised(
-        self, instance: int, values: list[bytes], place: int | None, error: BaseException, settled: Settled
+        self, instance: int, values: list[bytes], position: int | None, error: BaseException, settled: Settled
     ) -> None:
         """Called after the state machine could not apply an instance on the fast path.
 
-        ``values`` also has the records. ``place`` is the index of the value that caused the error, if it is known.
+        ``values`` also has the records. ``position`` is the index of the value that caused the error, if it is known.
         ``settled`` has the callers that still wait.
         """

@@ -5,7 +5,7 @@ In a node with many groups, most instances have one value. So the cost of an ins
 Most instances have only values for the only state machine of their group, plain or in batches of ``execute``, and nothing
 else happens in the group. A Receiver applies such an instance at once: without an event object, and without a call of Python
 code of this library, unless the group has keys, a timer or marks.
-All other events take the general path, through Group.handle.
+All other events take the general path, through GroupRuntime.handle.
 """
 
 cimport cython
@@ -37,7 +37,7 @@ from paxos.machine import statemachine
 
 cdef uint32_t RESERVED = statemachine.RESERVED
 cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a rare record; see group/system/records.py
-cdef Meter UNUSED = Meter()         # compiled code needs no check for None then
+cdef Meter UNUSED = Meter()         # a placeholder, so that compiled code need not check for None
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
 
@@ -50,7 +50,7 @@ def raw_size(list values not None):
     return size
 
 
-class Batch(list):
+class TrackedValues(list):
     """The values of an instance for one state machine. The list remembers which value the state machine took last."""
 
     __slots__ = ("_taken",)
@@ -217,7 +217,7 @@ cdef class Receiver:
         self.machine = callers.machine
         self.applied = self.since = -1
 
-    def raised(self, instance, values, place, error, settled):
+    def raised(self, instance, values, position, error, settled):
         raise NotImplementedError
 
     def timed(self, apply, instance, runs, bint apart=False):
@@ -251,7 +251,7 @@ cdef class Receiver:
         """Applies an instance, and answers the callers whose proposals it contains."""
         cdef const uint8_t *p = e.value.data
         cdef const uint8_t *end = p + e.value.size
-        cdef list entries = [], values, results, places = None, answers = None
+        cdef list entries = [], values, results, starts = None, answers = None
         cdef ChunkHead head
         cdef Stamp stamp
         cdef GroupQueue *q
@@ -269,8 +269,8 @@ cdef class Receiver:
                 break
             p = chunk_head(&head, p, end, e.instance)
             p = chunk_values(&head, p, e.instance, entries)
-            if head.machine != self.machine and places is None:
-                places = []
+            if head.machine != self.machine and starts is None:
+                starts = []
             if own_chunk(d, &head):
                 own = True
                 q = queues_group(d, e.group)
@@ -278,21 +278,21 @@ cdef class Receiver:
                     pending = proposal(q, head.seq)
                     admission_done(&q.admission, d.last_drain, pending.values, pending.bytes)
         self.timeline.context.instance = e.instance
-        place = None
+        position = None
         cdef int64_t begun = clock_now(&d.clock), now
         meter.command_timer.longest = 0
         self.applying = True
         try:
             if self.after_stamp is not None and end != e.value.data + e.value.size:       # the instance has a timestamp
                 self.after_stamp(self.timeline.steady)
-            values = entries if places is None else self.unwrap(e.value.data, end, entries, places)
-            batch = [values[0]] if len(values) == 1 else Batch(values)      # the state machine may change this list
+            values = entries if starts is None else self.unwrap(e.value.data, end, entries, starts)
+            batch = [values[0]] if len(values) == 1 else TrackedValues(values)      # the state machine may change this list
             if self.typed:
                 command_timer_use(meter.command_timer)
             try:
                 found = self.apply_batch(e.instance, batch)
             except BaseException:
-                place = 0 if len(values) == 1 else batch.last_taken()
+                position = 0 if len(values) == 1 else batch.last_taken()
                 raise
             finally:
                 if self.typed:
@@ -305,13 +305,13 @@ cdef class Receiver:
             self.tally.add(e.instance, self.machine, results, self.typed)
             if self.after_values is not None:
                 self.after_values(e.instance, e.a, entries, results)
-            if places is not None:
+            if starts is not None:
                 answers = self.calls.leave(results)
         except BaseException as error:
             self.applying = False
             self.tally.total = total        # the checksum of the instances before this one is still of use
-            place = place if place is None or places is None else _place(places, place)
-            self.raised(e.instance, entries, place, error, _own_chunks(d, e.value.data, end))
+            position = position if position is None or starts is None else _entry_index(starts, position)
+            self.raised(e.instance, entries, position, error, _own_chunks(d, e.value.data, end))
             return 0
         self.applying = False
         self.applied = <int64_t>e.instance
@@ -323,7 +323,7 @@ cdef class Receiver:
         if meter.counts or now - begun >= meter.notable:
             self.callers.applied(begun, now, len(values), meter.command_timer)
         if self.typed and self.failed_calls.doubt is not None:
-            _withhold(self, d, e, end, entries, results, places, answers)
+            _withhold(self, d, e, end, entries, results, starts, answers)
             return 0
         if own:
             meter.moment = e.b if e.b > 1 else 0
@@ -334,7 +334,7 @@ cdef class Receiver:
             p += sizeof(ChunkHead) + head.size
             if head.machine == self.machine:
                 if own_chunk(d, &head):
-                    start = start if places is None else places[chunk][0]
+                    start = start if starts is None else starts[chunk][0]
                     wakeups = self.callers.answer(wakeups, head.seq, results, start, head.count)
                 start += head.count
             else:
@@ -344,10 +344,10 @@ cdef class Receiver:
             chunk += 1
         return 0
 
-    cdef list unwrap(self, const uint8_t *p, const uint8_t *end, list entries, list places):
+    cdef list unwrap(self, const uint8_t *p, const uint8_t *end, list entries, list starts):
         """Takes the records of the chunks from `p` to `end`, whose `entries` were read. Returns the values to apply.
 
-        For each chunk, appends to `places` the index of its first value in the returned list, and the index in `entries`.
+        For each chunk, appends to `starts` the index of its first value in the returned list, and the index in `entries`.
         """
         cdef list values = []
         cdef ChunkHead head
@@ -356,7 +356,7 @@ cdef class Receiver:
             memcpy(&head, p, sizeof(ChunkHead))
             p += sizeof(ChunkHead) + head.size
             first = at + (head.machine == CALLS)
-            places.append((len(values), first))
+            starts.append((len(values), first))
             if head.machine == self.machine or self.calls.enter(entries[at], len(values), self.timeline.steady):
                 if head.machine == SYSTEM:
                     values.append((<bytes>entries[at])[sizeof(CallHead):])
@@ -385,7 +385,7 @@ cdef list _takers(const Event *e):
 
 
 cdef int _withhold(Receiver receiver, const Queues *d, const Event *e, const uint8_t *end, list entries, list results,
-                   list places, list answers) except -1:
+                   list starts, list answers) except -1:
     """Takes the place of the end of `Receiver.take` after a call has failed. The answers must wait (rule 64)."""
     cdef const uint8_t *p = e.value.data
     cdef list settled = []
@@ -396,13 +396,13 @@ cdef int _withhold(Receiver receiver, const Queues *d, const Event *e, const uin
         memcpy(&head, p, sizeof(ChunkHead))
         p += sizeof(ChunkHead) + head.size
         if own_chunk(d, &head) and head.machine == receiver.machine:
-            settled.append((head.seq, 0, start if places is None else places[chunk][0], head.count))
+            settled.append((head.seq, 0, start if starts is None else starts[chunk][0], head.count))
         elif own_chunk(d, &head):
             settled.append((head.seq, 1, answered, 1))
         start += head.count
         answered += head.machine != receiver.machine
         chunk += 1
-    receiver.failed_calls.locate(e.instance, entries, lambda _, index: index if places is None else _place(places, index))
+    receiver.failed_calls.locate(e.instance, entries, lambda _, index: index if starts is None else _entry_index(starts, index))
     receiver.withhold(e.instance, _takers(e), [results, answers], settled)
     return 0
 
@@ -424,14 +424,14 @@ cdef list _own_chunks(const Queues *d, const uint8_t *p, const uint8_t *end):
     return settled
 
 
-cdef object _place(list places, index):
+cdef object _entry_index(list starts, index):
     """Returns the index among all entries of an instance for the index of an applied value. See `Receiver.unwrap`."""
-    start, first = [each for each in places if each[0] <= index].pop()
+    start, first = [each for each in starts if each[0] <= index].pop()
     return first + index - start
 
 
 cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
-    """Begins to load what the four events after `e` need."""
+    """Prefetches what the four events after `e` need."""
     cdef PyObject *next = PyDict_GetItem(receivers, e[2].group)
     prefetch(e[4].value, 192)
     prefetch(queues_group(d, e[4].group), sizeof(GroupQueue))

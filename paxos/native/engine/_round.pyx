@@ -56,7 +56,9 @@ from paxos.native.engine._member_gossip cimport members_heard, members_join, mem
 from paxos.native.protocol._proposer cimport proposer_crowded, proposer_distance
 from paxos.native.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
 from paxos.native.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
-from paxos.native.engine._state cimport PEER_BACKLOG, Group, Host, LinkFigures, arrays_ahead, busy_ahead, group_ahead, group_of, shows_life
+from paxos.native.engine._state cimport (
+    PEER_BACKLOG, Host, HostedGroup, LinkFigures, arrays_ahead, busy_ahead, group_ahead, group_of, shows_life,
+)
 from paxos.native.protocol._links cimport LANE_BULK, LinkState
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, slack_of_voters
 from paxos.native.protocol._starts cimport starts_heard, starts_newest
@@ -80,7 +82,7 @@ cdef enum:
     FORMATION_TICK = 100            # ms between two calls of formation_tick()
     SEAL_AFTER = 100                # the log is sealed after this many ms without a write
     STAYS = 500                     # maximum ms that a stopping leader waits for a new leader, besides round trips
-    NOTICE_SHARE = 200000           # each busy group lets the notices of all groups but the first wait for this many ns
+    NOTICE_SHARE = 200000           # ns per busy group by which the notices of named groups may be delayed
     PING_AFTER = 1                  # after this many s without a drain(), the engine asks Python to call drain()
     GAP = 3                         # s. A longer pause between two rounds means that the whole process was probably
                                     # stopped. Python does not count as stuck because of such a pause
@@ -116,7 +118,7 @@ cdef void leave_old_copy(Host *h) noexcept nogil:
         groups_stop_voting(h)
 
 
-cdef bint _superseded(const Host *h, const Group *g, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
+cdef bint _superseded(const Host *h, const HostedGroup *g, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
     """Whether a named group still has an incarnation of a node, although the first group has replaced it by another one."""
     cdef const Membership *cluster = &h.formation.members
     cdef uint32_t member_index = membership_index(cluster, node)
@@ -139,7 +141,7 @@ cdef void _check_earlier_log(Host *h) noexcept nogil:
     """Raises the alarm log-lost if this node began empty, and the members name another incarnation of it.
 
     The row of a node that was only added has no incarnation. The member that sent the WELCOME may be behind, so the check
-    is repeated until this node has its place.
+    is repeated until this node is a member.
     """
     cdef const Membership *members = &h.formation.members
     if not h.met_formed or h.formation.state != STATE_FORMED:
@@ -152,7 +154,7 @@ cdef void _check_earlier_log(Host *h) noexcept nogil:
 
 
 cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
-    cdef Group *g
+    cdef HostedGroup *g
     _check_earlier_log(h)           # before this frame can change the members
     if h.stopped_voting and frame.type != FRAME_PEER_MESSAGE:
         return ROUND_TAKEN
@@ -228,7 +230,7 @@ cdef int round_hello(Host *h, const Frame *frame) noexcept nogil:
 
 cdef void round_peer(Host *h, uint32_t index, bint up) noexcept nogil:
     cdef uint32_t k, member_index
-    cdef Group *g
+    cdef HostedGroup *g
     if up:
         members_met(h)
     for k in range(h.group_count):
@@ -315,7 +317,7 @@ cdef void watch_disk(Host *h) noexcept nogil:
 
 # ---- the status for Python ----
 
-cdef void fill_group(const Host *h, const Group *g, GroupStatus *s) noexcept nogil:
+cdef void fill_group(const Host *h, const HostedGroup *g, GroupStatus *s) noexcept nogil:
     memset(s, 0, sizeof(GroupStatus))
     s.delivered = g.cursor
     if g.replica != NULL:
@@ -357,7 +359,7 @@ cdef void fill_node(Host *h, Status *s) noexcept nogil:
     s.disk_full = h.disk_full
     s.log_pinned = h.log_pinned
     s.oldest_log_user = h.oldest_log_user
-    s.members = h.formation.members.count         # a free place has node id 0
+    s.members = h.formation.members.count         # a free row has node id 0
     for i in range(s.members):
         s.nodes[i] = h.formation.members.members[i].node
     s.connected = h.link.connected(h.link.context)
@@ -396,7 +398,7 @@ cdef void publish_restored(Host *h) noexcept nogil:
 
 
 cdef inline void stamp_events(Host *h) noexcept nogil:
-    """Puts the present moment into each event after which a call waits only for Python; see `Meter.unpack`.
+    """Records the present moment in each event that ends the engine's part of a call; see `Meter.unpack`.
 
     The moment is the time and the sum of all log writes, each in units of about 16 us.
     """
@@ -426,7 +428,7 @@ cdef void publish(Host *h, bint blocked) noexcept nogil:
 
 # ---- the log ----
 
-cdef void time_trip(Host *h, Group *g, uint64_t before) noexcept nogil:
+cdef void time_trip(Host *h, HostedGroup *g, uint64_t before) noexcept nogil:
     """Times one instance of a leader at a time. The instances from `before` on were proposed just now."""
     cdef const Replica *r = g.replica
     if r.role != ROLE_LEADER:
@@ -443,7 +445,7 @@ cdef void time_trip(Host *h, Group *g, uint64_t before) noexcept nogil:
 cdef void pump(Host *h) noexcept nogil:
     cdef uint32_t i
     cdef uint64_t before
-    cdef Group *g
+    cdef HostedGroup *g
     cdef int64_t wait = min(h.active_before * <int64_t>NOTICE_SHARE, 4 * h.options.heartbeat)
     for i in range(h.busy_count):
         busy_ahead(h, i)
@@ -461,7 +463,7 @@ cdef void pump(Host *h) noexcept nogil:
 cdef void flush(Host *h) noexcept nogil:
     """Makes all new log records durable with one write. Then runs the steps that depend on these records."""
     cdef uint32_t i
-    cdef Group *g
+    cdef HostedGroup *g
     cdef uint64_t oldest
     cdef int error
     cdef int64_t begun = -h.timings.round_at if h.timings.round_at < 0 else h.now
@@ -508,7 +510,7 @@ cdef void flush(Host *h) noexcept nogil:
 
 cdef void seal(Host *h) noexcept nogil:
     """Adds a last write to an idle or closing log. This write proves that the previous write is durable (rule 13)."""
-    cdef Group *g = h.unsealed
+    cdef HostedGroup *g = h.unsealed
     h.seal_due = 0
     h.unsealed = NULL
     while g != NULL:
@@ -584,7 +586,7 @@ cdef bint stopped(Host *h) noexcept nogil:
 
 cdef bint round_steps(Host *h) noexcept nogil:
     cdef Submission *taken = NULL
-    cdef Group *g
+    cdef HostedGroup *g
     cdef bint stop = False
     cdef size_t n, submitted
     cdef uint32_t k
@@ -621,7 +623,7 @@ cdef bint round_steps(Host *h) noexcept nogil:
         if g.replica == NULL:
             continue
         if g.id != 0:
-            group_stand(h, g)   # this node may have lost its place. A change of the members makes all groups busy
+            group_stand(h, g)   # this node may have lost its membership. A change of the members makes all groups busy
         busy_delay_election(h, g)
         if h.now >= replica_deadline(g.replica):
             replica_tick(g.replica, h.now)
@@ -637,7 +639,7 @@ cdef bint round_steps(Host *h) noexcept nogil:
     return False
 
 
-cdef bint quiet(const Group *g) noexcept nogil:
+cdef bint quiet(const HostedGroup *g) noexcept nogil:
     """Returns whether a group has nothing to do until its next timeout, frame or order."""
     cdef const Replica *r = g.replica
     return not (r.logged != g.reported or (r.throttled and r.queue_head != NULL) or cache_behind(g) or g.tail_count
@@ -646,7 +648,7 @@ cdef bint quiet(const Group *g) noexcept nogil:
 
 cdef void rest(Host *h) noexcept nogil:
     """Ends the work of the quiet groups. Frees memory that a group does not need while it sleeps."""
-    cdef Group *g
+    cdef HostedGroup *g
     cdef uint32_t k = h.busy_count
     while k:
         k -= 1
@@ -660,7 +662,7 @@ cdef void rest(Host *h) noexcept nogil:
 
 
 cdef void round_end(Host *h) noexcept nogil:
-    cdef Group *g
+    cdef HostedGroup *g
     cdef bint blocked = False
     cdef uint32_t k, member
     for k in range(h.busy_count):
@@ -689,7 +691,7 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
     cdef int64_t when = h.now + PING_AFTER * <int64_t>SECOND
     cdef uint32_t i, k
     cdef size_t n
-    cdef Group *g
+    cdef HostedGroup *g
     if store_pending(h.store):
         return h.now
     if h.formation.state != STATE_FORMED or formation_outside(&h.formation):
@@ -735,7 +737,7 @@ cdef int host_restore_first(Host *h, uint8_t type, uint32_t group, uint64_t inst
 
     Ignores all other records.
     """
-    cdef Group *g
+    cdef HostedGroup *g
     cdef Membership none            # the first members of all groups but the first are in their RECORD_BASE
     cdef uint64_t segment = position / h.store.writer.segment_size
     if not newest:
@@ -766,7 +768,7 @@ cdef int host_restore_first(Host *h, uint8_t type, uint32_t group, uint64_t inst
 
 cdef int host_restore(Host *h, uint8_t type, uint32_t group, uint64_t instance, const uint8_t *body, uint32_t size,
                       uint64_t position) noexcept nogil:
-    cdef Group *g
+    cdef HostedGroup *g
     if type == RECORD_IDENTITY:
         return 0                    # the log has checked this record, and the replicas do not need it
     if type == RECORD_FORMATION or type == RECORD_FORMED or type == RECORD_DROPPED or groups_dropped(h, group):
@@ -788,7 +790,7 @@ cdef void host_restored(Host *h) noexcept nogil:
             make_replica(h, h.groups[0], &h.formation.first)
         for i in range(h.group_count):
             members_changed(h, h.groups[i])
-    publish_restored(h)             # also if this log is empty: the status may still be that of a log that was set aside
+    publish_restored(h)             # even if this log is empty: the status may still be that of a log that was set aside
 
 
 cdef void round_start(Host *h, int64_t now) noexcept nogil:

@@ -21,7 +21,7 @@ cdef enum:
     TAIL = 4096                     # maximum number of chosen values in memory for Python; a power of two
     PEER_BACKLOG = 4194304          # if more bytes than this wait in LANE_BULK for a peer, no more are added
 
-cdef struct Link:                   # sends frames to other members; frames may be lost. `index`: the place of a member
+cdef struct NetworkLink:            # sends frames to other members; frames may be lost. `index`: the row of a member
     void *context
     void (*send)(void *context, uint32_t peers, const uint8_t *head, size_t size, Value *value) noexcept nogil
     void (*flush)(void *context, int64_t now) noexcept nogil            # sends the frames given to send()
@@ -59,7 +59,7 @@ cdef struct Told:                   # the replica's state as last reported in th
     Ballot grant
     uint64_t lease
 
-cdef struct Group:
+cdef struct HostedGroup:
     uint32_t id                     # 0: the first group, which every node has
     Replica *replica                # NULL until the cluster is formed
     bint begun                      # true after the replica was started
@@ -68,7 +68,7 @@ cdef struct Group:
     bint may_lead                   # true if Python allows this replica to lead
     bint abstains                   # true if this replica neither votes nor learns, as if the log had no room
     bint leased                     # true if Python was told that this node holds the lease
-    bint outside                    # true while this node must still ask for its place in this group (rule 10)
+    bint outside                    # true while this node must still ask to rejoin this group (rule 10)
     bint awaits_checkpoint          # true while new values must wait for a checkpoint if the log is at its budget
     bint status_changed             # true if Python must get the status of this group in the next round
     # see group_stamp
@@ -84,7 +84,7 @@ cdef struct Group:
     size_t timer                    # index in Host.timers plus 1; 0: none
     int64_t due                     # time at which the timer ends, which may be earlier than necessary
     int64_t election_at                    # time at which the next election of this group may begin
-    Group *next_unsealed            # the next group in the list Host.unsealed
+    HostedGroup *next_unsealed      # the next group in the list Host.unsealed
     Index index                     # log positions and chain checksums of the instances
     HeldQueue held                  # frames that wait for log records of this group
     uint64_t appended               # number of records written to the log
@@ -103,8 +103,8 @@ cdef struct Group:
     Highs highs
     uint64_t covered                # the newest checkpoint that this process knows covers all instances below this one
     uint64_t base_segment           # the newest RECORD_BASE is in this or a newer segment; 0: there is no RECORD_BASE
-    # For each place in this group's table of members: the place of the same node in the table of the first group, or
-    # NOWHERE. The connections and `reads` use the places of the first group.
+    # For each row in this group's table of members: the row of the same node in the table of the first group, or
+    # NOWHERE. The connections and `reads` use the rows of the first group.
     uint32_t member_indexes[32]
     Told told
     ReadJob reads[31]
@@ -149,24 +149,24 @@ cdef struct HostHooks:              # functions that differ between the engine a
     # Ends the process after a read or write of the log has failed. Does not return.
     void (*fatal)(Host *h, const char *what, int error) noexcept nogil
     # Called with every effect before the effect is carried out. May be NULL.
-    void (*watch)(void *context, Host *h, Group *g, const Effect *e) noexcept nogil
+    void (*watch)(void *context, Host *h, HostedGroup *g, const Effect *e) noexcept nogil
     void *context
 
 cdef struct Host:
     Queues queues
-    Link link
+    NetworkLink link
     HostHooks hooks
     bint step_log                   # true while the debug log of the protocol is on
     Formation formation
     HeldQueue formation_held
     uint64_t formation_appended
     uint64_t formation_reported
-    Group **groups                  # groups[0] is the first group
+    HostedGroup **groups            # groups[0] is the first group
     uint32_t group_count
     Ids ids                         # the other groups by id
-    Group **busy                    # the groups that may have something to do in this round: see _busy
+    HostedGroup **busy              # the groups that may have something to do in this round: see _busy
     uint32_t busy_count
-    Group **timers                  # the groups that are not busy, as a heap with the earliest timer first
+    HostedGroup **timers            # the groups that are not busy, as a heap with the earliest timer first
     uint32_t timer_count
     int64_t next_election_at               # earliest time for the next election that busy_delay_election delays
     uint32_t elections_begun                  # number of delayed elections that have begun in this round
@@ -175,7 +175,7 @@ cdef struct Host:
     uint32_t active                 # number of groups that were busy in this period
     uint32_t active_before          # number of groups that were busy in the period before
     uint32_t group_room             # room in `groups`, `busy` and `timers`
-    Group *unsealed                 # the groups with records after the last seal
+    HostedGroup *unsealed           # the groups with records after the last seal
     Dropped *dropped                # the ids of all dropped groups, in order
     size_t dropped_count
     size_t dropped_room
@@ -198,7 +198,7 @@ cdef struct Host:
     bint log_pinned                 # true if there is such a group
     bint moving                     # true while more groups must be logged again before the log can get shorter
     uint64_t searched_segment       # newest segment when this node last searched for such groups
-    uint32_t outside                # number of groups that this node must ask for its place
+    uint32_t outside                # number of groups that this node must ask to rejoin
     uint32_t asked                  # index of the group that this node has asked last
     int64_t ask_due                 # time when this node asks the next groups
     Options options
@@ -246,12 +246,12 @@ cdef struct Host:
     size_t scratch_size
     Timings timings
     int64_t log_write               # smoothed duration of a log write. Any thread may read it with shared_get
-    LinkState links[32]             # per member of the first group; the Link keeps them up to date
+    LinkState links[32]             # per member of the first group; the NetworkLink keeps them up to date
 
 
-cdef inline Group *group_of(const Host *h, uint32_t id) noexcept nogil:
+cdef inline HostedGroup *group_of(const Host *h, uint32_t id) noexcept nogil:
     """Returns a group of this node, or NULL."""
-    return h.groups[0] if id == 0 else <Group *>ids_get(&h.ids, id)
+    return h.groups[0] if id == 0 else <HostedGroup *>ids_get(&h.ids, id)
 
 
 cdef inline bint shows_life(const Frame *frame) noexcept nogil:
@@ -259,8 +259,8 @@ cdef inline bint shows_life(const Frame *frame) noexcept nogil:
     return frame.group == 0 and frame.type in (FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY)
 
 
-cdef inline void group_ahead(const Group *g) noexcept nogil:
-    """Begins to load what the next steps of a group need. `g` may be NULL."""
+cdef inline void group_ahead(const HostedGroup *g) noexcept nogil:
+    """Prefetches what the next steps of a group need. `g` may be NULL."""
     cdef const Replica *r = NULL if g == NULL else g.replica
     if r == NULL:
         return
@@ -270,8 +270,8 @@ cdef inline void group_ahead(const Group *g) noexcept nogil:
     prefetch(r.members.since, 1)
     prefetch(r.heard, 1)
 
-cdef inline void arrays_ahead(const Group *g) noexcept nogil:
-    """Begins to load what the state of a group points to. Call it a step later than group_ahead."""
+cdef inline void arrays_ahead(const HostedGroup *g) noexcept nogil:
+    """Prefetches what the state of a group points to. Call it a step later than group_ahead."""
     cdef const Replica *r = NULL if g == NULL else g.replica
     if r == NULL:
         return
@@ -294,6 +294,6 @@ cdef inline void busy_ahead(const Host *h, uint32_t i) noexcept nogil:
         group_ahead(h.busy[i + 2])
 
 
-cdef inline bint may_stand(const Host *h, const Group *g) noexcept nogil:
+cdef inline bint may_stand(const Host *h, const HostedGroup *g) noexcept nogil:
     """Returns whether the replica of a group may lead."""
     return h.may_lead and g.may_lead and not g.unserved and h.stuck_since == 0 and not h.disk_full and not h.stopped_voting

@@ -3,14 +3,14 @@
 
 After each step, the engine's thread compares the state of the replica with its state after the previous step. It also
 examines the frames that the step sends. Each change becomes an event for Python that contains only numbers. Python
-makes the text of the log line when it takes the event from the queue.
+makes the text of the log message when it takes the event from the queue.
 
 The replica does not know about this log. So this module derives the reason for a change from the replica's state.
 """
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memset
 from paxos.native.engine._queues cimport Step, queues_step
-from paxos.native.engine._state cimport Group, Host
+from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.protocol._membership cimport membership_index, votes
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, ROLE_PREPARING, Replica
 from paxos.native.protocol._types cimport (
@@ -52,7 +52,7 @@ cdef enum What:
     FOLLOWER_NO_LEASE
     FOLLOWER_REFUSED
 
-# One text for each kind of log line, in the order of the enum What. step_text fills in the fields.
+# One text for each kind of log message, in the order of the enum What. step_text fills in the fields.
 cdef tuple TEXTS = (
     "this log begins; the promised ballot is %(ballot)s, and the voters are %(nodes)s",
     "raises its ballot from %(other)s to %(ballot)s",
@@ -92,9 +92,9 @@ if len(TEXTS) != FOLLOWER_REFUSED + 1:
 
 # ---- engine's thread ----
 
-cdef void tell(Host *h, Group *g, int what, uint32_t nodes, const Ballot *ballot, const Ballot *other,
+cdef void tell(Host *h, HostedGroup *g, int what, uint32_t nodes, const Ballot *ballot, const Ballot *other,
                uint64_t number) noexcept nogil:
-    """Queues a line of the debug log. Bit i of `nodes` stands for the member at place i."""
+    """Queues a message of the debug log. Bit i of `nodes` stands for the member in row i."""
     cdef Step s
     cdef uint32_t i
     memset(&s, 0, sizeof(Step))
@@ -125,7 +125,7 @@ cdef bint sends(const Replica *r, uint32_t type) noexcept nogil:
     return False
 
 
-cdef void tell_role(Host *h, Group *g) noexcept nogil:
+cdef void tell_role(Host *h, HostedGroup *g) noexcept nogil:
     cdef const Replica *r = g.replica
     cdef uint32_t leader = member_index(r, g.told.leader)
     if r.role == ROLE_PRE_CANDIDATE:
@@ -160,7 +160,7 @@ cdef void tell_role(Host *h, Group *g) noexcept nogil:
         tell(h, g, FOLLOWER_REFUSED, 0, NULL, NULL, 0)
 
 
-cdef void tell_frame(Host *h, Group *g, const Effect *e) noexcept nogil:
+cdef void tell_frame(Host *h, HostedGroup *g, const Effect *e) noexcept nogil:
     cdef const Frame *frame = <const Frame *>(g.replica.out.arena + e.head)
     cdef const void *body = frame + 1
     if e.peers == 0:
@@ -180,10 +180,10 @@ cdef void tell_frame(Host *h, Group *g, const Effect *e) noexcept nogil:
         tell(h, g, HANDS_OVER, e.peers, NULL, NULL, 0)
 
 
-cdef void tell_leader(Host *h, Group *g, const Effect *e) noexcept nogil:
+cdef void tell_leader(Host *h, HostedGroup *g, const Effect *e) noexcept nogil:
     cdef const Replica *r = g.replica
     if e.code == 0:
-        if g.told.role == r.role:   # otherwise the line about the new role covers the loss of the leader
+        if g.told.role == r.role:   # otherwise the message about the new role covers the loss of the leader
             tell(h, g, NO_LEADER, 0, NULL, NULL, 0)
     elif e.end:
         tell(h, g, TAKEN_OVER, member_index(r, e.code), &r.leader_ballot, NULL, 0)
@@ -191,7 +191,7 @@ cdef void tell_leader(Host *h, Group *g, const Effect *e) noexcept nogil:
         tell(h, g, FOLLOWS, member_index(r, e.code), &r.leader_ballot, NULL, 0)
 
 
-cdef void step_log(Host *h, Group *g) noexcept nogil:
+cdef void step_log(Host *h, HostedGroup *g) noexcept nogil:
     cdef const Replica *r = g.replica
     cdef size_t i
     if ballot_compare(&r.promised, &g.told.promised) != 0:
@@ -215,7 +215,7 @@ cdef void step_log(Host *h, Group *g) noexcept nogil:
     note(g)
 
 
-cdef void note(Group *g) noexcept nogil:
+cdef void note(HostedGroup *g) noexcept nogil:
     """Stores the present state of the replica, so that its state after the next step can be compared with it."""
     g.told.role = g.replica.role
     g.told.leader = g.replica.leader
@@ -227,7 +227,7 @@ cdef void note(Group *g) noexcept nogil:
 
 cdef void step_log_switch(Host *h, bint on) noexcept nogil:
     cdef uint32_t i
-    cdef Group *g
+    cdef HostedGroup *g
     h.step_log = on
     for i in range(h.group_count):
         g = h.groups[i]

@@ -12,8 +12,8 @@ from libc.string cimport memcpy
 from paxos.native.protocol._types cimport Stamp
 
 cdef enum:
-    DRIFT = 1000                    # the steady time leaves out one part in this many, because a clock may be fast
-    BRAKE = 100                     # an agreed time that is ahead of the wall clocks leaves out one part in this many
+    DRIFT = 1000                    # the steady time runs slow by 1/DRIFT, because a clock may be fast
+    BRAKE = 100                     # an agreed time that is ahead of the wall clocks runs slow by 1/BRAKE
 
 cdef object _SAVED = struct.Struct("<qqqQq?QQ")
 SAVED_BYTES = _SAVED.size
@@ -31,16 +31,16 @@ cdef class Timeline:
             return 0
         if stamp.clock != self.clock:
             self.clock = stamp.clock
-            self.mark = stamp.learned_at
+            self.last_reading = stamp.learned_at
             self.ordered = False
             self.others_end = self.end
         if not self.ordered and stamp.learned >= self.others_end:
-            self.mark = max(self.mark, stamp.learned_at)
+            self.last_reading = max(self.last_reading, stamp.learned_at)
             self.ordered = True
-        if self.ordered and stamp.reading > self.mark:
-            passed = stamp.reading - self.mark
+        if self.ordered and stamp.reading > self.last_reading:
+            passed = stamp.reading - self.last_reading
             passed -= (passed + DRIFT - 1) // DRIFT
-        self.mark = max(self.mark, stamp.reading)
+        self.last_reading = max(self.last_reading, stamp.reading)
         self.end = instance + 1
         self.steady += passed
         self.wall = stamp.time
@@ -61,7 +61,7 @@ cdef class Timeline:
         return stamp.version
 
     def last_stamp(self):
-        return b"%d %d" % (self.clock, self.mark)
+        return b"%d %d" % (self.clock, self.last_reading)
 
     @property
     def stamped(self):
@@ -72,8 +72,10 @@ cdef class Timeline:
         self.publish()
 
     def save(self):
-        return _SAVED.pack(self.time, self.steady, self.wall, self.clock, self.mark, self.ordered, self.others_end, self.end)
+        return _SAVED.pack(self.time, self.steady, self.wall, self.clock, self.last_reading,
+                           self.ordered, self.others_end, self.end)
 
     def restore(self, bytes data not None):
-        self.time, self.steady, self.wall, self.clock, self.mark, self.ordered, self.others_end, self.end = _SAVED.unpack(data)
+        (self.time, self.steady, self.wall, self.clock, self.last_reading,
+         self.ordered, self.others_end, self.end) = _SAVED.unpack(data)
         self.publish()

@@ -13,11 +13,11 @@ Settled = Sequence[tuple[int, int, int, int]]
 UNKNOWN = 3  # a code of ChunkFailed
 
 
-class Event(Struct, gc=False):
+class EngineEvent(Struct, gc=False):
     """No event is part of a reference cycle. So the garbage collector need not track the many events of a busy node."""
 
 
-class GroupEvent(Event):
+class GroupEvent(EngineEvent):
     """An event of the group with the id ``group``. All other events concern the whole node."""
 
     group: int
@@ -117,12 +117,12 @@ class PeerMessage(GroupEvent):
     data: bytes
 
 
-class ClusterFormed(Event):
+class ClusterFormed(EngineEvent):
     """The cluster was formed."""
 
 
-class LogLine(Event):
-    """A line for the logger, or an alarm."""
+class LogMessage(EngineEvent):
+    """A message for the logger, or an alarm."""
 
     #: A level of the logging module.
     level: int

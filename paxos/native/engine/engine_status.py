@@ -26,7 +26,7 @@ class EngineLink(Struct, frozen=True, kw_only=True):
     queued: int
     #: The bytes of long messages and fetched values from the peer so far. Parts of a message count.
     bulk_received: int
-    #: True if the peer has said last that more such bytes wait for this node.
+    #: True if the peer's last report said that it has more of these bytes queued for this node.
     bulk_arriving: bool
     #: The ns that a log write of the peer takes.
     log_write: int
@@ -95,6 +95,6 @@ class EngineStatus(Struct, frozen=True, kw_only=True):
     log_bytes: int
     log_records: int
     log_ns: int
-    #: The path to which this start of the node has moved a damaged log, and the reason. None: the log was not moved.
+    #: The path to which this run of the node has moved a damaged log, and the reason. None: the log was not moved.
     quarantined: str | None
     damage: str | None

@@ -21,7 +21,7 @@ from paxos.errors import DamagedLog
 from paxos.native.engine._replay import Replay, voters_in
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
-from paxos.native.log._recovery import Recovered, recover
+from paxos.native.log._recovery import RecoveredLog, recover
 from paxos.native.log.quarantine_mark import replace
 from paxos.native.protocol._codec import checksum
 
@@ -131,7 +131,7 @@ def copy_in(files: Files) -> bytes | None:
     return table if data[:4] == struct.pack("<I", checksum(table)) and voters_in(table) is not None else None
 
 
-# -- other places
+# -- other sources
 
 
 def newest(folder: DataDir) -> bytes | None:
@@ -187,7 +187,7 @@ def _in_log(folder: DataDir) -> dict[int, bytes]:
     return {} if found is None else _logged(found)
 
 
-def _recovered(folder: DataDir) -> Recovered | None:
+def _recovered(folder: DataDir) -> RecoveredLog | None:
     numbers = folder.segments()
     try:
         return recover(zip(numbers, folder.views([f"{n:016x}.seg" for n in numbers]), strict=True))
@@ -195,7 +195,7 @@ def _recovered(folder: DataDir) -> Recovered | None:
         return None
 
 
-def _logged(found: Recovered) -> dict[int, bytes]:
+def _logged(found: RecoveredLog) -> dict[int, bytes]:
     formation = None
     bases: dict[int, tuple[int, bytes]] = {}
     replays: dict[int, Replay] = {}

@@ -160,20 +160,20 @@ cdef class DataDir:
         top = os.path.join(self.path, "quarantine")
         make_directories(top)
         number = 1 + max((int(name) for name in os.listdir(top) if name.isdecimal()), default=0)
-        place = os.path.join(top, f"{number:03d}")
+        target = os.path.join(top, f"{number:03d}")
         with open(os.path.join(self.log, "why.txt"), "w", encoding="utf-8") as note:
             note.write(why + "\n")
             note.flush()
             sync_all(note.fileno())
         sync_directory(self.log)
-        os.rename(self.log, place)
+        os.rename(self.log, target)
         sync_directory(top)
         os.close(self.disk.directory)
         self.disk.directory = -1
         make_directories(self.log)
         sync_directory(self.path)
         disk_real(&self.disk, os.open(self.log, os.O_RDONLY | os.O_DIRECTORY))
-        return place
+        return target
 
     def lived(self):
         """Returns whether the directory contains checkpoints, a copy of the members, or a log in quarantine.

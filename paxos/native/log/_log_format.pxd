@@ -116,7 +116,7 @@ cdef inline bint log_known(const Record *r) noexcept nogil:
     return r.version == RECORD_VERSION and RECORD_WRITE <= r.type <= RECORD_DROPPED
 
 cdef inline bint log_counts(uint8_t type) noexcept nogil:
-    """Whether the log gets longer for other nodes with a record of this type (rule 31).
+    """Whether a record of this type advances the log position that other nodes are told (rule 31).
 
     A node logs a promise or a value only after it has heard another node. It may log all other types alone.
     """

@@ -35,7 +35,7 @@ class LogTail:
     def read(self, oldest: int, segment: int, offset: int, most: int) -> bool:
         """Reads on, until the runs have ``most`` bytes. Returns whether it has reached the end. Raises OSError.
 
-        The first three arguments come from ``NodeEngine.log_span``. After an error, the next call tries the same place again.
+        The first three arguments come from ``NodeEngine.log_span``. After an error, the next call tries the same position again.
         """
     @property
     def size(self) -> int:
@@ -45,7 +45,7 @@ class LogTail:
     def take(self) -> list[tuple[int, int, int, int, int, int, int, bytes]]:
         """Returns the runs since the last call; see :class:`paxos.node.archive.archive_format.Run`.
 
-        One after a gap may be empty.
+        A run that follows a gap may be empty.
         """
 
 @final
@@ -95,7 +95,7 @@ class LogReader:
     def done(self) -> bool:
         """True after read() has returned all values before ``end``, and their chain checksum was right."""
     @property
-    def place(self) -> tuple[int, int]:
+    def location(self) -> tuple[int, int]:
         """The (segment, offset) of the next write to read."""
     def read(self) -> list[tuple[int, list[tuple[int, list[bytes]]]]]:
         """Returns the next instances in order, without gaps. Each item is (instance, [(state machine, values), …]).

@@ -270,7 +270,7 @@ cdef class LogTail:
         self.log.walk.offset = 0
 
     cdef int _open(self) except -1:
-        """Opens the present segment, and goes to the place at which the last call has ended."""
+        """Opens the present segment, and goes to the position at which the last call has ended."""
         cdef int outcome
         walk = self.log.walk
         with nogil:
@@ -281,7 +281,7 @@ cdef class LogTail:
 
     cdef int _next(self) noexcept:
         if self.log.walk.offset < self.log.begin + self.log.filled:
-            return reader_next(&self.log)   # to release the GIL for each write would cost a change of threads each time
+            return reader_next(&self.log)   # releasing the GIL would cost a thread switch for each write
         with nogil:
             return reader_next(&self.log)
 
@@ -346,7 +346,7 @@ disk_real(&real_disk, -1)
 
 
 cdef int read_without_gil(Disk *d, int fd, uint8_t *out, size_t size, uint64_t offset) noexcept nogil:
-    """Call it with the GIL. To release the GIL for each write in the buffer would cost a change of threads each time."""
+    """Call it with the GIL. Releasing the GIL would cost a thread switch for each write in the buffer."""
     cdef PyThreadState *state = PyEval_SaveThread()
     cdef int error = real_disk.read(d, fd, out, size, offset)
     PyEval_RestoreThread(state)
@@ -412,7 +412,7 @@ cdef class LogReader(_Cursor):
         return self.chosen == self.end
 
     @property
-    def place(self):
+    def location(self):
         return self.log.number, self.log.walk.offset
 
     def read(self):

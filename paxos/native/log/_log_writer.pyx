@@ -206,7 +206,7 @@ cdef uint64_t store_append(Store *s, uint8_t type, uint32_t group, uint64_t inst
         error[0] = store_rotate(s, log_least(size))
         if error[0]:
             return 0
-    _pause(s, size)                 # to copy a large record and to calculate its checksum also takes time
+    _pause(s, size)                 # copying a large record and computing its checksum take time, too
     s.counts = s.counts or log_counts(type)
     return log_append(&s.writer, type, group, instance, head, head_size, rest, rest_size)
 

@@ -11,7 +11,7 @@ cdef class Files:
     cdef readonly str path
     cdef object listing             # function that returns the file names; None: disk.directory is listed
     cdef object manager             # the object that disk.context points to; this reference keeps it alive
-    cdef object opened              # weak references to the open File objects
+    cdef object opened              # weak references to the open OpenFile objects
     cdef bint alive
     cdef public bint hurried
     cdef int calls                  # number of disk calls that have not returned yet
@@ -25,9 +25,9 @@ cdef class Files:
     cdef int changed(self, str gone, str made, int error) except -1
     cdef int enter(self, name) except -1
     cdef int leave(self, int error, name) except -1     # raises OSError if `error` is not 0
-    cdef File reach(self, name, int flags)
+    cdef OpenFile reach(self, name, int flags)
 
-cdef class File:
+cdef class OpenFile:
     cdef Files files
     cdef readonly str name
     cdef int fd

@@ -31,12 +31,12 @@ class Files:
         """Lists the directory again before the next answer of ``names`` of a part."""
     def names(self) -> list[str]:
         """Returns the names of all files, except names with an ending in :data:`LOG_ENDINGS`."""
-    def create(self, name: str) -> File:
+    def create(self, name: str) -> OpenFile:
         """Creates and opens a new file. Raises ``FileExistsError`` if the file exists.
 
         The file survives a crash only after both the file and the directory were synced.
         """
-    def open(self, name: str, *, write: bool = False) -> File:
+    def open(self, name: str, *, write: bool = False) -> OpenFile:
         """Opens an existing file for reading and, with ``write``, for writing."""
     def rename(self, old: str, new: str) -> None:
         """Renames a file. If a file with the name ``new`` exists, it is replaced."""
@@ -56,7 +56,7 @@ class Files:
         """
 
 @final
-class File:
+class OpenFile:
     """An open file. Only one thread at a time may use it. But any thread may call ``close()`` at any time."""
 
     name: str
@@ -72,5 +72,5 @@ class File:
         """Makes all writes durable. If this call fails, all data since the last successful call may be lost."""
     def close(self) -> None:
         """Closes the file. May be called again. Writes that were not synced are not durable."""
-    def __enter__(self) -> File: ...
+    def __enter__(self) -> OpenFile: ...
     def __exit__(self, *exception: object) -> None: ...

@@ -82,12 +82,12 @@ cdef class Files:
             raise _failed(error, self.where(name))
         return 0
 
-    cdef File reach(self, name, int flags):
+    cdef OpenFile reach(self, name, int flags):
         if self.whole is not None:
             return self.whole.reach(self.prefix + name, flags)
         cdef bytes raw = _checked_name(self, name)
         cdef const char *c_name = raw
-        cdef File file = File.__new__(File)
+        cdef OpenFile file = OpenFile.__new__(OpenFile)
         cdef int fd = -1, error
         cdef uint64_t size = 0
         self.enter(name)
@@ -219,14 +219,14 @@ cdef class Files:
         self.leave(error, "")
 
     def close(self):
-        cdef File file
+        cdef OpenFile file
         if not self.alive:
             return
         for file in list(self.opened):
             if file.alive:
                 file.alive = False
                 if file.calls == 0:
-                    file.release()      # errors are ignored here; to see them, call File.close() first
+                    file.release()      # errors are ignored here; to see them, call OpenFile.close() first
         self.alive = False
         self.calls += 1
         self.leave(0, "")
@@ -234,7 +234,7 @@ cdef class Files:
 
 @cython.final
 @cython.no_gc_clear
-cdef class File:
+cdef class OpenFile:
     """An open file. See _python_files.pyi."""
 
     def __dealloc__(self):

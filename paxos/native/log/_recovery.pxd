@@ -48,7 +48,7 @@ cdef int recovery_header(const uint8_t *data, size_t size, Segment *h) noexcept 
 # MORE, call this function again with *length bytes.
 cdef int recovery_step(Walk *k, const uint8_t *data, size_t there, uint64_t number, size_t *length) noexcept nogil
 
-cdef class Recovered:
+cdef class RecoveredLog:
     """The result of recover()."""
     cdef Walk walk
     cdef void *views                # array of view_count Py_buffers, one for each segment

@@ -8,7 +8,7 @@ from typing_extensions import Buffer
 _Range: TypeAlias = tuple[int, int, int]
 
 @final
-class Recovered:
+class RecoveredLog:
     """The result of :func:`recover`. The buffers of all segments stay in use as long as this object exists.
 
     - ``outcome``: ``"empty"``, ``"good"``, ``"torn"``, ``"damaged"`` or ``"unsupported"``. ``row`` is the row of the
@@ -55,7 +55,7 @@ class Recovered:
     def records(self) -> list[tuple[int, int, int, int, bytes]]: ...
     def record(self, index: int) -> tuple[int, int, int, int, bytes]: ...
 
-def recover(segments: Iterable[tuple[int, Buffer]]) -> Recovered:
+def recover(segments: Iterable[tuple[int, Buffer]]) -> RecoveredLog:
     """Checks a log. ``segments`` contains (number, bytes) for each segment file, in any order.
 
     This function does no I/O. If the log is damaged, the result says so, and no error is raised.

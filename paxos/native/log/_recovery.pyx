@@ -195,7 +195,7 @@ cdef int recovery_records(Walk *k, const uint8_t *data, uint64_t position, uint3
 cdef int recovery_step(Walk *k, const uint8_t *data, size_t there, uint64_t number, size_t *length) noexcept nogil:
     cdef uint32_t seed = log_seed(k.inc_hi, k.inc_lo, number)
     cdef uint64_t position = number * k.segment_size + k.offset
-    cdef size_t mark = k.table.count
+    cdef size_t count_before = k.table.count
     cdef Record r
     cdef RecordWrite write
     cdef int reason = recovery_write(data, k.length - k.offset, position, seed, &r, &write)
@@ -210,7 +210,7 @@ cdef int recovery_step(Walk *k, const uint8_t *data, size_t there, uint64_t numb
         return MORE
     reason = recovery_records(k, data, position, seed, &write, r.crc)
     if reason != OK:
-        k.table.count = mark
+        k.table.count = count_before
         return reason
     _note(k, &write)
     k.last = position
@@ -248,7 +248,7 @@ cdef int recovery_header(const uint8_t *data, size_t size, Segment *h) noexcept 
     return 0
 
 
-cdef class Recovered:
+cdef class RecoveredLog:
     """The result of :func:`recover`. See _recovery.pyi."""
 
     def __dealloc__(self):
@@ -337,7 +337,7 @@ cdef class Recovered:
         cdef RecordWrite write
         cdef int state, reason = OK
         cdef bint known = False, bad_last = False
-        cdef uint64_t place, last, valid = 0
+        cdef uint64_t position, last, valid = 0
         cdef const uint8_t *data
         memset(&first, 0, sizeof(first))
         self.erase, self.rewrite, self.drop, self.why = [], [], [], ""
@@ -394,7 +394,7 @@ cdef class Recovered:
             recovery_header(<const uint8_t *>views[at].buf, views[at].len, &h)
             if h.previous != k.chain or h.durable != k.last:
                 return self._bad(6, self.numbers[at], 0, "the segment does not continue the previous segment")
-        place = self.numbers[at] * k.segment_size + k.offset
+        position = self.numbers[at] * k.segment_size + k.offset
         if reason == UNKNOWN:
             return self._bad(3, self.numbers[at], k.offset, _REASONS[UNKNOWN])
         if reason >= CONTRADICTION:
@@ -408,7 +408,7 @@ cdef class Recovered:
                              min(<uint64_t>views[i].len, k.segment_size))
             if i > at:
                 valid = max(valid, last)
-        if k.durable > place:
+        if k.durable > position:
             return self._bad(8, self.numbers[at], k.offset, f"{_REASONS[reason]}, but the log was durable up to "
                              f"segment {k.durable // k.segment_size}, offset {k.durable % k.segment_size}")
         if self.numbers[0] > k.oldest:
@@ -416,7 +416,7 @@ cdef class Recovered:
                              f"this segment is missing: the log begins in segment {k.oldest}")
         if at + 1 < n:
             recovery_header(<const uint8_t *>views[at + 1].buf, views[at + 1].len, &h)
-            if at + 2 < n or valid or (not bad_last and h.durable != place):
+            if at + 2 < n or valid or (not bad_last and h.durable != position):
                 return self._bad(13, self.numbers[at], k.offset, f"{_REASONS[reason]}, but a later segment is in use")
             self.drop.append(self.numbers[at + 1])
 
@@ -450,7 +450,7 @@ cdef class Recovered:
 
 def recover(segments):
     """Checks a log. See _recovery.pyi."""
-    cdef Recovered found = Recovered.__new__(Recovered)
+    cdef RecoveredLog found = RecoveredLog.__new__(RecoveredLog)
     found._take(dict(segments))
     found._judge()
     return found

@@ -41,7 +41,7 @@ cdef extern from "<pthread.h>" nogil:
 cdef enum:
     PACE = 2000000                  # ns that the preparer thread waits after each write, so that the engine can write
     FIRST = 1048576                 # length of the first segment of a new log, unless `least` is shorter
-    LONG_WRITE = 32768              # spares stay bare from this mean size of a write on, until the size falls to half
+    LONG_WRITE = 32768              # spares stay bare once the mean write has this size, until the mean falls to half
     MEAN_OF = 64                    # about this many writes make up the mean
     SHARE = 8                       # a log consists of about this many segments, until they have their full length
 
@@ -192,7 +192,7 @@ cdef bint _joined(SegmentPool *f, uint64_t number, uint64_t length, bint bare) n
     """
     cdef int at = f.ready
     if f.ready == SPARES_MAX:
-        at = _shortest(f, 0)        # the file that finds no place in the pool stays on the disk until the next start
+        at = _shortest(f, 0)        # the file that does not fit into the pool stays on the disk until the next start
         if f.spares[at].length >= length:
             return False
         f.ready -= 1

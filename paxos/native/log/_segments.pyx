@@ -26,7 +26,7 @@ from paxos.native.log._log_format cimport (
     RECORD_HEAD, SEGMENT_FOR_ANY, SEGMENT_MAX, SEGMENT_MIN, RecordRef, log_blocks, log_counts, log_memory,
     log_writer_at, log_writer_free, log_writer_init,
 )
-from paxos.native.log._recovery cimport RecordTable, Recovered
+from paxos.native.log._recovery cimport RecordTable, RecoveredLog
 from paxos.native.log._segment_pool cimport (
     CHUNK, NAME, pthread_mutex_lock, pthread_mutex_unlock, segment_name, pool_adopt, pool_free, pool_give, pool_init,
     pool_make, pool_no_room, pool_prepare, pool_stop,
@@ -45,7 +45,7 @@ from paxos.kernel import DATA_SYNC, PORTABLE
 cdef uint64_t _end(const RecordTable *found, uint64_t durable) noexcept nogil:
     """Returns the position where the log ends for other nodes (rule 31). `durable` is the position where it really ends.
 
-    If the latest starts have logged no promise and no value, the log ends where it ended before them. So an old copy
+    If the latest runs have logged no promise and no value, the log ends where it ended before them. So an old copy
     does not seem to grow, however often it is started.
     """
     cdef const RecordRef *r
@@ -58,7 +58,7 @@ cdef uint64_t _end(const RecordTable *found, uint64_t durable) noexcept nogil:
         if log_counts(r.type):
             break
         if r.type == RECORD_STARTS and r.size >= sizeof(Start):
-            memcpy(&start, r.body, sizeof(Start))       # the first one after an identity record is the start itself
+            memcpy(&start, r.body, sizeof(Start))       # the first one after an identity record is the run itself
         elif r.type == RECORD_IDENTITY and start.node != 0:     # 0: a crash has interrupted this start
             return start.began
     return durable
@@ -75,7 +75,7 @@ cdef class LogStore:
     ``least``         segments begin with about this length, and grow with the log; by default all are of the longest
     ``direct``        whether to try O_DIRECT and O_DSYNC
 
-    When the constructor returns, all recovered records are durable. The identity record of this start is durable, too.
+    When the constructor returns, all recovered records are durable. The identity record of this run is durable, too.
     The constructor raises:
 
     - :class:`~paxos.errors.DamagedLog` if the log is damaged
@@ -105,7 +105,7 @@ cdef class LogStore:
             raise
 
     cdef _open(self, uint32_t node_id, uint64_t segment_size, uint64_t longest, uint64_t least, bint direct):
-        cdef Recovered found
+        cdef RecoveredLog found
         self._folder.open()
         numbers = self._folder.segments()
         # Files with other names do not belong to a node. The user may have named the wrong directory.
@@ -156,7 +156,7 @@ cdef class LogStore:
         cause = OSError(error, os.strerror(error))
         raise StorageError(f"{self._folder.log}: {what} failed: {cause.strerror} (errno {error})") from cause
 
-    cdef _allocate(self, uint32_t node_id, uint64_t segment_size, uint64_t longest, uint64_t least, Recovered found):
+    cdef _allocate(self, uint32_t node_id, uint64_t segment_size, uint64_t longest, uint64_t least, RecoveredLog found):
         cdef bytes fresh
         if not SEGMENT_MIN <= segment_size <= SEGMENT_MAX or segment_size % BLOCK != 0:
             raise StorageError(f"segment_size must be a multiple of {BLOCK} from {SEGMENT_MIN} to {SEGMENT_MAX}, "
@@ -242,7 +242,7 @@ cdef class LogStore:
             error = error if error else other
         self._check(error, "repairing the end of the log")
 
-    cdef _repair(self, Recovered found):
+    cdef _repair(self, RecoveredLog found):
         """Repairs the log according to the result of recovery, in three steps.
 
         1. It overwrites the bytes after the end of the log with zeros, so that they can never come back (rule 14).
@@ -270,7 +270,7 @@ cdef class LogStore:
         for number in range(s.writer.oldest, segment + 1):
             store_added(s, number, found.length_of(number))
 
-    cdef _identify(self, Recovered found):
+    cdef _identify(self, RecoveredLog found):
         cdef RecordIdentity identity
         cdef int error = 0
         memset(&identity, 0, sizeof(identity))
@@ -278,7 +278,7 @@ cdef class LogStore:
         identity.inc_lo = self.incarnation_lo
         identity.node = self.store.node
         identity.restart_count = self.restart_count
-        # This record is in the same write. So no other node hears of a start that this log does not know (rule 31).
+        # This record is in the same write. So no other node hears of a run that this log does not know (rule 31).
         self.start.inc_hi = self.incarnation_hi
         self.start.inc_lo = self.incarnation_lo
         self.start.number = int.from_bytes(self._folder.entropy(8), "little")

@@ -1,7 +1,7 @@
 """Refuses a data directory of a format that this build does not know, before anything in the directory is changed.
 
 Without this check, a node could take such files for damage. It would then move the log to the quarantine, or delete the
-checkpoints. Each version of a segment or manifest keeps its magic, its checksum and its version in the same places.
+checkpoints. Each version of a segment or manifest keeps its magic, its checksum and its version at the same offsets.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ def freed_in_steps(directory: int, name: str, hurried: Callable[[], bool]) -> It
     """
     fd = None
     try:
-        # To open and close a hard link would end the locks that this process has on the file.
+        # Opening and closing a hard link would release the locks that this process has on the file.
         if (status := os.stat(name, dir_fd=directory)).st_size > STEP and status.st_nlink == 1:
             fd = os.open(name, os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
     except OSError as error:

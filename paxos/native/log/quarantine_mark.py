@@ -1,11 +1,11 @@
 """Marks the log of a node as wrong, because it contains values that were not chosen (rule 28).
 
-The mark is the file ``distrust`` in the directory of the checkpoints. It contains the first instance with a wrong
+The marker is the file ``distrust`` in the directory of the checkpoints. It contains the first instance with a wrong
 value. Every checkpoint that includes this instance is wrong, too. If another group than the first one is wrong, its own
-mark says so, and the mark of the node only makes the next start set the shared log aside.
+marker says so, and the marker of the node only makes the next start set the shared log aside.
 
-At its next start, the node reads the mark, treats the log as damaged and moves it to quarantine. The node then returns
-as a new incarnation. The mark is removed last. So if a crash interrupts these steps, the next start repeats them.
+At its next start, the node reads the marker, treats the log as damaged and moves it to quarantine. The node then returns
+as a new incarnation. The marker is removed last. So if a crash interrupts these steps, the next start repeats them.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from typing import Final
 
 from paxos.native.log._python_files import Files
 
-MARK: Final = "distrust"
+MARKER: Final = "distrust"
 ASIDE: Final = "distrusted-"
-#: A mark with this instance says that no value is wrong. The node only must not vote with this log any more.
+#: A marker with this instance says that no value is wrong. The node only must not vote with this log any more.
 NONE_WRONG: Final = 1 << 63
 
 
 def mark(files: Files, first: int, why: str) -> None:
-    """Writes the mark durably. Replaces an existing mark. ``first`` is the first instance with a wrong value."""
-    replace(files, MARK, f"{first}\n{why}\n".encode())
+    """Writes the marker durably. Replaces an existing marker. ``first`` is the first instance with a wrong value."""
+    replace(files, MARKER, f"{first}\n{why}\n".encode())
 
 
 def replace(files: Files, name: str, data: bytes) -> None:
@@ -40,14 +40,14 @@ def replace(files: Files, name: str, data: bytes) -> None:
 
 
 def distrusted(files: Files) -> tuple[int, str] | None:
-    """Returns the mark as (first wrong instance, reason), or None if there is no mark."""
-    if MARK not in files.names():
+    """Returns the marker as (first wrong instance, reason), or None if there is no marker."""
+    if MARKER not in files.names():
         return None
-    with files.open(MARK) as file:
+    with files.open(MARKER) as file:
         text = file.read(0, file.size).decode("utf-8", "replace")
     first, _, why = text.partition("\n")
-    # If the mark is unreadable, the node trusts no instance.
-    return int(first) if first.isascii() and first.isdigit() else 0, why.strip() or "the mark left no reason"
+    # If the marker is unreadable, the node trusts no instance.
+    return int(first) if first.isascii() and first.isdigit() else 0, why.strip() or "the marker file gives no reason"
 
 
 def hide_checkpoints(files: Files, prefix: str, is_wrong: Callable[[int], bool]) -> None:
@@ -60,16 +60,16 @@ def hide_checkpoints(files: Files, prefix: str, is_wrong: Callable[[int], bool])
 
 
 def set_aside(files: Files) -> None:
-    """Renames the checkpoints that contain a wrong instance, so that no node uses them. Then removes the mark.
+    """Renames the checkpoints that contain a wrong instance, so that no node uses them. Then removes the marker.
 
-    Call this after the log was moved to quarantine. Without a mark, the function does nothing.
+    Call this after the log was moved to quarantine. Without a marker, the function does nothing.
     """
     marked = distrusted(files)
     if marked is None:
         return
     for name in files.names():
-        if found := re.fullmatch(f"(g[0-9]+-){MARK}", name):
+        if found := re.fullmatch(f"(g[0-9]+-){MARKER}", name):
             set_aside(files.part(found[1]))  # the checkpoints of another group
     hide_checkpoints(files, ASIDE, lambda instance: instance > marked[0])
-    files.remove(MARK)
+    files.remove(MARKER)
     files.sync_directory()

@@ -72,13 +72,13 @@ cdef struct Conn:
     bint familiar                   # true if the connection comes from the IP address of a member; see _gate
     uint32_t reads                  # number of reads before the other side has proved that it is a member
 
-cdef enum:                          # where an address of a peer comes from; an index into Peer.places
-    PLACE_MEMBERS = 0               # from the membership
-    PLACE_CLUSTER = 1               # from cluster= of this node
-    PLACE_HELLO = 2                 # from cluster= of the peer, which has named the address in its HELLO
-    PEER_PLACES = 3
+cdef enum:                          # where an address of a peer comes from; an index into Peer.endpoints
+    ENDPOINT_MEMBERS = 0            # from the membership
+    ENDPOINT_CLUSTER = 1            # from cluster= of this node
+    ENDPOINT_HELLO = 2              # from cluster= of the peer, which has named the address in its HELLO
+    PEER_ENDPOINTS = 3
 
-cdef struct Place:                  # an address at which the peer may be found
+cdef struct PeerEndpoint:           # an address at which the peer may be found
     char text[256]                  # HOST:PORT; "": there is no such address
     char host[256]                  # the host in `text`; "" if `text` is not HOST:PORT
     unsigned int port
@@ -93,8 +93,8 @@ cdef struct Place:                  # an address at which the peer may be found
 cdef struct Peer:
     uint32_t node
     bint known                      # true if the peer is another node and has an address
-    Place places[3]
-    uint32_t at                     # index of the place that this node dials now
+    PeerEndpoint endpoints[3]
+    uint32_t at                     # index of the endpoint that this node dials now
     int64_t asked                   # time when this node stops waiting for the lookup; 0: the node is not waiting
     Address address                 # the IP address that this node dialled last
     Address source                  # the IP address from which the peer has connected last

@@ -155,7 +155,7 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
         p.try_next = not conn_held(net, conn)
         if not p.try_next:
             p.backoff = BACKOFF_LOW * MILLISECOND
-        # A node without TLS says so; a silent end may come from a flood. The next attempt goes to the same address.
+        # A peer without TLS says so. A silent close may only mean a flood. The next attempt goes to the same address.
         p.cleartext = net.insecure and conn.tls != NULL and conn.tls.obstacle == OBSTACLE_LACKS_TLS
         if p.cleartext:
             p.try_next = False

@@ -5,7 +5,7 @@ The name of a peer is resolved again for each attempt, in another thread (see _r
 time, this node uses the addresses in the last good answer. If a name has several addresses, the node tries one after
 the other.
 
-An address may be wrong, and another process may answer there. So a peer has up to three places, which are tried in turn.
+An address may be wrong, and another process may answer there. So a peer has up to three endpoints, which are tried in turn.
 The peer is found when the node that answers has proved in its HELLO that it is the peer (rule 29).
 """
 from libc.errno cimport EINPROGRESS, errno
@@ -14,8 +14,8 @@ from libc.stdio cimport snprintf
 from libc.string cimport memcpy, memset, strcmp, strerror, strlen
 from paxos.native._kernel cimport READABLE, WRITABLE, poller_add, poller_change, tcp_open
 from paxos.native.network._conn cimport (
-    BACKOFF_LOW, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_OPEN, HELLO_TIMEOUT, PEER_PLACES, PLACE_CLUSTER,
-    PLACE_HELLO, PLACE_MEMBERS, Conn, Net, Peer, Place, back_off, conn_new, drop, note_obstacle, options,
+    BACKOFF_LOW, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_OPEN, HELLO_TIMEOUT, PEER_ENDPOINTS, ENDPOINT_CLUSTER,
+    ENDPOINT_HELLO, ENDPOINT_MEMBERS, Conn, Net, Peer, PeerEndpoint, back_off, conn_new, drop, note_obstacle, options,
 )
 from paxos.native.engine._queues cimport queues_log
 from paxos.native.log._reserve cimport FOR_LOG, reserve_lend, reserve_refill
@@ -37,22 +37,22 @@ cdef enum:
     COMPLAIN_EVERY = 60             # number of seconds between the log messages after that
 
 
-cdef void set_place(Peer *p, uint32_t kind, const char *text) noexcept nogil:
-    cdef Place *place = &p.places[kind]
-    lookup_drop(place.lookup)
-    memset(place, 0, sizeof(Place))
+cdef void set_endpoint(Peer *p, uint32_t kind, const char *text) noexcept nogil:
+    cdef PeerEndpoint *endpoint = &p.endpoints[kind]
+    lookup_drop(endpoint.lookup)
+    memset(endpoint, 0, sizeof(PeerEndpoint))
     if p.at == kind:
         p.asked = 0
     if text[0] == 0:
         return
-    snprintf(place.text, sizeof(place.text), "%s", text)
-    if address_split(place.text, place.host, &place.port) != 0:
-        place.host[0] = 0
-        snprintf(place.why, sizeof(place.why), "its address is not HOST:PORT")
-    elif address_set(&place.found[0], place.host, place.port) == 0:
-        place.found_count = 1
+    snprintf(endpoint.text, sizeof(endpoint.text), "%s", text)
+    if address_split(endpoint.text, endpoint.host, &endpoint.port) != 0:
+        endpoint.host[0] = 0
+        snprintf(endpoint.why, sizeof(endpoint.why), "its address is not HOST:PORT")
+    elif address_set(&endpoint.found[0], endpoint.host, endpoint.port) == 0:
+        endpoint.found_count = 1
     else:
-        place.named = True
+        endpoint.named = True
     if not p.known:
         p.known = True
         p.at = kind
@@ -65,8 +65,8 @@ cdef void dial_to(Net *net, uint32_t index, const char *in_members, const char *
     p.next_dial = net.now
     if p.node == 0 or p.node == net.node:
         return
-    set_place(p, PLACE_MEMBERS, in_members)
-    set_place(p, PLACE_CLUSTER, in_cluster)
+    set_endpoint(p, ENDPOINT_MEMBERS, in_members)
+    set_endpoint(p, ENDPOINT_CLUSTER, in_cluster)
     if not p.known:
         snprintf(said, sizeof(said), "node %u has no address, neither in the membership nor in cluster= of this node. "
                  "This node can reach it only after node %u has connected to this node", p.node, p.node)
@@ -78,11 +78,11 @@ cdef void dial_named(Net *net, uint32_t index, const char *text) noexcept nogil:
     # A copy of the peer's data directory, started elsewhere, names its own address. If the copy got votes and values
     # while the peer is down, acknowledged writes could be lost. So the named address is not used if an operator has given
     # this node an address of the peer.
-    if p.places[PLACE_MEMBERS].text[0] or p.places[PLACE_CLUSTER].text[0]:
+    if p.endpoints[ENDPOINT_MEMBERS].text[0] or p.endpoints[ENDPOINT_CLUSTER].text[0]:
         snprintf(p.claimed, sizeof(p.claimed), "%s", text)
         return
-    if text[0] and strcmp(p.places[PLACE_HELLO].text, text) != 0:
-        set_place(p, PLACE_HELLO, text)
+    if text[0] and strcmp(p.endpoints[ENDPOINT_HELLO].text, text) != 0:
+        set_endpoint(p, ENDPOINT_HELLO, text)
 
 
 cdef void dial_failed(Net *net, uint32_t index, const char *why) noexcept nogil:
@@ -90,25 +90,25 @@ cdef void dial_failed(Net *net, uint32_t index, const char *why) noexcept nogil:
     cdef char address[80]
     cdef size_t length
     cdef Peer *p = &net.peers[index]
-    cdef Place *place = &p.places[p.at]
+    cdef PeerEndpoint *endpoint = &p.endpoints[p.at]
     if p.accepted != NULL and p.dialled != NULL:
         note_obstacle(net, p.dialled, p.node, OBSTACLE_ONE_WAY)
     elif p.dialled != NULL and net.obstacles[index].cause == OBSTACLE_ONE_WAY:
         note_obstacle(net, p.dialled, p.node, OBSTACLE_NONE)
-    if not place.failing:
-        place.failing = True
-        place.complained = net.now - (COMPLAIN_EVERY - COMPLAIN_AFTER) * <int64_t>SECOND
-    if net.now - place.complained < COMPLAIN_EVERY * <int64_t>SECOND:
+    if not endpoint.failing:
+        endpoint.failing = True
+        endpoint.complained = net.now - (COMPLAIN_EVERY - COMPLAIN_AFTER) * <int64_t>SECOND
+    if net.now - endpoint.complained < COMPLAIN_EVERY * <int64_t>SECOND:
         return
-    place.complained = net.now
-    if place.named and why != place.why:
+    endpoint.complained = net.now
+    if endpoint.named and why != endpoint.why:
         address_text(&p.address, address, sizeof(address))
-        snprintf(text, sizeof(text), "node %u at %s (%s) cannot be reached: %s%s%s; trying again", p.node, place.text,
-                 address, why, "; " if place.why[0] else "", place.why)
+        snprintf(text, sizeof(text), "node %u at %s (%s) cannot be reached: %s%s%s; trying again", p.node, endpoint.text,
+                 address, why, "; " if endpoint.why[0] else "", endpoint.why)
     else:
-        snprintf(text, sizeof(text), "node %u at %s cannot be reached: %s; trying again", p.node, place.text, why)
-    if p.claimed[0] and strcmp(p.claimed, p.places[PLACE_MEMBERS].text) and strcmp(
-            p.claimed, p.places[PLACE_CLUSTER].text):
+        snprintf(text, sizeof(text), "node %u at %s cannot be reached: %s; trying again", p.node, endpoint.text, why)
+    if p.claimed[0] and strcmp(p.claimed, p.endpoints[ENDPOINT_MEMBERS].text) and strcmp(
+            p.claimed, p.endpoints[ENDPOINT_CLUSTER].text):
         length = strlen(text)
         snprintf(text + length, sizeof(text) - length, ". A process with its data says that it is at %s. If you have moved "
                  "the node there: paxos member move %u %s", p.claimed, p.node, p.claimed)
@@ -116,39 +116,39 @@ cdef void dial_failed(Net *net, uint32_t index, const char *why) noexcept nogil:
 
 
 cdef bint is_new(const Peer *p, uint32_t kind) noexcept nogil:
-    """Returns whether a place has an address, and no earlier place has the same one."""
+    """Returns whether an endpoint has an address, and no earlier endpoint has the same one."""
     cdef uint32_t i
     for i in range(kind):
-        if strcmp(p.places[i].text, p.places[kind].text) == 0:
+        if strcmp(p.endpoints[i].text, p.endpoints[kind].text) == 0:
             return False
-    return p.places[kind].text[0] != 0
+    return p.endpoints[kind].text[0] != 0
 
 
-cdef void next_place(Peer *p) noexcept nogil:
-    """Goes on to the next place where the peer may be. Forgets the address that was dialled last."""
+cdef void next_endpoint(Peer *p) noexcept nogil:
+    """Goes on to the next endpoint where the peer may be. Forgets the address that was dialled last."""
     cdef uint32_t i
     memset(&p.address, 0, sizeof(Address))
-    for i in range(PEER_PLACES):
-        p.at = (p.at + 1) % PEER_PLACES
+    for i in range(PEER_ENDPOINTS):
+        p.at = (p.at + 1) % PEER_ENDPOINTS
         if is_new(p, p.at):
             return
 
 
 cdef void choose(Peer *p) noexcept nogil:
     """Chooses the address to dial: the last dialled address, or the next address if the last connection failed."""
-    cdef const Place *place = &p.places[p.at]
+    cdef const PeerEndpoint *endpoint = &p.endpoints[p.at]
     cdef uint32_t i
-    for i in range(place.found_count):
-        if address_equal(&place.found[i], &p.address):
-            p.address = place.found[(i + p.try_next) % place.found_count]
+    for i in range(endpoint.found_count):
+        if address_equal(&endpoint.found[i], &p.address):
+            p.address = endpoint.found[(i + p.try_next) % endpoint.found_count]
             return
-    p.address = place.found[0]
+    p.address = endpoint.found[0]
 
 
 cdef bint all_tried(const Peer *p) noexcept nogil:
-    """Returns whether the last address of a place has failed, so that the next place is due."""
-    cdef const Place *place = &p.places[p.at]
-    return p.try_next and place.found_count and address_equal(&place.found[place.found_count - 1], &p.address)
+    """Returns whether the last address of an endpoint has failed, so that the next endpoint is due."""
+    cdef const PeerEndpoint *endpoint = &p.endpoints[p.at]
+    return p.try_next and endpoint.found_count and address_equal(&endpoint.found[endpoint.found_count - 1], &p.address)
 
 
 cdef void dial(Net *net, uint32_t index) noexcept nogil:
@@ -184,25 +184,25 @@ cdef void dial(Net *net, uint32_t index) noexcept nogil:
 
 cdef bint resolved(Net *net, Peer *p) noexcept nogil:
     """Resolves the name of a peer. Returns whether to dial the peer now."""
-    cdef Place *place = &p.places[p.at]
-    if place.lookup == NULL:
-        place.lookup = lookup_start(place.host, place.port, &net.queues.wake_engine)
-    if lookup_answered(place.lookup):           # the answer counts even if it came late
-        if place.lookup.count:
-            memcpy(place.found, place.lookup.found, sizeof(place.found))
-            place.found_count = place.lookup.count
-            place.why[0] = 0
+    cdef PeerEndpoint *endpoint = &p.endpoints[p.at]
+    if endpoint.lookup == NULL:
+        endpoint.lookup = lookup_start(endpoint.host, endpoint.port, &net.queues.wake_engine)
+    if lookup_answered(endpoint.lookup):        # the answer counts even if it came late
+        if endpoint.lookup.count:
+            memcpy(endpoint.found, endpoint.lookup.found, sizeof(endpoint.found))
+            endpoint.found_count = endpoint.lookup.count
+            endpoint.why[0] = 0
         else:
-            snprintf(place.why, sizeof(place.why), "the name does not resolve (%s)", place.lookup.why)
-        lookup_drop(place.lookup)
-        place.lookup = NULL
+            snprintf(endpoint.why, sizeof(endpoint.why), "the name does not resolve (%s)", endpoint.lookup.why)
+        lookup_drop(endpoint.lookup)
+        endpoint.lookup = NULL
     elif p.asked == 0:
         p.asked = net.now + ANSWER_TIMEOUT * <int64_t>SECOND
         return False
     elif net.now < p.asked:
         return False
     else:
-        snprintf(place.why, sizeof(place.why), "the name does not resolve (no answer within %d s)", <int>ANSWER_TIMEOUT)
+        snprintf(endpoint.why, sizeof(endpoint.why), "the name does not resolve (no answer within %d s)", <int>ANSWER_TIMEOUT)
     p.asked = 0
     return True
 
@@ -210,14 +210,14 @@ cdef bint resolved(Net *net, Peer *p) noexcept nogil:
 cdef void dial_due(Net *net, uint32_t index) noexcept nogil:
     cdef Peer *p = &net.peers[index]
     if p.asked == 0 and all_tried(p):
-        next_place(p)
-    if p.places[p.at].named and not resolved(net, p):
+        next_endpoint(p)
+    if p.endpoints[p.at].named and not resolved(net, p):
         return
-    if p.places[p.at].found_count:
+    if p.endpoints[p.at].found_count:
         dial(net, index)
         return
-    dial_failed(net, index, p.places[p.at].why)
-    next_place(p)
+    dial_failed(net, index, p.endpoints[p.at].why)
+    next_endpoint(p)
     back_off(net, p)
 
 
@@ -245,20 +245,20 @@ cdef void connected(Net *net, Conn *conn) noexcept nogil:
 cdef void dial_proved(Net *net, Conn *conn) noexcept nogil:
     cdef char text[768]
     cdef Peer *p = &net.peers[conn.peer]
-    cdef const Place *named = &p.places[PLACE_MEMBERS]
+    cdef const PeerEndpoint *named = &p.endpoints[ENDPOINT_MEMBERS]
     cdef uint32_t i
     conn.state = CONN_OPEN
     conn.opened = net.now
     conn.deadline = INT64_MAX
     net.came_up |= bit(conn.peer)
     note_obstacle(net, conn, p.node, OBSTACLE_NONE)
-    for i in range(PEER_PLACES):
-        p.places[i].failing = False
-    if p.at == PLACE_MEMBERS or named.text[0] == 0 or (
+    for i in range(PEER_ENDPOINTS):
+        p.endpoints[i].failing = False
+    if p.at == ENDPOINT_MEMBERS or named.text[0] == 0 or (
             p.astray and net.now - p.astray < COMPLAIN_EVERY * <int64_t>SECOND):
         return
     p.astray = net.now
     snprintf(text, sizeof(text), "node %u does not answer at %s, its address in the membership. This node has found it "
              "at %s. If this stays so, correct the address: paxos member move %u HOST:PORT",
-             p.node, named.text, p.places[p.at].text, p.node)
+             p.node, named.text, p.endpoints[p.at].text, p.node)
     queues_log(net.queues, 30, text)

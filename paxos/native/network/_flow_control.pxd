@@ -13,11 +13,11 @@ cdef struct Flow:                   # the measurements of one connection; all ti
     int64_t last_transit            # its arrival by the clock of the peer, minus its departure by the clock of this node
     int64_t least_transit           # the same without queues
     bint steady                     # true if the last probe agrees with LinkState.round_trip
-    int64_t mark[2]                 # per lane: `sent_at` of a probe of the peer ...
-    int64_t mark_at[2]              # ... and the time of its arrival
+    int64_t cutoff[2]               # per lane: `sent_at` of a probe of the peer ...
+    int64_t cutoff_at[2]            # ... and the time of its arrival
 
 cdef inline int64_t flow_step(const LinkState *link) noexcept nogil:
-    """Returns the bytes of a frame that one piece carries. As many bytes lie between two probes."""
+    """Returns the bytes of a frame that one piece carries. This is also the number of bytes between two probes."""
     return min(max(link.window >> 3, <int64_t>PIECE_MIN), 130992)      # with its head, such a piece has FRAME_WHOLE bytes
 
 cdef inline void flow_sent(Flow *f, LinkState *link, int64_t now, size_t size) noexcept nogil:

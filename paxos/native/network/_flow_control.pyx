@@ -60,11 +60,11 @@ cdef void flow_probed(Flow *f, LinkState *link, int64_t now, int64_t log_write, 
     for lane in range(<int>LANES):
         if link.backlog[lane] or probe.oldest[lane] != 0:
             link.backlog_at = now
-        if probe.oldest[lane] != 0 and (not link.backlog[lane] or probe.oldest[lane] > f.mark[lane]):
-            # A lane may never get empty. So this node marks a moment, and notes when all older frames have left the lane.
-            link.arrived_until[lane] = f.mark_at[lane] if link.backlog[lane] else now
+        if probe.oldest[lane] != 0 and (not link.backlog[lane] or probe.oldest[lane] > f.cutoff[lane]):
+            # A lane may never get empty. So this node picks a cutoff, and notes when all older frames have left the lane.
+            link.arrived_until[lane] = f.cutoff_at[lane] if link.backlog[lane] else now
             link.data_at = now
-            f.mark[lane], f.mark_at[lane] = probe.sent_at, now
+            f.cutoff[lane], f.cutoff_at[lane] = probe.sent_at, now
         link.backlog[lane] = probe.oldest[lane] != 0
     probe.arrived_at = now
     probe.log_write = log_write
@@ -72,7 +72,7 @@ cdef void flow_probed(Flow *f, LinkState *link, int64_t now, int64_t log_write, 
 
 
 cdef void _measure(Flow *f, LinkState *link, const Probe *receipt, int64_t trip, int64_t transit) noexcept nogil:
-    """Finds the delays without queues. They fall with any probe, and rise only with two in a row."""
+    """Estimates the delays without queueing. One probe can lower them, but it takes two in a row to raise them."""
     cdef bint unqueued = _unqueued(link, receipt.in_flight)
     if f.last_trip == 0:
         link.round_trip, f.least_transit = trip, transit
@@ -108,7 +108,7 @@ cdef void flow_receipt(Flow *f, LinkState *link, int64_t now, const Probe *recei
         link.data_at = now
     rate = <double>receipt.in_flight / max(now - receipt.since, 1)
     window = <int64_t>min(rate * <double>(trip - queued + allowed), <double>WINDOW_MAX)
-    # Behind the data of the peer, receipts come in bursts. Then this node sends in bursts, too, which queue for a moment.
+    # Receipts that wait behind the peer's data come in bursts. This node then sends bursts, too, which queue briefly.
     if queued > (2 * allowed if receipt.busy else allowed):
         link.window = max(window - PIECE_MIN, link.window * 7 // 8, <int64_t>WINDOW_MIN)    # one piece goes beyond a window
     else:

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Limits the time that the engine's thread spends on connections that have proved nothing. Only a node with TLS does."""
+"""Limits the time that the engine's thread spends on unauthenticated connections. Only nodes with TLS have this limit."""
 from libc.stdint cimport int64_t
 from paxos.native.network._conn cimport Conn, Net
 

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Limits the time that the engine's thread spends on connections that have proved nothing (rule 40).
+"""Limits the time that the engine's thread spends on unauthenticated connections (rule 40).
 
 A TLS handshake costs as much as hundreds of values, and anybody can ask for one. So such connections have a budget of
 processor time. Strangers must not use up the budget that a member needs after its restart. So there are two budgets:
@@ -15,11 +15,11 @@ from libc.stdint cimport int64_t, uint32_t
 from libc.string cimport memcmp
 from posix.time cimport CLOCK_THREAD_CPUTIME_ID, clock_gettime, timespec
 from paxos.native._kernel cimport READABLE, poller_change
-from paxos.native.network._conn cimport PEER_PLACES, Conn, Net, Peer, complain
+from paxos.native.network._conn cimport PEER_ENDPOINTS, Conn, Net, Peer, complain
 from paxos.native.network._sockets cimport Address, address_words
 
 cdef enum:
-    SHARE = 100                     # each budget is this part of the time of the thread
+    SHARE = 100                     # each budget is 1/SHARE of the thread's time
     SAVED = 50000000                # an unused budget grows up to this many ns: enough for the handshakes of all members
     WAKING = 20000                  # ns for the work that is not measured: accepting, the rest of the round, and closing
     DEBT = 2000000000               # maximum ns for which past work keeps new connections out
@@ -32,14 +32,14 @@ cdef bint _same_host(const Address *address, const uint32_t *words) noexcept nog
 
 cdef bint _of_a_member(const Net *net, const uint32_t *words) noexcept nogil:
     cdef const Peer *p
-    cdef uint32_t i, place, k
+    cdef uint32_t i, endpoint, k
     for i in range(net.peer_count):
         p = &net.peers[i]
         if _same_host(&p.source, words):
             return True
-        for place in range(PEER_PLACES):
-            for k in range(p.places[place].found_count):
-                if _same_host(&p.places[place].found[k], words):
+        for endpoint in range(PEER_ENDPOINTS):
+            for k in range(p.endpoints[endpoint].found_count):
+                if _same_host(&p.endpoints[endpoint].found[k], words):
                     return True
     return False
 

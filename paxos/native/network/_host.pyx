@@ -43,7 +43,7 @@ from paxos.native.engine._round cimport (
     ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_begin, round_deadline, round_end,
     round_frame, round_hello, round_peer, round_start, round_steps, round_write, round_writes,
 )
-from paxos.native.engine._state cimport Group, Host, arrays_ahead, group_ahead, group_of
+from paxos.native.engine._state cimport Host, HostedGroup, arrays_ahead, group_ahead, group_of
 from paxos.native.protocol._types cimport (
     FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, MAX_MEMBERS, Member, Membership,
     NOWHERE, PeerMessage, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
@@ -51,7 +51,7 @@ from paxos.native.protocol._types cimport (
 
 from paxos.errors import no_cluster_advice
 
-# The sentences of the status, for the log. These are copies, because the thread of an engine may outlive Python.
+# The log uses the same texts as the status. These are copies, because the thread of an engine may outlive Python.
 cdef const char *KNOWS_CLUSTER = strdup(f"this node has no cluster yet. {no_cluster_advice(True)}".encode())
 cdef const char *KNOWS_NONE = strdup(f"this node has no cluster yet. {no_cluster_advice(False)}".encode())
 
@@ -67,7 +67,7 @@ cdef enum:
     MILLISECOND = 1000000
     SECOND = 1000000000
     ROUND_BYTES = 1048576           # maximum bytes that one round reads from one connection
-    LOOK_EVERY = 20                 # ms between two looks at a connection whose frames of an election are under way
+    LOOK_EVERY = 20                 # ms between two checks of a connection with election frames in flight
     FAR_ANSWER = 3                  # s that a starting node waits longer, at most, if its peers may be far
     EXIT_LOG = 74                   # exit status EX_IOERR; see fatal()
 
@@ -110,7 +110,7 @@ cdef void _send(void *context, uint32_t peers, const uint8_t *head, size_t size,
     elif value != NULL and head[13] == FRAME_PEER_MESSAGE:      # the type; `head` may be unaligned
         i = net.accepted_count
         while i:
-            i -= 1                  # the last connection moves to the place of one that ends
+            i -= 1                  # the last connection moves to the index of one that ends
             conn = net.accepted[i]
             if conn.state == CONN_OPEN and conn.node == 0 and net_hello(net, conn, conn.version, head, size):
                 net_hello(net, conn, conn.version, value.data, value.size)
@@ -232,7 +232,7 @@ cdef void note_old_copy(Net *net, Conn *conn, uint32_t index, uint32_t cause) no
 cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
     """Returns whether an unknown node may report newer members.
 
-    A certificate alone must not make a member (rule 40), so cluster= must name the node, too. An only voter believes no
+    A certificate alone must not make a member (rule 40), so cluster= must name the node, too. A sole voter believes no
     such report anyway, but raises an alarm.
     """
     cdef uint32_t i
@@ -359,7 +359,7 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
 
 
 cdef void frames_ahead(const Host *h, const Conn *conn) noexcept nogil:
-    """Begins to load the groups of the next three frames in the buffer. These frames are not checked yet."""
+    """Prefetches the groups of the next three frames in the buffer. These frames are not checked yet."""
     cdef size_t at = conn.start
     cdef Frame next
     cdef int distance
@@ -484,14 +484,14 @@ cdef bint forgotten(Net *net, Conn *conn) noexcept nogil:
     """Returns whether the machine of the peer has acknowledged neither sent bytes nor their repetition.
 
     The kernel of the peer acknowledges bytes, however slow its process is. So a busy or paused peer keeps its connection.
-    Sets the time of the next look, unless all bytes are acknowledged.
+    Sets the time of the next check, unless all bytes are acknowledged.
     """
     cdef TcpState tcp
     conn.deadline = INT64_MAX
     if not tcp_waits(conn.fd, &tcp):
         return False                # if the kernel does not tell, the usual time limit of the connection remains
     conn.deadline = net.now + LOOK_EVERY * <int64_t>MILLISECOND
-    # A new connection gets its time, so a bad network causes at most one dial in a second.
+    # A new connection gets a grace period, so a bad network causes at most one dial in a second.
     return (conn_held(net, conn) and tcp.repeated and tcp.since_acknowledged > tcp.since_sent
             and tcp.since_sent >= LOOK_EVERY + 2 * tcp.round_trip)
 
@@ -505,7 +505,7 @@ cdef void replace_forgotten(Native *n) noexcept nogil:
     cdef bint closed = False
     cdef uint32_t i
     cdef Conn *conn
-    cdef Group *g
+    cdef HostedGroup *g
     for i in range(n.net.peer_count):
         conn = n.net.peers[i].dialled
         if conn != NULL and n.net.now >= conn.deadline and conn.state == CONN_OPEN and forgotten(&n.net, conn):
@@ -568,7 +568,7 @@ cdef bint _heard_all(const Host *h) noexcept nogil:
 
 
 cdef bint _all_far(const Native *n) noexcept nogil:
-    """Whether no peer has answered yet, and one has not refused the connection either. No round trip is known so early."""
+    """Whether no peer has answered yet, but at least one has not refused the connection. No round trip is known yet."""
     cdef uint32_t i
     for i in range(0 if n.net.came_up or n.host.greeted_by else n.net.peer_count):
         if n.net.peers[i].dialled != NULL and not n.net.peers[i].try_next:
@@ -696,7 +696,7 @@ cdef void native_run(Native *n) noexcept nogil:
         i = n.net.accepted_count
         while i:
             i -= 1
-            if i < n.net.accepted_count:        # the last connection moves to the place of one that ends
+            if i < n.net.accepted_count:        # the last connection moves to the index of one that ends
                 read_connection(n, n.net.accepted[i])
         replace_forgotten(n)
         net_tick(&n.net)

@@ -46,7 +46,7 @@ cdef int64_t net_deadline(const Net *net) noexcept nogil
 cdef void net_sweep(Net *net) noexcept nogil                    # frees closed connections, at the end of a round
 cdef bint net_more(const Net *net) noexcept nogil
 
-# ---- functions of a Link (see native/engine/_state.pxd); `context` is the Net ----
+# ---- functions of a NetworkLink (see native/engine/_state.pxd); `context` is the Net ----
 
 # Sets the members and their addresses. Closes the connections with nodes that are not members any more.
 cdef void net_members(void *context, const Membership *m) noexcept nogil

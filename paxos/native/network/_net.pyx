@@ -24,7 +24,7 @@ from paxos.native._kernel cimport (
 from paxos.native.protocol._codec cimport FRAME_BAD_MAGIC, FRAME_OK, FRAME_SHORT, frame_check
 from paxos.native.network._conn cimport (
     BACKOFF_HIGH, BACKOFF_LOW, CONN_ACCEPTED, CONN_CLOSED, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_LINGER,
-    CONN_OPEN, HELLO_TIMEOUT, MAX_ACCEPTED, NO_PEER, PEER_PLACES, PLACE_HELLO, PLACE_MEMBERS, REASON_LENGTH,
+    CONN_OPEN, HELLO_TIMEOUT, MAX_ACCEPTED, NO_PEER, PEER_ENDPOINTS, ENDPOINT_HELLO, ENDPOINT_MEMBERS, REASON_LENGTH,
     REASON_MAGIC, REASON_NO_HELLO, REASON_PIECE, REASON_TLS, REASON_TOO_MANY, Address, Peer, complain, conn_free,
     conn_new, drop, note, note_as, note_obstacle, options,
 )
@@ -53,7 +53,7 @@ cdef enum:
     BUFFER = 262144                 # size of the read buffer after the handshake
     OUT_RESERVE = 4194304           # part of each peer's queue that is reserved for control frames, in bytes
     ROUND_ACCEPTS = 1024            # most connections that one round takes from the listening socket
-    ROUND_ADMITS = 16               # most of these that it keeps; more would push each other out before they are read
+    ROUND_ADMITS = 16               # the round keeps at most this many; more would evict each other before they are read
     TYPE_AT = 13                    # offset of Frame.type; the head of a frame to send may not be aligned
 
 # ---- accepting ----
@@ -358,19 +358,19 @@ cdef void net_members(void *context, const Membership *m) noexcept nogil:
         return                      # the log is being replayed, and the network is not set up yet
     for i in range(max(net.peer_count, m.count)):
         p = &net.peers[i]
-        if p.node == m.members[i].node and strcmp(p.places[PLACE_MEMBERS].text, m.address[i]) == 0:
+        if p.node == m.members[i].node and strcmp(p.endpoints[ENDPOINT_MEMBERS].text, m.address[i]) == 0:
             continue
         # If only the address of a node has changed, the connection from that node stays valid.
         accepted = p.accepted if p.node == m.members[i].node else NULL
         if p.accepted != accepted:
             drop(net, p.accepted)
-        memcpy(named, p.places[PLACE_HELLO].text, sizeof(named))
+        memcpy(named, p.endpoints[ENDPOINT_HELLO].text, sizeof(named))
         stream_flush(net, p)        # the queue may contain the frame that tells the peer about its removal
         if p.dialled != NULL:
             drop(net, p.dialled)
         out_drop(&p.out)
-        for k in range(PEER_PLACES):
-            lookup_drop(p.places[k].lookup)
+        for k in range(PEER_ENDPOINTS):
+            lookup_drop(p.endpoints[k].lookup)
         memset(p, 0, sizeof(Peer))
         out_init(&p.out, net.node, &net.links[i], net.log_write)
         net.came_up &= ~bit(i)
@@ -393,8 +393,8 @@ cdef void net_free(Net *net) noexcept nogil:
         if net.peers[i].dialled != NULL:
             drop(net, net.peers[i].dialled)
         out_drop(&net.peers[i].out)
-        for k in range(PEER_PLACES):
-            lookup_drop(net.peers[i].places[k].lookup)
+        for k in range(PEER_ENDPOINTS):
+            lookup_drop(net.peers[i].endpoints[k].lookup)
     net_sweep(net)
     free(net.dead)
     context_free(net.tls)

@@ -25,4 +25,4 @@ cdef enum:
 cdef struct Obstacle:               # other threads read the fields, with shared_get
     int64_t node
     int64_t cause
-    int64_t at                      # time of the last attempt that has met it
+    int64_t at                      # time of the last attempt that failed for this cause

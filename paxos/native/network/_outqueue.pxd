@@ -59,9 +59,9 @@ cdef void out_open(OutQueue *q, int64_t now) noexcept nogil     # a connection b
 cdef void out_reset(OutQueue *q) noexcept nogil                 # it has ended: removes all frames, but keeps the memory
 cdef void out_drop(OutQueue *q) noexcept nogil                  # removes all frames and frees the memory
 cdef int out_lane(uint8_t type, size_t size) noexcept nogil     # returns the Lane for a frame
-# Adds a frame, unless it is long and waits already. The headers of the two may differ, for example in the watermark.
+# Adds a frame, unless it is long and a copy is queued already. The copy may have another header, such as an older watermark.
 cdef void out_push(OutQueue *q, int64_t now, const uint8_t *head, size_t size, Value *value) noexcept nogil
-# Makes due probes ready, and a part of what the window allows. Call it before each out_iovecs, and at out_deadline.
+# Readies the due probes, and some of the data that the window allows. Call it before each out_iovecs, and at out_deadline.
 cdef void out_fill(OutQueue *q, int64_t now) noexcept nogil
 cdef int64_t out_deadline(const OutQueue *q) noexcept nogil
 # Fills iov with the next bytes to send. Uses at most `room` entries of iov, and returns the number of used entries.

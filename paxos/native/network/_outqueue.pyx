@@ -1,11 +1,11 @@
 # cython: language_level=3
-"""The queue of frames for one peer. Control frames pass data of any size.
+"""The queue of frames for one peer. Control frames overtake data of any size.
 
     control frames --------------------------------------+
     LANE_DATA --- three quarters ---+                    +--> ready bytes, in order --> socket
     LANE_BULK --- one quarter ------+-- in pieces, while the window has room (_flow_control)
 
-A lane keeps the order of the frames of each group. A short frame may pass those of other groups.
+A lane keeps the order of the frames of each group. A short frame may overtake those of other groups.
 
 A control frame may tell of a value that still waits in a lane. So a probe first tells the peer that frames wait, and the
 peer does not ask for the value.
@@ -24,7 +24,7 @@ from paxos.native.protocol._types cimport (
 
 cdef enum:
     PART = 65536                    # when a part of memory has this many bytes, no further frame is added to it
-    READY = 131072                  # the lanes wait while this many bytes are ready, because nothing can pass those
+    READY = 131072                  # the lanes wait while this many bytes are ready, because nothing can overtake ready bytes
     STUCK = 1048576                 # with more ready bytes, the peer does not read. It gets no probes or receipts
     DATA_SHARE = 3                  # bytes of LANE_DATA for each byte of LANE_BULK, if both wait
 

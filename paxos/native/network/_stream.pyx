@@ -17,7 +17,7 @@ from paxos.native.protocol._types cimport FRAME_MAGIC, bit
 
 cdef extern from * nogil:
     int SEQUENTIAL "__ATOMIC_SEQ_CST"
-    TlsContext *exchange "__atomic_exchange_n"(TlsContext **place, TlsContext *new, int order)
+    TlsContext *exchange "__atomic_exchange_n"(TlsContext **address, TlsContext *new, int order)
 
 cdef enum:
     FLUSH_BYTES = 16777216          # maximum bytes that one call of stream_flush sends
@@ -70,7 +70,7 @@ cdef size_t _read_tls(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept 
 cdef void _turn_away(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept nogil:
     """Ends a connection on which only one side uses TLS. `out` holds its first byte.
 
-    A node gets a few constant bytes of the protocol that this node speaks. A silent end would look like a stopped node.
+    A peer gets a few fixed bytes in the protocol that this node speaks. A silent close would look like a stopped node.
     """
     cdef uint32_t magic = FRAME_MAGIC
     if net.tls == NULL:
@@ -180,7 +180,7 @@ cdef void stream_take_renewed(Net *net) noexcept nogil:
     context_free(net.tls)
     net.tls = renewed
     while i:
-        i -= 1                      # the last connection moves to the place of one that ends
+        i -= 1                      # the last connection moves to the index of one that ends
         _check_again(net, net.accepted[i])
     for i in range(net.peer_count):
         _check_again(net, net.peers[i].dialled)

@@ -30,7 +30,7 @@ cdef struct Tls:                    # the session of one connection
     bint closed                     # true after the socket has ended
     bint failed                     # true if the session cannot be used any more
     char why[320]                   # the reason for that; "": the socket has just ended
-    uint32_t obstacle               # the same as a cause of _obstacle.pxd
+    uint32_t obstacle               # the same reason, as a cause from _obstacle.pxd
     uint32_t records                # number of records that were sent with the present key
     uint8_t *out                    # encrypted bytes; out[sent:size] still wait for the socket
     size_t sent

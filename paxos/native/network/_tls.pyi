@@ -1,6 +1,6 @@
 """TLS 1.3 between nodes."""
 
-from paxos.native.network.credentials import Credentials, File
+from paxos.native.network.credentials import CredentialFile, Credentials
 
 __test__: dict[str, str]
 
@@ -14,7 +14,7 @@ def check_credentials(credentials: Credentials, node: int) -> tuple[int, int]:
     ConfigError if the other side would refuse them.
     """
 
-def holders(file: File) -> dict[bytes, tuple[int, int]]:
+def holders(file: CredentialFile) -> dict[bytes, tuple[int, int]]:
     """For each name and key in a file of certificates, returns the end and the start of its certificate that lasts longest.
 
     Raises ConfigError if the file is unusable.

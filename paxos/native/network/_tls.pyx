@@ -29,7 +29,7 @@ from paxos.native.protocol._types cimport FRAME_MAGIC, xrealloc, xzalloc
 from paxos.errors import ConfigError
 from paxos.native.network.obstacles import explain
 
-# The sentences of the status, for the log. These are copies, because the thread of an engine may outlive Python.
+# The log uses the same texts as the status. These are copies, because the thread of an engine may outlive Python.
 cdef const char *SENTENCES[OBSTACLE_OWN_EXPIRED + 1]
 cdef int cause
 for cause in (OBSTACLE_EXPIRED, OBSTACLE_NOT_YET_VALID, OBSTACLE_OWN_EXPIRED):

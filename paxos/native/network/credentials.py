@@ -20,14 +20,14 @@ _MOST_SECRETS: Final = 4
 
 
 @dataclass(frozen=True)
-class File:
+class CredentialFile:
     """A file with its content."""
 
     path: Path
     data: bytes = field(repr=False)
 
 
-class Expiry(NamedTuple):
+class CertificateExpiry(NamedTuple):
     """The certificate of a port that expires first. The times are seconds since the epoch."""
 
     expires: int
@@ -47,15 +47,15 @@ class Credentials:
     """
 
     secrets: tuple[bytes, ...] = field(repr=False)
-    authorities: File | None = None
-    certificate: File | None = None
-    key: File | None = None
+    authorities: CredentialFile | None = None
+    certificate: CredentialFile | None = None
+    key: CredentialFile | None = None
 
     def trusted(self) -> set[bytes]:
         """Returns the secrets, and the names and keys of the authorities. Raises ConfigError."""
         return {*self.secrets, *(() if self.authorities is None else holders(self.authorities))}
 
-    def judge(self, node: int) -> Expiry | None:
+    def judge(self, node: int) -> CertificateExpiry | None:
         """Returns the first expiry, or None without certificates. Raises ConfigError if they cannot be used now.
 
         :param node: the id of this node, or ``CLIENTS``.
@@ -66,12 +66,12 @@ class Credentials:
         if node != CLIENTS:
             own = any(expires == times[0] for expires, _ in holders(self.certificate).values())
             first = self.certificate if own or self.authorities is None else self.authorities
-            return Expiry(*times, f"a certificate in {first.path}")
+            return CertificateExpiry(*times, f"a certificate in {first.path}")
         now, found = time.time(), []
         # Each certificate of the chain is needed. An authority that has expired does no harm beside a valid one.
         for file, enough in ((self.certificate, all), (self.authorities, any)):
             if file is not None:
-                every = [Expiry(*one, f"a certificate in {file.path}") for one in holders(file).values()]
+                every = [CertificateExpiry(*one, f"a certificate in {file.path}") for one in holders(file).values()]
                 if not enough(one.expires > now for one in every):
                     raise ConfigError(f"{min(every)}. Replace it")
                 found += [one for one in every if one.expires > now]
@@ -82,15 +82,15 @@ class Credentials:
         return min(found)
 
 
-def _any_valid(file: File, now: float) -> bool:
+def _any_valid(file: CredentialFile, now: float) -> bool:
     # One at a time, because `holders` knows only the newest certificate of an authority.
     blocks = re.findall(rb"(?s)-----BEGIN (?:X509 )?CERTIFICATE-----.*?-----END [^\n]*", file.data)
-    each = (holders(File(file.path, block)) for block in blocks)
+    each = (holders(CredentialFile(file.path, block)) for block in blocks)
     return any(issued <= now < expires for one in each for expires, issued in one.values())
 
 
 class Sources:
-    """The places of the credentials. They stay the same if the program changes its working directory."""
+    """The paths of the credentials. They stay the same if the program changes its working directory."""
 
     def __init__(self, options: Options) -> None:
         self._folder = None if options.tls is None else Path(options.tls).absolute()
@@ -116,7 +116,7 @@ def read_for_clients(folder: Path, authorities: Path | None) -> Credentials:
     return Credentials((), trusted, _read(folder / CERTIFICATE, hint), _read(folder / KEY, hint))
 
 
-def _read(path: Path, hint: str) -> File:
+def _read(path: Path, hint: str) -> CredentialFile:
     try:
         # Without O_NONBLOCK, a named pipe would block this thread for ever.
         with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
@@ -125,10 +125,10 @@ def _read(path: Path, hint: str) -> File:
         raise ConfigError(f"{path} cannot be read: {error.strerror}. {hint}") from error
     if len(data) > _LARGEST:
         raise ConfigError(f"{path} has more than {_LARGEST} bytes. {hint}")
-    return File(path, data)
+    return CredentialFile(path, data)
 
 
-def _secrets(file: File) -> tuple[bytes, ...]:
+def _secrets(file: CredentialFile) -> tuple[bytes, ...]:
     lines = file.data.split()
     digits = 2 * SECRET_BYTES
     if not 0 < len(lines) <= _MOST_SECRETS or not all(

@@ -77,7 +77,7 @@ cdef void _buffer(Replica *r, uint32_t index, const Accept *a, Value *value) noe
     """Keeps a value without a vote, for learner_notice. A far leader may choose more than alpha instances while a Learn is
     under way. Without their values, each Learn would leave a new gap.
 
-    A follower needs no reports, so the value takes their place. A candidate discards it.
+    The value goes into `report_value`, which a follower does not need. A candidate discards it.
     """
     cdef Slot *s
     if r.role == ROLE_FOLLOWER and slack(r, index) != 0 and in_ring(r, a.instance) and value.size <= BUFFERED_BYTES // RING:

@@ -490,7 +490,7 @@ cdef Value *value_of_frame(const Frame *frame, const ValueHead *head) noexcept n
     cdef const uint8_t *data = <const uint8_t *>frame
     cdef size_t before = frame.length - head.size
     cdef Value *value = value_copy(head, data + before)
-    if value.size >= CRC_HISTORY:      # to add the share of the first bytes again removes it
+    if value.size >= CRC_HISTORY:      # adding the crc of the first bytes a second time cancels it out
         value.known = 1ULL << 32 | crc_joined(_extend(0, data + 12, before - 12), frame.crc, value.size)
     return value
 

@@ -45,7 +45,7 @@ cdef enum:
     FORCED_MAX = 5                  # limit of Replica.forced: a forced election waits at most 64 * election_max
 
 
-cdef int64_t _patience(const Replica *r) noexcept nogil:
+cdef int64_t _leader_timeout(const Replica *r) noexcept nogil:
     """Returns for how long this node must hear no leader before it agrees to an election.
 
     The leader may have other options than this node. If it sends heartbeats less often, this node waits longer.
@@ -59,7 +59,7 @@ cdef inline uint32_t _leader_index(const Replica *r) noexcept nogil:
 
 
 cdef bint _hears_leader(const Replica *r) noexcept nogil:
-    return r.leader != 0 and heard_within(r, _leader_index(r), r.heard_leader, _patience(r))
+    return r.leader != 0 and heard_within(r, _leader_index(r), r.heard_leader, _leader_timeout(r))
 
 
 cdef bint _reporting(const Replica *r) noexcept nogil:
@@ -72,7 +72,7 @@ cdef bint _reporting(const Replica *r) noexcept nogil:
 
 cdef void _set_deadline(Replica *r) noexcept nogil:
     cdef int64_t distance = slack(r, _leader_index(r)) if r.leader != 0 else slack_of_voters(r)
-    r.election_deadline = (r.now + _patience(r) + distance - r.options.election_min
+    r.election_deadline = (r.now + _leader_timeout(r) + distance - r.options.election_min
                            + draw(r, r.options.election_min, r.options.election_max))
 
 
@@ -444,7 +444,7 @@ cdef void election_give_up(Replica *r) noexcept nogil:
 cdef bint election_relieved(const Replica *r, uint32_t index, const Relieve *body) noexcept nogil:
     """Whether this leader should hand over to the member at `index`, which has sent a RELIEVE. The leader hands over if
     the member hears more voters than the leader does. If both hear the same number of voters, the node with the higher
-    place leads. So the leadership does not move back and forth."""
+    index leads. So the leadership does not move back and forth."""
     cdef int his, mine
     if (r.role != ROLE_LEADER or not r.leader_settled or r.hand_to != 0 or ballot_compare(&body.ballot, &r.ballot) != 0
             or not leadership_fit(r, index)):

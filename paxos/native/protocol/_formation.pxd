@@ -31,7 +31,7 @@ cdef enum:
 
 cdef struct Formation:
     uint32_t node
-    uint32_t self                   # place of this node
+    uint32_t self                   # row of this node
     uint32_t restart_count
     char address[256]               # HOST:PORT of this node in its own cluster=; "" if other nodes cannot use it
     uint64_t inc_hi
@@ -53,7 +53,7 @@ cdef struct Formation:
     uint64_t record                 # number of the formation record
     uint64_t durable                # all records up to this number are durable
     int64_t next_send               # time when unanswered frames are sent again
-    Starts starts                   # the starts of this node and of the other members (rule 31)
+    Starts starts                   # the runs of this node and of the other members (rule 31)
     Outbox out
 
 cdef void formation_init(Formation *f, uint32_t node, uint64_t inc_hi, uint64_t inc_lo, uint32_t restart_count,
@@ -87,7 +87,7 @@ cdef bint formation_admits(const Formation *f, const Frame *frame) noexcept nogi
 cdef void formation_durable(Formation *f, int64_t now, uint64_t logged) noexcept nogil
 # Logs the formation again, so that the segment with the older copy can be deleted (rule 15).
 cdef void formation_rewrite(Formation *f) noexcept nogil
-# Whether this incarnation must still ask for a place in its cluster.
+# Whether this incarnation must still ask to join its cluster.
 cdef bint formation_outside(const Formation *f) noexcept nogil
-# The host calls this every 100 ms until the cluster is formed, and while this node asks for a place.
+# The host calls this every 100 ms until the cluster is formed, and while this node asks to join.
 cdef void formation_tick(Formation *f, int64_t now) noexcept nogil

@@ -210,8 +210,8 @@ cdef void formation_hello(Formation *f, uint32_t node, uint8_t *out) noexcept no
     if f.starts.own_count:
         hello.own = f.starts.own[f.starts.own_count - 1]
     for i in range(f.starts.count):
-        if f.starts.rows[i].node == node:
-            hello.known = f.starts.rows[i]
+        if f.starts.entries[i].node == node:
+            hello.known = f.starts.entries[i]
     memcpy(hello.address, f.address, sizeof(f.address))
     _finish_frame(f, FRAME_HELLO, sizeof(Hello), out)
 
@@ -292,7 +292,7 @@ cdef int _receive_hello(Formation *f, const Frame *frame, const Hello *hello) no
         member.inc_lo = frame.inc_lo
         f.empty |= bit(index)
         return REFUSE_NONE
-    # An empty node with another incarnation may connect, because it will ask for a place.
+    # An empty node with another incarnation may connect, because it will ask to join.
     if (hello.state != STATE_EMPTY and hello.state != STATE_LOST
             and (hello.sig_hi != f.sig_hi or hello.sig_lo != f.sig_lo)):
         return REFUSE_OTHER_CLUSTER

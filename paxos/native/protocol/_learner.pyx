@@ -293,7 +293,7 @@ cdef void learner_wonder(Replica *r) noexcept nogil:
 
 
 cdef bint _awaits_notice(Replica *r, uint32_t leader) noexcept nogil:
-    """Whether this node has the next value, and the leader's notice costs less than a copy. The answer to a read may show a
+    """Whether this node has the next value, and should await the notice instead of fetching. The answer to a read may show a
     watermark just before the notice does."""
     cdef const Slot *s = slot_of(r, r.chosen)
     cdef int64_t distance = slack(r, leader)

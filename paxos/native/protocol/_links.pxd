@@ -28,7 +28,7 @@ cdef struct LinkState:
     # from the peer
     bint backlog[2]                 # per lane: true while frames for this node wait at the peer
     int64_t backlog_at              # time when the peer last had a backlog
-    int64_t arrived_until[2]        # per lane: all that was overtaken by a frame that came before this time has arrived
+    int64_t arrived_until[2]        # per lane: frames that came before this time overtook no data that is still missing
     uint64_t bulk_received          # bytes so far
     int64_t data_at                 # time when data last arrived, or when the peer last took data from a queue
     int64_t control_at              # time when a control frame last arrived

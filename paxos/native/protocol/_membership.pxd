@@ -15,7 +15,7 @@ cdef bint votes(const Replica *r) noexcept nogil
 # Returns the bits of all nodes that vote at the next instance, and of all nodes that will vote after a pending change.
 # The result does not include this node.
 cdef uint32_t electors(const Replica *r) noexcept nogil
-# Returns the place of the leader. Returns NOWHERE if this node cannot send to the leader, or if this node is the leader.
+# Returns the row of the leader. Returns NOWHERE if this node cannot send to the leader, or if this node is the leader.
 cdef uint32_t remote_leader(const Replica *r) noexcept nogil
 # Returns the first instance where this leader must not propose yet. This is the instance where the newest change of the
 # voters comes into force. The leader may propose there after all earlier instances are chosen (rule 23), and after a
@@ -24,7 +24,7 @@ cdef uint64_t membership_covers(const Replica *r) noexcept nogil
 # Handles a chosen change of the membership. Ignores the change if it was made for another version of the membership, or
 # if an earlier change is still pending.
 cdef void membership_chosen(Replica *r, uint64_t instance, const Value *value) noexcept nogil
-# Finds this node's place in r.members. Called whenever r.members was replaced.
+# Finds this node's row in r.members. Called whenever r.members was replaced.
 cdef void membership_self(Replica *r) noexcept nogil
 # Called when the watermark has risen. Completes the last change if the watermark is high enough.
 cdef void membership_advance(Replica *r) noexcept nogil
@@ -45,7 +45,7 @@ cdef uint64_t membership_settled(const Replica *r) noexcept nogil
 
 # ---- tables ----
 
-# Returns the place of a node, or NOWHERE if the node has no place.
+# Returns the row of a node, or NOWHERE if the node has no row.
 cdef uint32_t membership_index(const Membership *m, uint32_t node) noexcept nogil
 # Whether this incarnation of a node is a member.
 cdef bint membership_has(const Membership *m, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil
@@ -55,8 +55,8 @@ cdef void membership_derive(Membership *m) noexcept nogil
 cdef void membership_first(Membership *m) noexcept nogil
 # Whether `m` may replace `old`. There must be no pending change in `old`.
 cdef bint membership_follows(const Membership *m, const Membership *old) noexcept nogil
-# Removes a member. A voter gets the role LEAVING and keeps its place until the change is complete. Any other member
-# loses its place at once.
+# Removes a member. A voter gets the role LEAVING and keeps its row until the change is complete. Any other member
+# loses its row at once.
 cdef void membership_remove(Membership *m, uint32_t index) noexcept nogil
 # Makes the value that proposes `m` as the next membership. `m.version` must be the version of the present membership.
 cdef Value *membership_value(const Membership *m) noexcept nogil

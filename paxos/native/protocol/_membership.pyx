@@ -2,8 +2,7 @@
 """Membership: which nodes are members, which of them vote at an instance, and how the voters change.
 
 **The table** of members is the same on all nodes that know the same instances. Each member has one row in the table,
-and this row is called the place of the member. A member keeps its place until it is removed. Everywhere in the core,
-the index of a member is the number of its row.
+and keeps that row until it is removed. Everywhere in the core, the index of a member is the number of its row.
 
 **A change** is a value that is proposed and chosen like any other. It contains the whole new table. A change that is
 chosen at instance c is in force from instance e = c + alpha on (rule 7). The alpha of a group never changes.
@@ -19,7 +18,7 @@ chosen at instance c is in force from instance e = c + alpha on (rule 7). The al
 - A leader proposes values at e and above only after a quorum of the new voters has promised its ballot (rule 8): see
   _election.
 
-**Removing a voter.** The removed voter still votes at instances below e, and keeps its place until e is chosen. Any
+**Removing a voter.** The removed voter still votes at instances below e, and keeps its row until e is chosen. Any
 node accepts a value at e or above only after it knows all instances below e. The log record of the acceptance contains
 the node's watermark. So when e is chosen, a majority of the new voters durably holds everything that the old voters
 have chosen (rule 23). Only then is the change complete.
@@ -127,7 +126,7 @@ cdef inline bint _same(const Member *a, const Member *b) noexcept nogil:
 cdef bint membership_follows(const Membership *m, const Membership *old) noexcept nogil:
     """`m` may replace `old` if all of these conditions hold:
 
-    - Each old voter keeps its place and its node id. Its incarnation and its role may change.
+    - Each old voter keeps its row and its node id. Its incarnation and its role may change.
     - Only old voters have the role LEAVING, and their incarnation has not changed.
     - The incarnation of each voter is known. Otherwise a node might have to vote for the change that makes its own
       incarnation known, and it cannot vote before this change.
@@ -174,7 +173,7 @@ cdef void _changed(Replica *r, uint32_t index) noexcept nogil:
 
 
 cdef void _replaced(Replica *r, uint32_t index) noexcept nogil:
-    """Forgets everything about the earlier member at a place. The votes and answers of the earlier member must not
+    """Forgets everything about the earlier member in a row. The votes and answers of the earlier member must not
     count for the new one."""
     cdef uint32_t others = ~bit(index)
     r.heard[index] = 0
@@ -206,7 +205,7 @@ cdef void _replaced(Replica *r, uint32_t index) noexcept nogil:
 
 
 cdef void _take(Replica *r, const Membership *next) noexcept nogil:
-    """Makes `next` the present table, and tells the host which places have changed."""
+    """Makes `next` the present table, and tells the host which rows have changed."""
     cdef uint32_t moved = 0, changed = 0
     cdef uint32_t i
     for i in range(max(r.members.count, next.count)):
@@ -277,7 +276,7 @@ cdef void membership_chosen(Replica *r, uint64_t instance, const Value *value) n
 cdef void membership_advance(Replica *r) noexcept nogil:
     cdef Membership next
     cdef uint32_t i
-    # When e is chosen, a majority of the new voters holds all earlier values. Now the removed members lose their places
+    # When e is chosen, a majority of the new voters holds all earlier values. Now the removed members lose their rows
     # (rule 23).
     if r.chosen < membership_settled(r) or r.members.before == r.members.voters:
         return

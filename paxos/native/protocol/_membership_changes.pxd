@@ -8,7 +8,7 @@ from paxos.native.protocol._types cimport Membership
 # False if this node is not the established leader, if the last change is not complete, or if `next` is not a valid
 # successor (see membership_follows).
 cdef bint changes_ask(Replica *r, const Membership *next) noexcept nogil
-# Called when a new incarnation asks for the place of the member at `index`.
+# Called when a new incarnation asks to replace the member at `index`.
 cdef void changes_join(Replica *r, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil
 # Called with every heartbeat. Makes a learner a voter if it has caught up.
 cdef void changes_tick(Replica *r) noexcept nogil

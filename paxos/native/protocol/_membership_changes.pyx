@@ -4,7 +4,7 @@
 There are three reasons for a change:
 
 - The host asks for a change (changes_ask).
-- A new incarnation asks for the place of a member that has lost its log (changes_join, rule 10).
+- A new incarnation asks to replace a member that has lost its log (changes_join, rule 10).
 - A learner has caught up and becomes a voter (changes_tick).
 
 The leader proposes the next change only after the previous one is complete (rule 24). Otherwise, in a cluster of three,
@@ -52,7 +52,7 @@ cdef void changes_join(Replica *r, uint32_t index, uint64_t inc_hi, uint64_t inc
 
 cdef bint _joins(Replica *r, Membership *next) noexcept nogil:
     """Prepares a membership in which the new incarnation replaces the old one. Returns False if the old incarnation was
-    heard recently. Then two processes use the same node id, and the old incarnation keeps its place."""
+    heard recently. Then two processes use the same node id, and the old incarnation stays the member."""
     cdef uint32_t index = r.joiner - 1
     cdef Member *m = &r.members.members[index]
     if (r.now >= r.joiner_until or index == r.self or (m.inc_hi == r.joiner_hi and m.inc_lo == r.joiner_lo)

@@ -34,7 +34,7 @@ from paxos.native.protocol._membership cimport (
 )
 from paxos.native.protocol._replica cimport (
     CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_LEADER, Replica, Slot,
-    accept_here, answer_time, frame_begin, frame_end, link_to, moving, others, patience, pending_at, pending_take,
+    accept_here, answer_time, disk_time, frame_begin, frame_end, link_to, moving, others, pending_at, pending_take,
     set_leader, slack, slack_of_voters, slot_of, slot_take,
 )
 from paxos.native.protocol._batch_timestamps cimport STAMP_SIZE, stamp_write
@@ -276,7 +276,7 @@ cdef void _propose_batches(Replica *r, uint64_t end) noexcept nogil:
     cdef int64_t room = _of_quorum(r, _room)
     cdef uint64_t most = min(<int64_t>r.options.batch_bytes, _of_quorum(r, _portion))
     cdef uint64_t queued = r.queue_bytes
-    # One instance is always allowed, so other groups cannot keep this one from the links.
+    # One instance is always allowed, so that other groups cannot starve this one.
     while (r.queue_head != NULL and r.next_instance < end
            and (<int64_t>(queued - r.queue_bytes) < room or r.next_instance == r.chosen)):
         _propose_batch(r, most)
@@ -388,7 +388,7 @@ cdef inline int64_t _pause(const Replica *r, uint32_t index, const Value *value,
     """Returns the time before the next copy of an Accept. The part for the distance does not double, because the earlier copies
     may all have gone to a near member."""
     cdef int64_t distance = 2 * slack(r, index)
-    return distance + ((answer_time(r, index) - distance + patience(value.size)) << doublings)
+    return distance + ((answer_time(r, index) - distance + disk_time(value.size)) << doublings)
 
 
 cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
@@ -402,7 +402,7 @@ cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
     if s.under_way & ~under_way:
         s.arrived = r.now
     s.under_way = under_way
-    # A member without a connection gets its copy with the next one.
+    # A member without a connection gets its copy when it reconnects.
     missing &= ~under_way & ~(r.down if under_way else 0)
     # All members share the timer. If the nearest one got its copies sooner, the others would never be due.
     for i in range(r.members.count):
@@ -432,7 +432,7 @@ cdef int64_t idle_heartbeat(const Options *options) noexcept nogil:
 
 
 cdef inline bint _rests(const Replica *r) noexcept nogil:
-    """Whether this is the first group, and it may save traffic. A lease may be too short for rarer heartbeats."""
+    """Whether this is the first group, and idle enough for fewer heartbeats. Never with leases, which could run out."""
     return (r.options.group == 0 and r.now - r.accept_at >= SECOND and r.leader_settled and r.next_instance == r.chosen
             and not (r.members.lease or r.hand_to or r.prefer or r.joiner) and r.options.election_min >= 3 * r.options.heartbeat)
 
@@ -446,10 +446,10 @@ cdef inline int64_t _every(const Replica *r) noexcept nogil:
 
 
 cdef bint _spared(const Replica *r) noexcept nogil:
-    """Returns whether the Accepts since the last heartbeat, and their answers, have done its work.
+    """Returns whether the Accepts since the last heartbeat, and their answers, make the next heartbeat unnecessary.
 
     This saves most heartbeats of a group that always has new values. The first group, and groups with leases, always need
-    their heartbeats. All others need one in a second, because only its answers tell some things, such as priorities.
+    their heartbeats. All others need one per second, because only heartbeat replies carry some facts, such as priorities.
     """
     cdef uint32_t i
     if (r.options.group == 0 or r.members.lease or not r.leader_settled or r.now - r.accept_at >= _every(r)
@@ -616,7 +616,7 @@ cdef void _plan_forward(Replica *r) noexcept nogil:
     if oldest != r.forward_first:
         r.forward_first, r.forward_since, r.forward_copies = oldest, r.now, 0
     r.forward_at, r.forward_end = r.now, r.pending_scan
-    r.forward_due = r.now + ((pause + patience(pending_at(r, oldest).bytes.size)) << r.forward_copies)
+    r.forward_due = r.now + ((pause + disk_time(pending_at(r, oldest).bytes.size)) << r.forward_copies)
 
 
 cdef bint _came_back(Replica *r, uint64_t seq) noexcept nogil:
@@ -707,9 +707,9 @@ cdef void proposer_pump(Replica *r) noexcept nogil:
         # are certainly not executed.
         room = _room(r, remote_leader(r))
         if r.pending_scan == r.pending_first:
-            room = max(room, 1)     # other groups must not keep this one from the link
+            room = max(room, 1)     # other groups must not starve this one
         if r.pending_scan <= r.forward_first:
-            r.forward_since = r.now     # another leader has refused the oldest chunk, so its way begins again
+            r.forward_since = r.now     # another leader has refused the oldest chunk, so its timer restarts
         r.pending_scan = _forward(r, r.pending_scan, r.pending_end, CHUNK_QUEUED, room)
         if r.forward_due == 0:
             _plan_forward(r)
@@ -772,7 +772,7 @@ cdef void proposer_tick(Replica *r) noexcept nogil:
         if _spared(r):
             r.heartbeat_due = r.accept_at + _every(r)
         else:
-            # At rest, each second heartbeat gets replies. So no member is silent for `election_min`.
+            # In an idle group, every other heartbeat gets replies. So no member is silent for `election_min`.
             proposer_heartbeat(r, others(r), not _rests(r) or r.now - <int64_t>r.round > _every(r) * 5 // 4)
             r.noticed = r.chosen
             r.notice_due = 0

@@ -2,8 +2,8 @@
 """The state of one replica. A replica is one group on one node.
 
 _core calls the roles (_acceptor, _proposer, _learner and _election), and the roles read and change this state. The
-*place* of a member, also called its index, is its row in the table of members. "Bits of members" are a mask in which
-bit i stands for the member at place i.
+*index* of a member is the number of its row in the table of members. "Bits of members" are a mask in which
+bit i stands for the member in row i.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.protocol._links cimport LinkState, link_slack
@@ -48,8 +48,8 @@ cdef struct Slot:                   # what this node knows about one instance ab
     uint32_t acks                   # if `own`: bits of the members that have durably accepted `value`
     uint32_t rounds                 # if `own`: number of times that the Accept was sent
     int64_t sent                    # if `own`: time when the Accept was last sent
-    uint32_t under_way              # if `own`: bits of the members to which the Accept was on its way at the last look
-    int64_t arrived                 # if `own`: time when it was last seen to have reached one of them
+    uint32_t under_way              # if `own`: bits of the members to which the Accept was in flight at the last check
+    int64_t arrived                 # if `own`: time when this node last noticed that the Accept had reached one of them
     Ballot report_ballot            # ballot of `report_value`
     Value *report_value             # the value with the highest ballot among all values that promises have reported
     uint32_t reported               # bits of the members that have reported a value in the current attempt
@@ -74,7 +74,7 @@ cdef struct Origin:                 # remembers which chunks of one node this le
 cdef struct Asked:                  # a request of a member for a read index, as stored by the leader
     ReadIndex read                  # token 0: no read
     bint answered                   # true after the answer was sent; if the member asks again, the answer is repeated
-    uint32_t member                 # place of the member
+    uint32_t member                 # row of the member
     uint64_t round                  # number of the heartbeat round that confirms the read; 0: not sent yet
     uint64_t index                  # chosen watermark of the leader when that round was sent
 
@@ -90,8 +90,8 @@ cdef struct Replica:
     Options options
     uint64_t alpha                  # a membership change chosen at instance c is in force from c + alpha on
     const LinkState *links          # the links of the node; see link_to
-    const uint32_t *link_indexes    # per member: its index in `links`; NULL: its place
-    uint32_t self                   # place of this node; NOWHERE: it has no place
+    const uint32_t *link_indexes    # per member: its index in `links`; NULL: its row
+    uint32_t self                   # row of this node; NOWHERE: it has no row
     uint32_t restart_count
     uint64_t signature
     uint64_t inc_hi
@@ -116,11 +116,11 @@ cdef struct Replica:
     uint64_t first_instance             # first instance that the log still holds
     bint before_base                # during recovery: true until the newest RECORD_BASE was read
     uint64_t heard_chosen           # highest watermark that this node has received from another member
-    uint32_t heard_from             # place of the member that sent `heard_chosen`
+    uint32_t heard_from             # row of the member that sent `heard_chosen`
     bint learning                   # true while this node waits for the answer to a Learn
     uint64_t learn_end              # first instance after those that the last Learn asks for
     int64_t learn_deadline          # if the Learn is not answered by this time, this node asks another member
-    uint32_t learn_peer             # place of the member that got this node's last Learn
+    uint32_t learn_peer             # row of the member that got this node's last Learn
     int64_t accept_until            # until this time, this node waits for the Accept with the next value, and its notice
     uint32_t accept_from            # id of the node that sends this Accept
     uint64_t gap_end                # `heard_chosen` when this node found that it misses instances ...
@@ -164,8 +164,8 @@ cdef struct Replica:
     Stamp stamp                     # the host sets this timestamp for new batches; `kind` 0: they get none
     bint disk_full                  # true while the disk of this node is full
     uint32_t full                   # if this node is the leader: bits of the members whose disks are full
-    uint32_t joiner                 # place that a new incarnation asks for, plus 1; 0: none
-    uint64_t joiner_hi              # high half of the incarnation that asks for this place
+    uint32_t joiner                 # row that a new incarnation asks for, plus 1; 0: none
+    uint64_t joiner_hi              # high half of the incarnation that asks for this row
     uint64_t joiner_lo
     int64_t joiner_until            # time when the request of the new incarnation expires
     uint64_t change_at              # instance of the last membership change proposed under this ballot, plus 1
@@ -205,12 +205,12 @@ cdef struct Replica:
     int64_t read_due                # time when this node asks the leader for the read index, or asks again
     # leadership: used while this node is the leader
     bint released                   # true after this leader has given up the lease of its ballot for good
-    uint32_t hand_to                # place of the member that should take over, plus 1; 0: none
+    uint32_t hand_to                # row of the member that should take over, plus 1; 0: none
     bint handed                     # true after a Transfer was sent to the member in `hand_to`
     bint told                       # true after a Transfer was sent to any member under this ballot
     int64_t hand_until              # time when this leader stops waiting for the member in `hand_to` to take over
     bint leaving                    # true after this leader has tried to hand over because it will lose its vote
-    uint32_t prefer                 # place of a member that has a higher priority and can take over, plus 1; 0: none
+    uint32_t prefer                 # row of a member that has a higher priority and can take over, plus 1; 0: none
     int64_t prefer_since            # time when the member in `prefer` became able to take over
     uint32_t preferred              # number of recent hand-overs to members with a higher priority
     int64_t preferred_at            # time of the last hand-over to a member with a higher priority
@@ -258,7 +258,7 @@ cdef inline Pending *pending_at(Replica *r, uint64_t seq) noexcept nogil:
 cdef inline bint in_ring(const Replica *r, uint64_t instance) noexcept nogil:
     return instance >= r.chosen and instance - r.chosen < RING
 
-cdef inline int64_t patience(uint64_t size) noexcept nogil:
+cdef inline int64_t disk_time(uint64_t size) noexcept nogil:
     """Returns the extra time in ns that a message of `size` bytes may need on a disk. The assumed speed is 20
     MB/s. For messages below 64 KiB, the result is 0."""
     return <int64_t>(size >> 16) * 3276800

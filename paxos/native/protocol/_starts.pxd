@@ -1,7 +1,7 @@
 # cython: language_level=3
-"""Which start of each member this node has heard last, and how far the log of that member reached (rule 31).
+"""Which run of each member this node has heard last, and how far the log of that member reached (rule 31).
 
-A *start* is one run of a node's process. It has the restart count from the log and a random number. Frames name the
+A `Start` identifies one run of a node's process by the restart count from the log and a random number. Frames name the
 position up to which the sender's log is durable. If the log of a node later ends below a position that others have
 heard, the directory is an old copy. The node has then lost promises and must not vote.
 """
@@ -10,45 +10,45 @@ from paxos.native.protocol._types cimport Frame, Membership, Start
 
 cdef enum:
     MAX_STARTS = 32                # largest number of other nodes in the table
-    MAX_OWN_STARTS = 8                    # number of this node's newest starts that it remembers
-    STARTS_MAX = 40                 # largest number of starts in a record or a frame
+    MAX_OWN_STARTS = 8                    # number of this node's newest runs that it remembers
+    STARTS_MAX = 40                 # largest number of runs in a record or a frame
     STARTS_FRAME = 1984             # largest size of a STARTS frame in bytes
 
 cdef struct Starts:
-    Start own[8]                    # the newest starts of this node, oldest first; the last one is the present start
+    Start own[8]                    # the newest runs of this node, oldest first; the last one is the present run
     uint32_t own_count
-    Start rows[32]                  # the newest known start of each other node
-    Start met[32]                   # per row: the start that has last answered at the address of the node
-    uint64_t greeted[32]            # per row: number of the start whose HELLO this node accepted last
+    Start entries[32]               # the newest known run of each other node
+    Start met[32]                   # per entry: the run that has last answered at the address of the node
+    uint64_t greeted[32]            # per entry: number of the run whose HELLO this node accepted last
     uint32_t count
     bint unlogged                   # true while the log of this node lacks some of this knowledge
     bint untold                     # true while the other members may lack some of this knowledge
 
-# Whether `next` may follow the start `known` of the same incarnation. False: its log is an old copy, or both ran at the
+# Whether `next` may follow the run `known` of the same incarnation. False: its log is an old copy, or both ran at the
 # same time.
 cdef bint start_follows(const Start *known, const Start *next) noexcept nogil
-# Returns the row of a node's incarnation, or NULL.
+# Returns the entry of a node's incarnation, or NULL.
 cdef Start *starts_find(Starts *s, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil
-# Adds what somebody knows about the start of another node. The knowledge about an incarnation never goes back. With
-# `members`, the incarnation must have a row, or be that of a member. During recovery, `members` is NULL.
+# Adds what somebody knows about the run of another node. The knowledge about an incarnation never goes back. With
+# `members`, the incarnation must have an entry, or be that of a member. During recovery, `members` is NULL.
 cdef void starts_learn(Starts *s, const Membership *members, const Start *next) noexcept nogil
-# Notes the start that answers at the address of a node. It counts as soon as its incarnation is a member.
+# Notes the run that answers at the address of a node. It counts as soon as its incarnation is a member.
 cdef void starts_met(Starts *s, const Membership *members, const Start *start) noexcept nogil
-# Returns the start that has last answered at the address of a node, or NULL.
+# Returns the run that has last answered at the address of a node, or NULL.
 cdef const Start *starts_answered(const Starts *s, uint32_t node) noexcept nogil
-# Adds a start of this node from the log, or the present start.
+# Adds a run of this node from the log, or the present run.
 cdef void starts_own(Starts *s, const Start *start) noexcept nogil
-# Notes that this node has accepted the HELLO of a start. From then on, the positions in its frames count.
+# Notes that this node has accepted the HELLO of a run. From then on, the positions in its frames count.
 cdef void starts_greeted(Starts *s, const Membership *members, const Start *start) noexcept nogil
 # Whether the process that answers at the address of a node has also connected to this node. Only such a process may
-# tell what it knows about starts. A copy that runs elsewhere would tell of other copies.
+# tell what it knows about runs. A copy that runs elsewhere would tell of other copies.
 cdef bint starts_proved(const Starts *s, uint32_t node) noexcept nogil
-# Whether a frame comes from the newest known start of its sender. Otherwise the sender may be a copy that runs elsewhere,
+# Whether a frame comes from the newest known run of its sender. Otherwise the sender may be a copy that runs elsewhere,
 # and perhaps decides together with other copies.
 cdef bint starts_newest(const Starts *s, const Frame *frame) noexcept nogil
 # Notes the log position in the header of a frame.
 cdef void starts_heard(Starts *s, const Membership *members, const Frame *frame) noexcept nogil
 # Whether the log of this node is an old copy, because another node knows `claim` about this incarnation.
 cdef bint starts_copied(const Starts *s, const Start *claim) noexcept nogil
-# Writes all starts to `out`, which has room for STARTS_MAX. Returns their size in bytes.
+# Writes all runs to `out`, which has room for STARTS_MAX. Returns their size in bytes.
 cdef size_t starts_write(const Starts *s, Start *out) noexcept nogil

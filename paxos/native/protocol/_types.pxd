@@ -52,10 +52,10 @@ cdef struct Frame:                  # 64 bytes
     uint32_t chain                  # the sender's chain checksum of the values of instances 0 to n - 1
     uint32_t position               # the sender's log is durable up to here, in blocks modulo 2**32; 0: not told
 
-cdef struct Start:                  # one start of a node; also in records of type RECORD_STARTS
+cdef struct Start:                  # one run of a node; also in records of type RECORD_STARTS
     uint64_t inc_hi
     uint64_t inc_lo
-    uint64_t number                 # random number of this start
+    uint64_t number                 # random number of this run
     uint64_t began                  # position where the log ended when the node started
     uint64_t position               # the log is known to be durable up to this position
     uint32_t node
@@ -70,8 +70,8 @@ cdef struct Hello:                  # all releases use this layout; later releas
     uint32_t config                 # formed cluster: version of the membership; else: checksum of the configured ids
     uint32_t oldest                 # oldest frame version that the sender speaks
     uint32_t newest                 # newest frame version that the sender speaks
-    Start own                       # the present start of the sender
-    Start known                     # the newest start of the receiver that the sender knows; all zeros: none
+    Start own                       # the present run of the sender
+    Start known                     # the newest run of the receiver that the sender knows; all zeros: none
     char address[256]               # HOST:PORT at which the sender can be reached, as its own cluster= says; zeros follow
 
 cdef struct Refuse:                 # followed by `size` bytes of text; later releases may add fields after the text
@@ -394,7 +394,7 @@ cdef enum:
     ALPHA = 64                      # a change of the voters is in force after this many instances (rule 7)
     RING = 1024                     # a node stores values for at most this many instances above its watermark
     MAX_MEMBERS = 31
-    PLACES = 32                     # number of rows in the table of members, including row NOWHERE
+    MEMBER_ROWS = 32                # number of rows in the table of members, including row NOWHERE
     NOWHERE = 31                    # index of the last row, which always stays free; means "the node has no row"
     ADDRESS_MAX = 255               # longest HOST:PORT in bytes
     # No cluster ever reaches these numbers. If a counter is higher, somebody has forged it, or memory was damaged
@@ -432,7 +432,7 @@ cdef enum FrameType:
     FRAME_JOIN = 7                  # asks to become a member, because the sender's incarnation is new to the cluster
     FRAME_WELCOME = 8               # answers a JOIN with the signature and the members of the cluster
     FRAME_MEMBERS = 9               # sent after a HELLO: the sender's membership, in case the receiver's is older
-    FRAME_STARTS = 10               # tells other members which starts the sender knows: see _starts
+    FRAME_STARTS = 10               # tells other members which runs the sender knows: see _starts
     FRAME_ALIVE = 11                # shows that the sender is alive, for all its groups: see native/engine/_alive
     FRAME_PROBE = 12                # measures the link: see native/network/_flow_control
     FRAME_RECEIPT = 13              # answers a PROBE
@@ -468,7 +468,7 @@ cdef enum RecordType:
     RECORD_LEARN = 7                # a chosen value that was fetched from another node
     RECORD_WATERMARK = 8            # the chosen watermark
     RECORD_BASE = 9                 # says that the log begins at `instance`; repeats older data that is still needed
-    RECORD_STARTS = 10              # the newest starts of this node, and those that it knows of other nodes
+    RECORD_STARTS = 10              # the newest runs of this node, and those that it knows of other nodes
     RECORD_DROPPED = 11             # groups that were dropped, so they are never made again (rule 35)
 
 cdef enum Settle:                   # outcome of a chunk that is not known to be chosen

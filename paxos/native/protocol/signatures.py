@@ -1,4 +1,4 @@
-"""The signature of a cluster: 5 bytes with the second of its making, and 11 random ones."""
+"""The signature of a cluster: 5 bytes of creation time in seconds, and 11 random bytes."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.skip_list import ValueId
 from paxos.native.log.disk_formats import unknown_version
-from paxos.node.archive.stores import Store, in_parallel, open_store
+from paxos.node.archive.stores import ObjectStore, in_parallel, open_store
 
 T = TypeVar("T")
 
@@ -35,12 +35,14 @@ MAGIC: Final = b"PXARCHIV"
 PACKS, SUMMED = 512, 32
 #: No object has more bytes, compressed or not.
 LARGEST: Final = 1 << 29
-#: The first request for a head asks for so many bytes.
+#: The first request for a head asks for this many bytes.
 USUAL_HEAD: Final = 1 << 16
 #: The floor of a dropped group that has left the window.
 GONE: Final = 1 << 62
 _NONCE: Final = 12  # bytes
-_CONTENT: Final = 24  # so many digits name the content of an identity or of schemas. The time of the copy follows
+_CONTENT: Final = (
+    24  # the digits in a name that identify the content of an identity or of schemas; the time of the copy follows
+)
 _HEAD_AT: Final = len(MAGIC) + 2
 
 
@@ -52,7 +54,7 @@ class Date(NamedTuple):
     wall: int = 0
 
     def since(self, earlier: Date) -> float:
-        """Returns the seconds that have passed at least."""
+        """Returns the seconds since ``earlier``, by the clock that has advanced less."""
         return min(self.steady - earlier.steady, self.wall - earlier.wall) / 1000
 
 
@@ -192,7 +194,7 @@ class Notice(msgspec.Struct, frozen=True):
 class Archive:
     """A store, with the days that it keeps and with the key. It may have the objects of several clusters."""
 
-    def __init__(self, store: Store, days: float, key: str | None = None) -> None:
+    def __init__(self, store: ObjectStore, days: float, key: str | None = None) -> None:
         self.store = store
         self.window = days * 86400
         self.cipher = None if key is None else _Cipher(key)
@@ -288,12 +290,12 @@ class ClusterArchive:
                 raise self.damaged(name, "its checksum is wrong")
         version, encrypted = data[len(MAGIC) : _HEAD_AT]
         if version != VERSION:
-            raise unknown_version(f"{self.store.place}/{full}", version, VERSION)
+            raise unknown_version(f"{self.store.location}/{full}", version, VERSION)
         if encrypted != (self._cipher is not None):
-            advice = "encrypted: add ?key=FILE to its URL" if encrypted else "not encrypted: a key needs a new place"
+            advice = "encrypted: add ?key=FILE to its URL" if encrypted else "not encrypted: a key needs a new location"
             # A node with the wrong URL may have begun at the same time as the others. Its identity has no data.
             odd = f". If the other URL fails as well, delete {full}" * name.startswith("identities/")
-            raise StorageError(f"the archive {self.store.place} is {advice}{odd}")
+            raise StorageError(f"the archive {self.store.location} is {advice}{odd}")
         try:
             if self._cipher is not None:
                 record = self._cipher.decrypt(record, f"{full} {number}")
@@ -304,7 +306,7 @@ class ClusterArchive:
             raise self.damaged(name, str(error)) from error
 
     def damaged(self, name: str, why: str) -> DamagedBackup:
-        return DamagedBackup(f"{self.store.place}/{self.id}/{name} cannot be used: {why}")
+        return DamagedBackup(f"{self.store.location}/{self.id}/{name} cannot be used: {why}")
 
     def names(self, folder: str, pattern: str = "[0-9a-f]{4,}") -> list[str]:
         """Returns the names in a folder, without those that somebody else has put there."""
@@ -341,16 +343,19 @@ class ClusterArchive:
         if noted and damage is None:
             raise DamagedBackup(f"{noted[0]}. Unless the key is wrong, delete this object. A node replaces it")
         if len({*found.values()}) > 1:
-            raise self.damaged("identities", "it names several clusters. Give each of them a new place")
+            raise self.damaged("identities", "it names several clusters. Give each of them a new location")
         return found
 
     def claim(self, signature: str, unique: int, now: Date) -> list[int]:
-        """Returns the sorted numbers of the archive. A new one gets ``unique``, and those of nodes that begin with it."""
+        """Returns the sorted numbers that identify the archive.
+
+        A new archive gets the number ``unique``, and the numbers of other nodes that claim it at the same time.
+        """
         if not (found := self.identities()):
             self.put(f"identities/{unique:0{_CONTENT}x}{now.wall:012x}", (signature, unique))
             found = self.identities()
         if signature not in found.values():
-            raise self.damaged("identities", "it does not name this cluster. Give this cluster a new place")
+            raise self.damaged("identities", "it does not name this cluster. Give this cluster a new location")
         return sorted(found)
 
     def put_schemas(self, schemas: Schemas, now: Date) -> None:
@@ -400,7 +405,7 @@ class ClusterArchive:
             nonlocal part
             return part.read(size) or (part := io.BytesIO(next(rest, b""))).read(size)
 
-        return BackupReader(read, f"{self.store.place}/{self.id}/checkpoints/{saved.name}", progress, saved.group)
+        return BackupReader(read, f"{self.store.location}/{self.id}/checkpoints/{saved.name}", progress, saved.group)
 
     def volumes(self, damage: list[str]) -> Iterator[tuple[str, Index]]:
         """Yields the name and the index of each volume."""

@@ -25,15 +25,15 @@ from paxos.node.archive.store_requests import PAUSES, Requests
 from paxos.node.archive.uploaders import Uploaders
 from paxos.node.cluster.groups import Groups
 
-#: The bytes of values from which on a pack is full, and a volume. A restore may read a whole volume for one value.
+#: The bytes of values that fill a pack, and that fill a volume. A restore may read a whole volume for one value.
 PACK_BYTES, VOLUME_BYTES = 16 << 20, 512 << 20
-#: ns after which an uploader looks again whether its archive is still the same. Somebody may have emptied the place.
+#: ns after which an uploader looks again whether its archive is still the same. Somebody may have emptied the location.
 CLAIM_EVERY: Final = 30 * 10**9
 #: The archive is audited and pruned after this share of its window, and for the first time after a tenth of that.
 AUDIT_EVERY: Final = 1 / 28
 #: Seconds for which a write may wait for the archive without an alarm.
 BEHIND = 120.0
-#: ns for which a closing node waits for the archive, and between two of its looks.
+#: The ns for which a closing node waits for the archive, and the ns between two checks during that wait.
 FLUSH, FLUSH_STEP = 3 * 10**9, 10**8
 
 
@@ -63,7 +63,7 @@ class Archiver:
         self._flush: tuple[int, dict[int, int]] | None = None  # the end of the wait, and the watermarks to wait for
 
     def step(self, changed: Iterable[int]) -> None:
-        """Call this once in a second, with the groups that may have new values."""
+        """Call this once a second, with the groups that may have new values."""
         now = self._stepped_at = self._tasks.now()
         if not self._engine.formed() or self._groups.first.state.outside is not None:
             return  # a removed node hears no news, so it must leave the queue
@@ -117,7 +117,7 @@ class Archiver:
             if not self._requests.failing and (has := self.backlog.of(id_)).first > has.checkpoint:
                 why = "it needs a checkpoint: " + self._checkpoints.obstacles.get(id_, ["none has arrived yet"])[0]
             if self.backlog.is_foreign(oldest):
-                why = "it has instances that this cluster lacks. If the disks were copied or set back, name a new place"
+                why = "it has instances that this cluster lacks. If the disks were copied or set back, name a new location"
             text = "writes of %s have waited for the archive for more than %.0f s, because %s"
             self._alarms.sound("archive-behind", text, group_title(oldest.group.name), BEHIND, why, level=logging.ERROR)
         elif not behind:
@@ -147,10 +147,10 @@ class Archiver:
                 at_end = await self._read(tail, own)
                 await self._put(runs := [Run(*each) for each in tail.take()])
             except OSError as error:
-                if runs:  # the tail would not give them again
+                if runs:  # the tail would not return these runs again
                     self._tail = None
                 self._uploaders.step_back()
-                for id_ in own:  # even a node that has declined them is better
+                for id_ in own:  # even a node that has declined these groups is a better uploader
                     self._uploaders.decline(id_)
                 self._alarms.log(logging.ERROR, "this node cannot read its files for the archive: %s", error)
                 await self._tasks.sleep(PAUSES[-1])
@@ -206,7 +206,7 @@ class Archiver:
         # This process may end before it gets the answer, and no other one would notice the gap.
         self._report_gap(self._gaps(runs), "the log no longer had these values")
         await self._requests.make(lambda archive: archive.put(name, head, runs), sum(len(run.data) for run in runs))
-        await self._find_gaps(begun)  # before the news, because a node that has heard them does not look
+        await self._find_gaps(begun)  # before the news is sent: a node that has heard it does not search for gaps
         for run in runs:
             coverage = self.backlog.of(run.group).with_values(run, len(run.data), 1, date.steady)
             self._uploaders.uploaded(run.group, coverage)
@@ -246,7 +246,9 @@ class Archiver:
     async def _claim(self) -> None:
         signature, unique, date = self._engine.signature(), self._requests.unique(), self._uploaders.date()
         numbers = await self._requests.make(lambda archive: archive.claim(signature, unique, date), 0)
-        if numbers[0] == self._uploaders.archive:  # else it looks again soon: another node may just add a lower number
+        if (
+            numbers[0] == self._uploaders.archive
+        ):  # otherwise check again soon: another node may be adding a lower number
             self._claim_at = self._tasks.now() + CLAIM_EVERY
             return
         with suppress(StorageError):  # the audit reports it. But this process may end before its first audit
@@ -257,7 +259,7 @@ class Archiver:
             self.backlog.reset()
             self._tail, self._volumes = None, {}
             self._requests.forget_schemas()
-            self._report_gap(self.backlog.groups, "its place was emptied, or is another volume now")
+            self._report_gap(self.backlog.groups, "its location was emptied, or is another volume now")
         suspects = self._note_all(coverage)
         self._uploaders.enter(numbers[0], steady)
         self._uploaders.tell()
@@ -307,7 +309,7 @@ class Archiver:
                 if not await self._requests.once(lambda archive: archive.schemas([]).bound):
                     self._requests.forget_schemas()
                     await self._requests.put_schemas()
-                self._claim_at = 0  # an idle cluster would never notice that its place was emptied
+                self._claim_at = 0  # an idle cluster would never notice that its location was emptied
             if undeleted := self._requests.undeleted:
                 raise StorageError(f"{undeleted[0]}. If the bucket locks its objects, set ?days= to at least that time")
         except StorageError as error:

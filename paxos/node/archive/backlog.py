@@ -6,12 +6,12 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.node.archive.archive_format import GONE, ClusterArchive, Date, Run, Saved, Span
 from paxos.node.cluster.restore_group import CHAIN
 
-#: An instance and a pack count as so many bytes of a checkpoint. Higher weights shorten a restore, but store more checkpoints.
+#: The cost of an instance and of a pack, in checkpoint bytes. Higher costs shorten a restore, but store more checkpoints.
 INSTANCE_COST, PACK_COST = 1 << 10, 12 << 10
 
 
@@ -27,7 +27,7 @@ class Coverage(NamedTuple):
     """The instance, the bytes and the version of the newest checkpoint."""
     cost: int = 0
     since: int = 0
-    """The work for the instances after that checkpoint in bytes, and the steady time in ms at which the first ones came."""
+    """The replay cost of the instances after that checkpoint in bytes, and the steady time in ms when the first arrived."""
 
     @property
     def restorable(self) -> int:
@@ -103,7 +103,7 @@ class Tracked:
 
     __slots__ = ("first", "group", "row", "waiting")
 
-    def __init__(self, group: Group, row: GroupRow | None) -> None:
+    def __init__(self, group: GroupRuntime, row: GroupRow | None) -> None:
         self.group, self.row = group, row
         #: The first instance of its log at its start. Earlier ones may be older than the archive.
         self.first = group.engine.recovered().first_instance
@@ -141,7 +141,7 @@ class Backlog:
         #: The groups with chosen values that no restore would have.
         self.pending: dict[int, Tracked] = {}
 
-    def watch(self, group: Group) -> None:
+    def watch(self, group: GroupRuntime) -> None:
         """Call this before a group starts."""
         self.groups[group.id] = Tracked(group, self._table.rows.get(group.id))
         self.pending.pop(group.id, None)
@@ -174,12 +174,12 @@ class Backlog:
         return lacking | dict.fromkeys(filter(self._table.was_dropped, self._coverage.keys() - self._table.rows), GONE)
 
     def is_foreign(self, tracked: Tracked) -> bool:
-        """Returns whether the archive has more of a group than its leader. If that lasts, it has another history."""
+        """Returns whether the archive is ahead of the group's leader. If that lasts, the archive holds another history."""
         group = tracked.group
         return not group.closed and group.leads() and 0 < tracked.chosen() < self.of(group.id).end
 
     def reset(self) -> None:
-        """Call this if the archive is another one than before."""
+        """Call this if the archive was replaced."""
         self._coverage.clear()
         self._new += self.groups
 

@@ -14,7 +14,7 @@ from paxos.errors import DamagedCheckpoint, PaxosError, StorageError, error_repr
 from paxos.group.backups.backup_format import BackupHead, framed, saved_group
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.snapshot import position_of
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.records import CheckAgain
 from paxos.group.system.skip_list import UNDECIDED
 from paxos.group.tasks.runner import Future, Task, Tasks
@@ -25,13 +25,13 @@ from paxos.node.archive.uploaders import DECLINED, Uploaders
 
 #: The bytes of a checkpoint in one object.
 PART = 8 << 20
-#: A checkpoint is due when the values after the last one cost as much as that one, and at least so many bytes.
+#: A checkpoint is due when the cost of the newer values reaches both the size of the last checkpoint and this many bytes.
 LEAST_COST = 64 << 20
 #: A node makes a checkpoint for that reason only after this share of the window, which is an hour by default.
 SOONEST: Final = 1 / 168
-#: Values expire only below a checkpoint. So each gets one after this share of the window, which is a day by default.
+#: Values expire only below a checkpoint. So a checkpoint covers each value after this share of the window (default: a day).
 LATEST: Final = 1 / 7
-#: Even an idle group gets a new checkpoint after the first share of the window. The alarm comes after the second one.
+#: Even an idle group gets a new checkpoint after RENEW_AFTER of the window. The alarm comes after RENEWED_WITHIN.
 #: So each moment has a checkpoint that is less than a window older, and a bucket may delete objects after two windows.
 RENEW_AFTER, RENEWED_WITHIN = 1 / 2, 3 / 4
 #: The number of groups whose checkpoints are under way. Most of them wait for their checks.
@@ -89,7 +89,7 @@ class CheckpointUploads:
             task.cancel()
 
     def consider(self, ids: Iterable[int]) -> None:
-        """Begins the uploads that these groups need, now or in a later call. Call this once in a second."""
+        """Begins the uploads that these groups need, now or in a later call. Call this once a second."""
         for id_, (task, least) in list(self._under_way.items()):
             if task.done() or self._takes_room(id_, least):
                 task.cancel()
@@ -113,7 +113,7 @@ class CheckpointUploads:
         newer = [each for each in checkpoints.retention.server.offered if each.instance >= least]
         return len(newer) > 1 and self._free() < 2 * checkpoints.size
 
-    def _needed(self, group: Group) -> int:
+    def _needed(self, group: GroupRuntime) -> int:
         """Returns the least instance of the checkpoint that this node should upload now, or 0."""
         if self._tasks.now() < self.obstacles.get(group.id, ("", 0))[1]:
             return 0
@@ -160,7 +160,7 @@ class CheckpointUploads:
             if self._demanded.get(group.id, 0) <= manifest.instance:
                 self._demanded.pop(group.id, None)
 
-    async def _checkpoint(self, group: Group, least: int) -> Manifest:
+    async def _checkpoint(self, group: GroupRuntime, least: int) -> Manifest:
         async for _ in self._tasks.attempts(self._tasks.now() + DECLINED):
             if group.checkpoints.newest < least <= group.applied + 1:
                 if (why := group.checkpoints.obstacle()) is not None:
@@ -172,7 +172,7 @@ class CheckpointUploads:
                 return newest
         raise StorageError(f"this node has not applied instance {least - 1}")
 
-    async def _await_checks(self, group: Group, instance: int, *, ask: bool) -> None:
+    async def _await_checks(self, group: GroupRuntime, instance: int, *, ask: bool) -> None:
         """Asks for a sample whenever no check is due. ``ask``: also at once, because busy groups take few samples."""
         applier = group.applier
 

@@ -32,7 +32,7 @@ def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable
         if index.spans and all(span.end <= floors.get(id_, -1) for id_, spans in index.spans.items() for span in spans):
             _delete_folder(archive, f"values/{volume}")
     staying = {saved for saved in checkpoints if saved.instance >= floors.get(saved.group, 0)}
-    expired = sorted({*checkpoints} - staying, key=lambda saved: saved.date)  # a lock frees the oldest first
+    expired = sorted({*checkpoints} - staying, key=lambda saved: saved.date)  # object locks expire oldest first
     archive.delete(f"checkpoints/{saved.name}" for saved in expired)
     staying.update(archive.checkpoints())  # a checkpoint that could not be deleted keeps its parts
     for saved in archive.checkpoints("parts"):

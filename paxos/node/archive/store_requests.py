@@ -11,12 +11,12 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from paxos.errors import StorageError
-from paxos.group.group import Group
-from paxos.group.system.deploy.schemas import Schemas, with_leave
+from paxos.group.group import GroupRuntime
+from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.native.protocol.signatures import id_of
 from paxos.node.archive.archive_format import Archive, ClusterArchive
-from paxos.node.archive.stores import Folder
+from paxos.node.archive.stores import FolderStore
 from paxos.node.archive.uploaders import Uploaders
 
 T = TypeVar("T")
@@ -25,9 +25,9 @@ RunApart = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], ob
 
 #: Seconds after the first failures of a request. The alarm comes with the last of these pauses, which is then repeated.
 PAUSES: Final = 0.5, 1.0, 5.0
-#: Another node takes over if a request needs more than so many seconds, and one more for each ``SLOW`` bytes.
-PATIENCE, SLOW = 5.0, 256 << 10
-#: A request hangs after so many seconds, and one more for each ``SLOW`` bytes. Less time would cause gaps at slow stores.
+#: Another node takes over if a request needs more than this many seconds, and one more for each ``SLOW`` bytes.
+TIMEOUT, SLOW = 5.0, 256 << 10
+#: A request hangs after this many seconds, and one more for each ``SLOW`` bytes. Less time would cause gaps at slow stores.
 HANGS: Final = 120.0
 
 
@@ -35,7 +35,7 @@ class Requests:
     """The requests of one node. ``salt`` differs between copies of its data directory. Use it on the applying thread."""
 
     def __init__(
-        self, archive: Archive, run: RunApart, first: Group, tasks: Tasks, uploaders: Uploaders, salt: bytes
+        self, archive: Archive, run: RunApart, first: GroupRuntime, tasks: Tasks, uploaders: Uploaders, salt: bytes
     ) -> None:
         self._archive, self._run, self._tasks, self._uploaders = archive, run, tasks, uploaders
         self._engine, self._alarms = first.engine.node, first.alarms
@@ -43,7 +43,7 @@ class Requests:
         self._first = first
         self._schemas: Schemas | None = None  # the last ones that this process has uploaded
         self._numbers = itertools.count()
-        self.window, self.is_folder = archive.window, isinstance(archive.store, Folder)
+        self.window, self.is_folder = archive.window, isinstance(archive.store, FolderStore)
         #: The error of each request that has raised the alarm, and is still repeated.
         self.failing: dict[object, str] = {}
         #: The errors of the deletions since the last audit began.
@@ -67,7 +67,7 @@ class Requests:
         self._run(lambda: request(archive), ended.settle)
         begun = self._tasks.now()
         try:
-            while size is not None and not await ended.wait(self._tasks.now() + int((PATIENCE + size / SLOW) * 1e9)):
+            while size is not None and not await ended.wait(self._tasks.now() + int((TIMEOUT + size / SLOW) * 1e9)):
                 self._uploaders.step_back()
                 if self._tasks.now() - begun > (HANGS + size / SLOW) * 1e9:
                     self._hanging.add(ended)
@@ -94,13 +94,13 @@ class Requests:
         """Uploads the schemas if they have changed. No restore can use values or a checkpoint without them."""
         schemas = self._first.agreed.versions.schemas
         if schemas.bound and (self._schemas is None or self._schemas.bound != schemas.bound):
-            own = replace(with_leave(schemas, self._first.engine.files(), self._engine.signature()), stopped={})
+            own = replace(with_accepted_code(schemas, self._first.engine.files(), self._engine.signature()), stopped={})
             date = self._uploaders.date()
             await self.make(lambda archive: archive.put_schemas(own, date), 0)
             self._schemas = schemas
 
     def forget_schemas(self) -> None:
-        """Call this if the archive is another one than before, or has lost them."""
+        """Call this if the archive was replaced, or has lost the schemas."""
         self._schemas = None
 
     def _note_failure(self, request: object, error: str) -> None:

@@ -1,4 +1,4 @@
-"""The places of an archive: a folder, or a bucket of S3, GCS or Azure."""
+"""The locations of an archive: a folder, or a bucket of S3, GCS or Azure."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from paxos.native.log._data_dir import sync_directory
 T = TypeVar("T")
 R = TypeVar("R")
 
-#: A folder leaves a quarter of its volume free, or so many bytes and inodes if that is less. A node may use the same volume.
+#: A folder leaves a quarter of its volume free, or this many bytes and inodes if that is less. A node may use the same volume.
 RESERVE, RESERVED_INODES = 8 << 30, 1 << 18
-#: A patient reader repeats a request for so many seconds, with this pause. It says so once in ``TELL_EVERY`` seconds.
+#: A patient reader repeats a request for this many seconds, with this pause. It says so once in ``TELL_EVERY`` seconds.
 OUTAGE, PAUSE, TELL_EVERY = 900.0, 2.0, 30.0
 #: The variables of the environment that configure the connections to a bucket, without a prefix such as ``AWS_``.
 CLIENT_OPTIONS: Final = (
@@ -50,10 +50,10 @@ class _Away(StorageError):
     """The same request may succeed later."""
 
 
-class Store(Protocol):
+class ObjectStore(Protocol):
     """Immutable objects with names such as ``a/b/c``. The methods block, raise StorageError, and are thread-safe."""
 
-    place: str
+    location: str
     """Names the store in messages. It has no credentials."""
     parallel: int
     """The number of requests that are worth making at the same time."""
@@ -71,26 +71,26 @@ class Store(Protocol):
         """Deletes those of the objects that exist."""
 
 
-def open_store(url: ArchiveUrl, *, patient: bool) -> Store:
+def open_store(url: ArchiveUrl, *, patient: bool) -> ObjectStore:
     """Returns the store without using it. ``patient``: reads wait for a bucket that is away. Raises ConfigError."""
-    return Folder(Path(url.place)) if url.is_folder else Bucket(url.place, patient=patient)
+    return FolderStore(Path(url.location)) if url.is_folder else Bucket(url.location, patient=patient)
 
 
-class Folder:
+class FolderStore:
     """A store whose files only their owner can read."""
 
     parallel = 1
 
     def __init__(self, path: Path) -> None:
         self._path = path.absolute()
-        self.place = str(self._path)
+        self.location = str(self._path)
 
     @contextmanager
     def _request(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
-            raise StorageError(f"{error.filename or self.place}: {error.strerror or error}") from error
+            raise StorageError(f"{error.filename or self.location}: {error.strerror or error}") from error
 
     def put(self, name: str, data: bytes) -> None:
         path = self._path / name
@@ -117,11 +117,12 @@ class Folder:
             # A full archive shrinks only after a notice. Some file systems do not count, and give a total of 0.
             if total and left < (reserve // 2 if "/expired/" in name else reserve):
                 raise StorageError(
-                    f"{self.place} is full, because an archive leaves {reserve:,} {unit} of its volume free. Enlarge the volume"
+                    f"{self.location} is full, because an archive leaves {reserve:,} {unit} of its volume free. "
+                    "Enlarge the volume"
                 )
 
     def get(self, name: str, most: int) -> bytes | None:
-        with self._request(), suppress(FileNotFoundError), open(f"{self.place}/{name}", "rb") as file:
+        with self._request(), suppress(FileNotFoundError), open(f"{self.location}/{name}", "rb") as file:
             return file.read(min(most, os.fstat(file.fileno()).st_size))
         return None
 
@@ -135,9 +136,9 @@ class Folder:
             for name in names:
                 (self._path / name).unlink(missing_ok=True)
             for folder in {(self._path / name).parent for name in names}:
-                for left in folder.glob(".[0-9a-f]*.unfinished"):  # by a crash. A running upload is only repeated
+                for left in folder.glob(".[0-9a-f]*.unfinished"):  # left by a crash; a running upload is just repeated
                     left.unlink(missing_ok=True)
-                with suppress(OSError):  # it has further files
+                with suppress(OSError):  # the folder is not empty
                     folder.rmdir()
 
 
@@ -146,22 +147,26 @@ class Bucket:
 
     parallel = 16
 
-    def __init__(self, place: str, *, patient: bool = False) -> None:
-        self.place, self._patient = place, patient
+    def __init__(self, location: str, *, patient: bool = False) -> None:
+        self.location, self._patient = location, patient
         self._has_read, self._tell_at = False, 0.0
         try:
             import obstore
         except ImportError as error:
-            raise ConfigError(f"the archive {place} needs the package obstore: install the extra `archive`") from error
+            raise ConfigError(
+                f"the archive {location} needs the package obstore: install the extra `archive`"
+            ) from error
         self._errors = obstore.exceptions
         # Object lock needs a checksum header, and some stores refuse one. A deletion in bulk always has one.
         s3 = {"disable_bulk_delete": True}
-        configs: Any = [s3, s3 | {"checksum_algorithm": "sha256"}] if place.startswith("s3") else [{}]
+        configs: Any = [s3, s3 | {"checksum_algorithm": "sha256"}] if location.startswith("s3") else [{}]
         retries: Any = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
         try:
             with self._request():
                 self._clients = [
-                    obstore.store.from_url(place, client_options=_client_options(place), retry_config=retries, **config)
+                    obstore.store.from_url(
+                        location, client_options=_client_options(location), retry_config=retries, **config
+                    )
                     for config in configs
                 ]
         except StorageError as error:
@@ -176,15 +181,15 @@ class Bucket:
             text = _explained(str(error))
             if not self._has_read and _NO_CREDENTIALS.search(text):
                 raise StorageError(
-                    f"{self.place}: the credentials are missing. Give this machine a role, or set variables such as "
+                    f"{self.location}: the credentials are missing. Give this machine a role, or set variables such as "
                     f"AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. The search for them has ended with: {text}"
                 ) from None
-            raise (_Away if _TRANSIENT.search(str(error)) else StorageError)(f"{self.place}: {text}") from None
+            raise (_Away if _TRANSIENT.search(str(error)) else StorageError)(f"{self.location}: {text}") from None
         except BaseException as error:
             if type(error).__name__ != "PanicException":  # no module has this class of Rust
                 raise
             raise StorageError(
-                f"{self.place}: obstore cannot make a request. Look in the environment for an endpoint without https://, and "
+                f"{self.location}: obstore cannot make a request. Look in the environment for an endpoint without https://, and "
                 "for credentials with a line break"
             ) from None
 
@@ -209,7 +214,7 @@ class Bucket:
         while True:
             attempt = _in_thread(request)  # Ctrl-C does not interrupt obstore
             while self._patient and not wait([attempt], TELL_EVERY).done:
-                self._tell(f"{self.place}: it is slow, or does not answer")
+                self._tell(f"{self.location}: it is slow, or does not answer")
             try:
                 with self._request():
                     answer = attempt.result()
@@ -252,9 +257,9 @@ class Bucket:
         list(in_parallel(self, delete, names))
 
 
-def _client_options(place: str) -> Any:
+def _client_options(location: str) -> Any:
     """If obstore gets one of these options, it no longer looks for the others in the environment."""
-    prefix = {"s3": "AWS_", "gs": "GOOGLE_", "az": "AZURE_"}[place[:2]]
+    prefix = {"s3": "AWS_", "gs": "GOOGLE_", "az": "AZURE_"}[location[:2]]
     options = {"timeout": "5m"}  # an object may need so long on a thin link
     return options | {name.lower(): value for name in CLIENT_OPTIONS if (value := os.environ.get(prefix + name))}
 
@@ -272,7 +277,7 @@ def _explained(error: str) -> str:
     text = re.sub(r"\?\S*|(?<=//)[^/\s]*@| in [\d.]+.?s\b.*?(?= - )", "", text)
     cause = re.search(r"(?<=<Code>)\w+(?=</Code>)|ConnectionRefused|InvalidCertificate|TimedOut|dns error", error)
     message = re.search(r"(?<=<Message>)[^<\x00-\x1f]{1,300}", error)
-    # The credentials of a role are not in the environment. They follow a label, or they are long and no words.
+    # The credentials of a role are not in the environment. They follow a label, or they are long random strings.
     labelled = r"(?i:authorization|credential|token|sig|signature)['\"]?[=:,].*"
     random = r"(?=[\w+/=%.~-]*[A-Z\d]{2})[\w+/=%.~-]{20,}"
     return ": ".join(
@@ -297,8 +302,8 @@ def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:
     return future
 
 
-def in_parallel(store: Store, request: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
-    """Is ``map``, with as many requests under way as the store likes."""
+def in_parallel(store: ObjectStore, request: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
+    """Like ``map``, with up to ``store.parallel`` requests under way."""
     under_way: deque[Future[R]] = deque()
     for item in items:
         if store.parallel == 1:
@@ -312,7 +317,7 @@ def in_parallel(store: Store, request: Callable[[T], R], items: Iterable[T]) -> 
 
 
 class RequestThreads:
-    """Is ``Background.run`` for requests to a store. They take no thread of the node, and its close does not wait for them."""
+    """Like ``Background.run``, for requests to a store. They use no thread of the node, and do not delay its close."""
 
     def __init__(self, background: Background) -> None:
         self._background = background

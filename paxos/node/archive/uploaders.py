@@ -10,16 +10,16 @@ from collections.abc import Callable
 from itertools import chain, islice
 from typing import Final
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.tasks.messages import MOST_ARCHIVED, ArchiveNews
 from paxos.node.archive.archive_format import Date
 from paxos.node.archive.backlog import Backlog, Coverage, Tracked
 
 #: Seconds after which a silent node leaves the queue.
 SILENT: Final = 3.5
-#: After so many ns, a node tells the others that a group still waits. Their news may be lost, or they may lack the values.
+#: After this many ns, a node tells the others that a group still waits. Their news may be lost, or they may lack the values.
 OVERDUE: Final = 4 * 10**9
-#: For so many ns, a node leaves a group to the others after it could not upload it.
+#: For this many ns, a node leaves a group to the others after it could not upload it.
 DECLINED: Final = 30 * 10**9
 #: The highest steady time in ms that a node takes over. Any object may name one, and it must fit into the news.
 LONGEST: Final = 1 << 47
@@ -28,7 +28,7 @@ LONGEST: Final = 1 << 47
 class Uploaders:
     """The queue, as one node sees it. ``wall()`` reads the wall clock in ns. Use it on the applying thread."""
 
-    def __init__(self, first: Group, backlog: Backlog, wall: Callable[[], int], window: float) -> None:
+    def __init__(self, first: GroupRuntime, backlog: Backlog, wall: Callable[[], int], window: float) -> None:
         self._peers, self._engine = first.peers, first.engine.node
         self._backlog, self._wall = backlog, wall
         #: The number that names the archive of this node. The same path may be another folder on each machine.
@@ -39,7 +39,7 @@ class Uploaders:
         self._heard: dict[int, tuple[ArchiveNews, int]] = {}  # by node: its last news, and when they expire
         self._declined: dict[int, int] = {}  # by group: until when
         self._lacking: dict[int, None] = {}  # the declined groups of which this node has no further values
-        self._untold: dict[int, None] = {}  # the groups whose coverage the next news have
+        self._untold: dict[int, None] = {}  # the groups whose coverage goes into the next `ArchiveNews`
         self._offset = -self._engine.now()  # from the clock of the node to the steady time of the archive
         first.peers.on(ArchiveNews, self._hear)
 
@@ -84,7 +84,7 @@ class Uploaders:
         self._untold[id_] = None
 
     def tell(self) -> None:
-        """Sends the news of this node. Call this at least once in a second."""
+        """Sends the news of this node. Call this at least once a second."""
         now, up = self._engine.now(), self._engine.peers()
         self._heard = {node: heard for node, heard in self._heard.items() if now < heard[1] and up.get(node)}
         self._declined = {id_: until for id_, until in self._declined.items() if now < until}

@@ -33,7 +33,7 @@ from paxos.group.backups.part_stream import PartStream
 from paxos.group.checkpoints.files import MANIFEST, file_name, read_manifest
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.snapshot import table_in
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.life_cycle.state import dropped
 from paxos.group.system.group_table import GroupRow
 from paxos.node.backups.excerpt import excerpt_of
@@ -114,7 +114,7 @@ class _Taking:
         self._wait = wait
         self._pins = ExitStack()
         #: The group whose checkpoint is being made.
-        self.awaited: Group | None = None
+        self.awaited: GroupRuntime | None = None
 
     def parts(self) -> Generator[bytes]:
         """Yields the bytes of the backup. No part is empty."""
@@ -167,7 +167,7 @@ class _Taking:
             raise PaxosError(f"{error}. To leave this group out, use --partial or partial=True") from error
         return GroupHead(row.id, row.name, "missing", "".join(filter(str.isprintable, str(error)[:1000])))
 
-    def _catch_up(self, group: Group) -> None:
+    def _catch_up(self, group: GroupRuntime) -> None:
         try:
             self._ask(
                 lambda future: group.reads.submit(
@@ -187,7 +187,7 @@ class _Taking:
             )
             raise PaxosError(f"no backup of {group_title(group.name)}: {why}") from error
 
-    def _checkpoint(self, group: Group) -> Manifest:
+    def _checkpoint(self, group: GroupRuntime) -> Manifest:
         """Returns a checkpoint with all acknowledged values. The node keeps it until the next call."""
         self._pins.close()
         self._catch_up(group)
@@ -207,13 +207,13 @@ class _Taking:
             self._pins.enter_context(store.pinned(range(instance, instance + 1)))
         return self._read(group, instance, partial(read_manifest, store.files, file_name(instance, MANIFEST)))
 
-    def _saved(self, id_: int, group: Group, manifest: Manifest) -> Iterator[bytes]:
+    def _saved(self, id_: int, group: GroupRuntime, manifest: Manifest) -> Iterator[bytes]:
         def read(entry: int, piece: int) -> bytes:
             return self._read(group, manifest.instance, partial(group.checkpoints.store.piece, manifest, entry, piece))
 
         return saved_group(id_, group.name, manifest, read)
 
-    def _read(self, group: Group, instance: int, read: Callable[[], T]) -> T:
+    def _read(self, group: GroupRuntime, instance: int, read: Callable[[], T]) -> T:
         try:
             return read()
         except (DamagedCheckpoint, OSError, CheckpointFailed) as error:

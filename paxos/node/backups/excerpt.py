@@ -23,15 +23,15 @@ from paxos.errors import DamagedCheckpoint, NotAvailable, StorageError, group_ti
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.group.checkpoints.snapshot import position_of
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
-from paxos.group.system.deploy.schemas import Schemas, with_leave
+from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.node.cluster.groups import Groups
 
-#: The thread shares the GIL with the node. After this many seconds of processor time it rests so many times as long.
+#: The thread shares the GIL with the node. So after WORK seconds of processor time, it sleeps REST times as long.
 WORK, REST = 0.001, 9
 
 
@@ -66,7 +66,7 @@ class _Pace:
 
 
 def earliest_state(store: CheckpointStore, checkpoints: list[Manifest], oldest: int) -> tuple[int, int] | None:
-    """Returns the instance and the wall time from which on each state can be built, if the log begins at ``oldest``."""
+    """Returns the instance and the wall time of the earliest state that can be built, if the log begins at ``oldest``."""
     if oldest == 0:
         return 0, 0
     for each in reversed(checkpoints):
@@ -120,7 +120,7 @@ def _records(
         for start in starts:
             pins.enter_context(group.checkpoints.store.pinned(range(start.instance, start.instance + 1)))
     skipped = [pair for each in skips.instances.values() for pair in each.items()]
-    schemas = with_leave(groups.first.agreed.versions.schemas, groups.first.engine.files(), node.signature())
+    schemas = with_accepted_code(groups.first.agreed.versions.schemas, groups.first.engine.files(), node.signature())
     rows = [] if name else [each for each in list(groups.table.rows.values()) if not each.restoring]
     kinds, held = {each.name: each.kind for each in rows}, {each.name for each in rows if each.id in groups.running}
     manifests = [each.encode() for each in starts]
@@ -145,7 +145,9 @@ def _records(
             return
 
 
-def _instances(group: Group, log: ChosenLog, first: int, checkpoints: list[Manifest]) -> Iterator[tuple[int, Runs]]:
+def _instances(
+    group: GroupRuntime, log: ChosenLog, first: int, checkpoints: list[Manifest]
+) -> Iterator[tuple[int, Runs]]:
     """Leaves out the instances that the node deletes meanwhile. A slow reader must not keep the log from getting shorter."""
     while True:
         oldest = log.oldest(group.engine.first_instance())

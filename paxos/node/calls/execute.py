@@ -24,8 +24,8 @@ from paxos.errors import (
 from paxos.group.calls._batches import FastSender, Together
 from paxos.group.calls._caller import deliver
 from paxos.group.calls.caller_numbers import LONGEST, MARGIN, MOST_BYTES, MOST_VALUES, Ticket
-from paxos.group.group import Group
-from paxos.group.system.answers import Answer, Verdict
+from paxos.group.group import GroupRuntime
+from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.callers import NODES
 from paxos.group.system.records import Calls
 from paxos.group.tasks.completion import (
@@ -45,20 +45,20 @@ HEAD: Final = Calls.LAYOUT.size
 
 _Form = Callable[[Any], object] | None
 
-_MISSING: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
-    Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
-    Verdict.NOT_KEPT: (
+_MISSING: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
+    AnswerCode.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
+    AnswerCode.NOT_KEPT: (
         ResultNotKept,
         "the value was executed once, but its result was too long or no plain data, or only other nodes know it",
     ),
 }
 _FULL: Final = (
     "the group has no room for more clients or open calls of this user: use fewer clients, and keep them open. "
-    "A client has its place until the timeouts of its calls have passed"
+    "A client keeps its slot until the timeouts of its calls have passed"
 )
 
 
-def checked(group: Group, values: Sequence[bytes], machine: int, head: int = HEAD) -> list[bytes]:
+def checked(group: GroupRuntime, values: Sequence[bytes], machine: int, head: int = HEAD) -> list[bytes]:
     """Returns the values to propose, after ``validate``. Raises an error if the node refuses one of them."""
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
@@ -70,20 +70,20 @@ def checked(group: Group, values: Sequence[bytes], machine: int, head: int = HEA
     return list(group.proposals.validate(values, machine, head))
 
 
-def limits(group: Group) -> tuple[int, int]:
+def limits(group: GroupRuntime) -> tuple[int, int]:
     """Returns the most bytes and values of a batch."""
     size, count = group.proposals.chunk_limits
     return min(size - HEAD - 4, MOST_BYTES), max(min(count - 1, MOST_VALUES), 1)
 
 
 def outcomes_of(call: Proposing, answer: Answer) -> list[object]:
-    """Returns the result or the verdict of each value of a batch. Raises the caller's error if the answer has none."""
-    if answer.verdict is Verdict.EXPIRED:
+    """Returns the result or the answer code of each value of a batch. Raises the caller's error if the answer has none."""
+    if answer.code is AnswerCode.EXPIRED:
         raise call.retry.for_caller(NotAvailable("the call has expired before its value was chosen"))
-    if answer.verdict is Verdict.FULL:  # an attempt that is still under way may find room
+    if answer.code is AnswerCode.FULL:  # an attempt that is still under way may find room
         raise call.retry.for_caller(Overloaded(_FULL))
     if answer.result is None:
-        raise OutcomeUnknown(f"the group has answered {answer.verdict.name}, so it has no outcome for the call")
+        raise OutcomeUnknown(f"the group has answered {answer.code.name}, so it has no outcome for the call")
     outcomes: list[object] = answer.result
     return outcomes
 
@@ -108,16 +108,18 @@ async def send_batch(
             chunk = [Calls(0, machine, len(values), *name(), expires, b"").encode(), *values]
         answer = await call.answer(call.propose(chunk, machine))
     results = outcomes_of(call, answer)
-    if answer.verdict is not Verdict.DONE:
-        outcomes = [_MISSING[each][0](_MISSING[each][1]) if type(each) is Verdict else each for each in results]
+    if answer.code is not AnswerCode.DONE:
+        outcomes = [_MISSING[each][0](_MISSING[each][1]) if type(each) is AnswerCode else each for each in results]
         raise PartialOutcome("some values have no result; see .outcomes", outcomes)
     return results
 
 
-async def _send_new(node: NodeRuntime, group: Group, deadline: int, machine: int, values: list[bytes]) -> list[object]:
+async def _send_new(
+    node: NodeRuntime, group: GroupRuntime, deadline: int, machine: int, values: list[bytes]
+) -> list[object]:
     """Gives a batch of this node its expiry and its number, and sends it."""
     call, length = Proposing(node, group, deadline), max(deadline - group.engine.now(), 0)
-    # Without keys, their lifetime is no limit.
+    # This batch has no keys, so the lifetime of keys does not limit its expiry.
     expires = (await call.choose_expiry(length)).lifetime_start + min(length + MARGIN, LONGEST)
 
     def new_id() -> bytes:
@@ -147,7 +149,7 @@ class Sender(FastSender):
 
     __slots__ = ("_group", "_node")
 
-    def __init__(self, node: NodeRuntime, group: Group, sizes: tuple[int, int, int, int]) -> None:
+    def __init__(self, node: NodeRuntime, group: GroupRuntime, sizes: tuple[int, int, int, int]) -> None:
         self._node, self._group = node, group
         proposals = group.proposals
         owners = {id_: each.commands_of for id_, each in proposals.machines.items() if not proposals.validates(id_)}
@@ -186,14 +188,14 @@ class Sender(FastSender):
 
 def execute(
     node: NodeRuntime,
-    group: Group,
+    group: GroupRuntime,
     completion: Completion,
     value: bytes,
     form: _Form,
     timeout: float,
     machine: int,
 ) -> None:
-    """Begins a call that ``Collector.add`` has not taken."""
+    """Begins a call that ``CallCollector.add`` has not taken."""
     seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
     (value,) = checked(group, (value,), machine)
     collector = group.proposals.collector
@@ -202,7 +204,12 @@ def execute(
 
 
 def execute_many(
-    node: NodeRuntime, group: Group, completion: Completion, values: Sequence[bytes], timeout: float, machine: int
+    node: NodeRuntime,
+    group: GroupRuntime,
+    completion: Completion,
+    values: Sequence[bytes],
+    timeout: float,
+    machine: int,
 ) -> None:
     """Begins a call of ``execute_many``."""
     until = group.engine.now() + nanoseconds(timeout)

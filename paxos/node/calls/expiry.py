@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
 from paxos.group.calls.caller_numbers import MARGIN
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer
 from paxos.group.system.records import EMPTY
 from paxos.group.tasks.retry import Retry
@@ -33,7 +33,9 @@ class Proposing:
 
     __slots__ = ("_more", "_proposed_at", "group", "node", "retry")
 
-    def __init__(self, node: NodeRuntime, group: Group, deadline: int, proposed_at: int = 0, more: float = 0) -> None:
+    def __init__(
+        self, node: NodeRuntime, group: GroupRuntime, deadline: int, proposed_at: int = 0, more: float = 0
+    ) -> None:
         self.node, self.group = node, group
         self.retry = Retry(deadline / 1e9)
         self._proposed_at, self._more = proposed_at, more

@@ -21,8 +21,8 @@ from paxos.errors import (
 )
 from paxos.group.calls._batches import Together
 from paxos.group.calls.caller_numbers import Ticket
-from paxos.group.group import Group
-from paxos.group.system.answers import Answer, Verdict
+from paxos.group.group import GroupRuntime
+from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.outcome import Outcome, required_key
 from paxos.group.system.records import AbandonKey, KeyedCalls
 from paxos.group.tasks.completion import Completion, copied, nanoseconds
@@ -39,17 +39,20 @@ from paxos.node.runtime import NodeRuntime
 #: The bytes that the record adds to a value that travels alone.
 HEAD: Final = KeyedCalls.LAYOUT.size + KeyedCalls.EACH
 
-_ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
-    Verdict.OTHER_VALUE: (
+_ERRORS: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
+    AnswerCode.OTHER_VALUE: (
         KeyReused,
         "this key was used for another value, so this call has executed nothing. The earlier value may have been applied: "
         "repeat that request with this key to get its result, or ask abandon(key)",
     ),
-    Verdict.ABANDONED: (Fenced, "this key was abandoned, so no value with it is executed"),
-    Verdict.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
-    Verdict.FULL: (Overloaded, "the group has no room for more keys of this user: wait, or call admin.set_key_limit()"),
-    Verdict.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
-    Verdict.NOT_KEPT: (
+    AnswerCode.ABANDONED: (Fenced, "this key was abandoned, so no value with it is executed"),
+    AnswerCode.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
+    AnswerCode.FULL: (
+        Overloaded,
+        "the group has no room for more keys of this user: wait, or call admin.set_key_limit()",
+    ),
+    AnswerCode.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
+    AnswerCode.NOT_KEPT: (
         ResultNotKept,
         "the value was executed once, but its result was too long or no plain data, has made room for newer ones, "
         "or is known only to other nodes",
@@ -57,13 +60,13 @@ _ERRORS: Final[dict[Verdict, tuple[type[PaxosError], str]]] = {
 }
 
 
-def _error(verdict: Verdict, key: str | bytes) -> PaxosError:
-    kind, text = _ERRORS[verdict]
+def _error(code: AnswerCode, key: str | bytes) -> PaxosError:
+    kind, text = _ERRORS[code]
     return kind(f"key {key_bytes(key).decode(errors='replace')!r:.80}: {text}")
 
 
 def _chunk(
-    group: Group,
+    group: GroupRuntime,
     machine: int,
     lifetime_start: int,
     expiry: int,
@@ -108,11 +111,11 @@ class _KeyedBatch:
             try:
                 if (answer := await self._call.answer(attempt or self._propose(sent, expiry))) is not None:
                     results = outcomes_of(self._call, answer)
-                    if answer.verdict is Verdict.DONE and len(sent) == count:
+                    if answer.code is AnswerCode.DONE and len(sent) == count:
                         return results
                     self._take(sent, results)
             except Exception as error:
-                # A client does not know the limits of this node. After doubt, the refusal is the cause of the error.
+                # A client does not know the limits of this node. After an unknown outcome, the refusal is in `__cause__`.
                 if isinstance(error.__cause__ or error, ValueTooLarge) and len(sent) > 1:
                     most = len(sent) // 2
                 elif not self._outcomes:
@@ -143,13 +146,13 @@ class _KeyedBatch:
         return self._call.propose(chunk, self._machine)
 
     def _take(self, indexes: Sequence[int], outcomes: list[object]) -> None:
-        """Notes the outcomes of an attempt. A call gets none if another version has come into force, and takes its command."""
+        """Notes the outcomes of an attempt. A call stays open if a new version is in force and accepts its command."""
         group = self._call.group
         machine = unwrapped(group.proposals.machines[self._machine])
         for index, outcome in zip(indexes, outcomes, strict=True):
-            if type(outcome) is not Verdict:
+            if type(outcome) is not AnswerCode:
                 self._outcomes[index] = outcome
-            elif outcome is not Verdict.OTHER_VERSION:
+            elif outcome is not AnswerCode.OTHER_VERSION:
                 self.fail(index, _error(outcome, self._requests[index][0]))
             elif error := refusal(machine, group.agreed.typed.taking.classes[self._machine], self._values[index]):
                 self.fail(index, error)
@@ -164,7 +167,7 @@ class _KeyedSender(Sender):
 
     __slots__ = ()
 
-    def __init__(self, node: NodeRuntime, group: Group) -> None:
+    def __init__(self, node: NodeRuntime, group: GroupRuntime) -> None:
         (size, count), largest = limits(group), group.proposals.max_value
         count = min(count, (largest - KeyedCalls.LAYOUT.size) // KeyedCalls.EACH)  # the record is a value, too
         super().__init__(node, group, (size, count, largest - HEAD, KeyedCalls.EACH))
@@ -186,7 +189,7 @@ class _KeyedSender(Sender):
 
 def execute(
     node: NodeRuntime,
-    group: Group,
+    group: GroupRuntime,
     completion: Completion,
     value: bytes,
     form: Callable[[Any], object] | None,
@@ -194,7 +197,7 @@ def execute(
     timeout: float,
     machine: int,
 ) -> None:
-    """Begins a call that ``Collector.add_keyed`` has not taken."""
+    """Begins a call that ``CallCollector.add_keyed`` has not taken."""
     seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
     # `validate` may replace the value, so only the request is the same in each call.
     request = required_key(key), value if type(value) is bytes else memoryview(value).tobytes()
@@ -207,7 +210,7 @@ def execute(
 async def send_keyed(
     call: Proposing, keys: Sequence[bytes], values: Sequence[bytes], machine: int, expiry: Expiry, user: int
 ) -> list[object]:
-    """Is ``send_batch`` for the calls of a client with keys. A value that is refused fails alone."""
+    """Like ``send_batch``, for a client's calls with keys. If a value is refused, only its own call fails."""
     group, proposals = call.group, call.group.proposals
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
@@ -222,7 +225,7 @@ async def send_keyed(
     return await batch.send(expiry)
 
 
-def abandon(node: NodeRuntime, group: Group, completion: Completion, key: bytes, timeout: float) -> None:
+def abandon(node: NodeRuntime, group: GroupRuntime, completion: Completion, key: bytes, timeout: float) -> None:
     """Begins a call of ``abandon``."""
     length = nanoseconds(timeout)
     call = Proposing(node, group, group.engine.now() + length)
@@ -238,7 +241,7 @@ async def send_abandon(call: Proposing, key: bytes, expiry: Expiry, user: int) -
     record, answer = AbandonKey(*expiry, user, key_checksum(key)).encode(), None
     while answer is None:
         answer = await call.answer(call.propose([record]))
-    if answer.verdict in (Verdict.EXPIRED, Verdict.FULL):
-        raise call.retry.for_caller(_error(answer.verdict, key))
+    if answer.code in (AnswerCode.EXPIRED, AnswerCode.FULL):
+        raise call.retry.for_caller(_error(answer.code, key))
     (outcome,) = answer.result
-    return Outcome(outcome is not Verdict.FENCED and outcome is not Verdict.ABANDONED)
+    return Outcome(outcome is not AnswerCode.FENCED and outcome is not AnswerCode.ABANDONED)

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Final, NoReturn, Self, cast
 
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError, UnknownGroup, no_cluster_advice
 from paxos.group.events.feeds import Feed
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.leader_calls import hand_over, set_lease
 from paxos.group.members.known_leader import Leader, lease_not_chosen, no_leader, not_taken_over
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
@@ -70,7 +70,9 @@ class LocalGroup:
     __slots__ = ("_applying", "_last", "_reference", "_runtime")
     in_process: ClassVar[bool] = True
 
-    def __init__(self, runtime: NodeRuntime, applying: Applying, group: Group, reference: Reference | None) -> None:
+    def __init__(
+        self, runtime: NodeRuntime, applying: Applying, group: GroupRuntime, reference: Reference | None
+    ) -> None:
         self._runtime = runtime
         self._applying = applying
         #: Only the fast paths use this group directly: a closed group refuses them. `reference` may have a newer one.
@@ -78,10 +80,10 @@ class LocalGroup:
         self._reference = reference
 
     @property
-    def group(self) -> Group:
+    def group(self) -> GroupRuntime:
         """The group. Raises NotAvailable while it is on other nodes, and finds it after its return."""
         group = self._found() or self._last
-        if type(group) is Group and group.state.moved_away:
+        if type(group) is GroupRuntime and group.state.moved_away:
             self._last = group = self._runtime.groups.get(group.name, group.id)
         return group
 
@@ -99,14 +101,16 @@ class LocalGroup:
     def verbs(self) -> Self:
         return self
 
-    def _found(self) -> Group | None:
+    def _found(self) -> GroupRuntime | None:
         """Returns the group that was found last. Raises NodeClosed in a forked child."""
         if self._applying.forked:
             raise NodeClosed(_FORKED)
         reference = self._reference
         return self._last if reference is None else reference.group
 
-    def _call(self, done: Completion, timeout: float, begin: Callable[[Group, Completion, float], object]) -> None:
+    def _call(
+        self, done: Completion, timeout: float, begin: Callable[[GroupRuntime, Completion, float], object]
+    ) -> None:
         """Begins a call that must see all earlier creates and drops. ``begin`` gets a completion and the seconds left."""
         reference = self._reference
         if reference is not None and (group := reference.group) is not None:
@@ -168,7 +172,7 @@ class LocalGroup:
         value: _Value,
         key: str | bytes | None,
         machine: int | None,
-        group: Group,
+        group: GroupRuntime,
         done: Completion,
         timeout: float,
     ) -> None:
@@ -182,7 +186,7 @@ class LocalGroup:
     def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would use up an iterator
 
-        def begin(group: Group, done: Completion, left: float) -> None:
+        def begin(group: GroupRuntime, done: Completion, left: float) -> None:
             into = group.proposals.choice.of(values, machine)
             execute.execute_many(self._runtime, group, *_all_encoded(group, done, values, into), left, into)
 
@@ -191,7 +195,7 @@ class LocalGroup:
     def abandon(self, done: Completion, key: str | bytes, timeout: float) -> None:
         checked = required_key(key)
 
-        def begin(group: Group, done: Completion, left: float) -> None:
+        def begin(group: GroupRuntime, done: Completion, left: float) -> None:
             keyed.abandon(self._runtime, group, done, checked, left)
 
         self._call(done, timeout, begin)
@@ -208,7 +212,7 @@ class LocalGroup:
     def propose_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would use up an iterator
 
-        def begin(group: Group, done: Completion, left: float) -> None:
+        def begin(group: GroupRuntime, done: Completion, left: float) -> None:
             into = group.proposals.choice.of(values, machine)
             group.proposals.submit_many(*_all_encoded(group, done, values, into), left, into)
 
@@ -257,7 +261,7 @@ class LocalGroup:
         max_staleness: float | None,
         machine: int | None,
         with_cursor: bool,
-        group: Group,
+        group: GroupRuntime,
         done: Completion,
         timeout: float,
     ) -> None:
@@ -268,7 +272,7 @@ class LocalGroup:
         group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
 
     def subscribe(self, done: Completion, feed: Feed) -> None:
-        def begin(group: Group, done: Completion, left: float) -> None:
+        def begin(group: GroupRuntime, done: Completion, left: float) -> None:
             group.publisher.attach(feed, done, left, group.publisher.arrival())
 
         self._call(done, feed.timeout, begin)
@@ -296,7 +300,7 @@ class LocalGroup:
 
     def _next_change(
         self,
-        group: Group,
+        group: GroupRuntime,
         watch: Callable[[Callable[[Any], object], Callable[[], object]], Callable[[], None]],
         now: Callable[[], object],
         done: Completion,
@@ -322,7 +326,7 @@ class LocalGroup:
         self.group.skip_vote.begin(done, value_id(instance, index, checksum), timeout)
 
     def transfer(self, done: Completion, timeout: float, *, node_id: int) -> None:
-        def begin(group: Group, done: Completion, _: float) -> None:
+        def begin(group: GroupRuntime, done: Completion, _: float) -> None:
             self._runtime.balancer.appoint(group, hand_over(group, node_id, done), node_id)
 
         nanoseconds(timeout)  # a wrong timeout must fail before the hand-over begins
@@ -356,7 +360,7 @@ class LocalGroup:
         self._set(done, Lifetime(int(seconds * 1e9)), timeout)
 
     def _set(self, done: Completion, record: Lifetime | KeyLimit | EventLimit | Quota, timeout: float) -> None:
-        def begin(group: Group, done: Completion, left: float) -> None:
+        def begin(group: GroupRuntime, done: Completion, left: float) -> None:
             if not self._runtime.cluster.versions.formed:
                 advice = no_cluster_advice(self._runtime.engine.knows_cluster())
                 raise NotAvailable(
@@ -373,7 +377,7 @@ class LocalGroup:
         self._call(done, timeout, partial(_submit, ResetTime()))
 
 
-def _submit(record: Record, group: Group, done: Completion, timeout: float) -> None:
+def _submit(record: Record, group: GroupRuntime, done: Completion, timeout: float) -> None:
     group.proposals.submit_record(done, record.encode(), timeout)
 
 
@@ -382,19 +386,19 @@ def _tell(done: Completion, fact: object, timeout: float) -> None:
     done.set_result(fact)
 
 
-def _encoded(group: Group, value: _Value, machine: int) -> tuple[bytes, Callable[[Any], object] | None]:
+def _encoded(group: GroupRuntime, value: _Value, machine: int) -> tuple[bytes, Callable[[Any], object] | None]:
     """Checks a value or a command. Returns its bytes, and the function that decodes its result, if it needs one."""
     if isinstance(value, _CALLS):
         return value.data, method_for(value, group.proposals.machines.get(machine)).result
     data = value_bytes(value)
-    group.proposals.check_commands((data,), machine)  # refuses bytes that are no command
+    group.proposals.check_commands((data,), machine)  # refuses bytes that are not a command
     return data, None
 
 
 def _all_encoded(
-    group: Group, done: Completion, values: Sequence[_Value], machine: int
+    group: GroupRuntime, done: Completion, values: Sequence[_Value], machine: int
 ) -> tuple[Completion, Sequence[bytes]]:
-    """Is :func:`_encoded` for a list of values. Returns the completion for their results, and their bytes."""
+    """Like :func:`_encoded`, for a list of values. Returns the completion for their results, and their bytes."""
     if raw_size(cast("list[_Value]", values)) >= 0:
         data = cast("list[bytes]", values)
         group.proposals.check_commands(data, machine)
@@ -403,7 +407,7 @@ def _all_encoded(
     return ThenEach(done, [form for _, form in pairs]), [each for each, _ in pairs]
 
 
-def _propose(value: _Value, machine: int | None, group: Group, done: Completion, timeout: float) -> None:
+def _propose(value: _Value, machine: int | None, group: GroupRuntime, done: Completion, timeout: float) -> None:
     """Begins a proposal that cannot take the fast path."""
     into = group.proposals.choice.of((value,), machine)
     data, form = _encoded(group, value, into)
@@ -425,10 +429,10 @@ class LocalNode(LocalGroup):
     def named(self, name: str, id_: int = 0) -> LocalGroup:
         """Returns the calls of a group. With ``id_``, they never reach another group with this name."""
         reference = self._runtime.lookups.reference(name, id_)
-        group = reference.group or cast("Group", Absent(self._runtime.groups, reference))
+        group = reference.group or cast("GroupRuntime", Absent(self._runtime.groups, reference))
         return LocalGroup(self._runtime, self._applying, group, reference)
 
-    def of(self, group: Group) -> LocalGroup:
+    def of(self, group: GroupRuntime) -> LocalGroup:
         """Returns the calls of a group that the caller has found."""
         return self if group is self._last else LocalGroup(self._runtime, self._applying, group, None)
 
@@ -460,7 +464,7 @@ class LocalNode(LocalGroup):
         first, cluster = self.group, self._runtime.cluster
 
         def watch(call: Callable[[Any], object], ended: Callable[[], object]) -> Callable[[], None]:
-            stops = cluster.group_changes.add(call), first.members.watch(bool, ended)  # the second tells of the end
+            stops = cluster.group_changes.add(call), first.members.watch(bool, ended)  # the second only calls `ended`
 
             def stop() -> None:
                 for each in stops:
@@ -468,7 +472,7 @@ class LocalNode(LocalGroup):
 
             return stop
 
-        return partial(self._next_change, first, watch, lambda: cluster.groups_mark)
+        return partial(self._next_change, first, watch, lambda: cluster.groups_hash)
 
     def change_members(
         self, done: Completion, timeout: float, *, kind: str, node_id: int, other: int, address: str, give_up: list[str]

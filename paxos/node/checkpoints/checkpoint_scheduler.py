@@ -8,16 +8,16 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from paxos.group.checkpoints.manager import CheckpointManager
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.native.engine._node_engine import NodeEngine
 from paxos.node.checkpoints.trial_snapshots import TrialSnapshots
 from paxos.node.upkeep import Upkeep
 
-#: Checkpoints are due if together they would save the next start this many ns beyond their prices.
+#: Checkpoints are due if the replay time that they would save exceeds their total price by this many ns.
 REPLAY: Final = 3_000_000_000
 #: The largest number of groups that make a checkpoint at the same time.
 AT_ONCE: Final = 4
-#: The largest number of mirrors. All but one of them make no progress.
+#: The largest number of mirrors at a time. Another mirror begins only if all running ones have stalled.
 MIRRORS: Final = 3
 #: A group whose state machine is busy on its own thread keeps its turn for the mirror for this many ns.
 SLOT_HELD: Final = 3_000_000_000
@@ -29,15 +29,15 @@ CHECKED_AT_ONCE: Final = 64
 SHRUNK_EVERY: Final = 10
 
 
-def _follow_shrinking(group: Group) -> None:
+def _follow_shrinking(group: GroupRuntime) -> None:
     group.checkpoints.follow_shrinking()
 
 
-def _start_if_due(group: Group) -> None:
+def _start_if_due(group: GroupRuntime) -> None:
     group.checkpoints.start_if_due()
 
 
-def _shorten_replay(group: Group) -> None:
+def _shorten_replay(group: GroupRuntime) -> None:
     if group.checkpoints.saving() and group.checkpoints.may_make():
         group.checkpoints.make(lambda manifest, error: None)
 
@@ -45,12 +45,12 @@ def _shorten_replay(group: Group) -> None:
 class CheckpointScheduler:
     """Gives the ``running`` groups their turns to make checkpoints. Use it on the applying thread only."""
 
-    def __init__(self, engine: NodeEngine, running: Mapping[int, Group], upkeep: Upkeep) -> None:
+    def __init__(self, engine: NodeEngine, running: Mapping[int, GroupRuntime], upkeep: Upkeep) -> None:
         self._engine = engine
         self._running = running
         self._upkeep = upkeep
-        self._busy: list[Group] = []  # groups that make a checkpoint
-        self._mirrored: dict[int, Group] = {}  # by id: the groups that make a checkpoint with a mirror
+        self._busy: list[GroupRuntime] = []  # groups that make a checkpoint
+        self._mirrored: dict[int, GroupRuntime] = {}  # by id: the groups that make a checkpoint with a mirror
         self._promised: tuple[int, int] | None = None  # the id of the group that gets the next mirror, and until when
         self._unchecked: deque[int] = deque()  # the groups that the present pass has not checked for old log yet
         self._seconds = 0
@@ -90,12 +90,12 @@ class CheckpointScheduler:
             unsaved = [id_ for id_, group in self._running.items() if group.checkpoints.newest <= group.applied]
             self._upkeep.add(_start_if_due, unsaved, urgent=True)  # the budget must not overrule an option
         self._upkeep.add(self._note_saving, changed)
-        if sum(self._savings.values()) >= REPLAY:  # a start replays all groups, also those that are idle by now
+        if sum(self._savings.values()) >= REPLAY:  # a starting node replays all groups, also those that are idle by now
             self._upkeep.add(_shorten_replay, self._savings, urgent=True)
             self._upkeep.add(self._note_saving, self._savings)
             self._savings = {}
 
-    def _note_saving(self, group: Group) -> bool:
+    def _note_saving(self, group: GroupRuntime) -> bool:
         self._savings.pop(group.id, None)
         if (saving := group.checkpoints.saving()) and group.checkpoints.may_make():
             self._savings[group.id] = saving

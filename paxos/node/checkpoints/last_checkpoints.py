@@ -18,9 +18,9 @@ from typing import Final
 from paxos.errors import CheckpointFailed, error_repr, group_title
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.mirror import MirrorJob, replayed
-from paxos.group.checkpoints.progress import Copy
+from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.checkpoints.snapshot import Cut, Writing
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.leader_calls import has_majority
 from paxos.group.life_cycle.state import State
 from paxos.group.members.member_table import true_from
@@ -49,7 +49,7 @@ _LARGE: Final = f"the state has more than {SMALL >> 20} MiB"
 _LATE: Final = "the time for the checkpoints has ended"
 
 
-class _SmallCopy(Copy):
+class _SmallCopy(CopyMonitor):
     def took(self, size: int) -> None:
         if self.taken + size > SMALL:
             self.break_off(_LARGE)
@@ -69,7 +69,7 @@ class Closing:
         self._earliest = self._finish_by = 0
         self._goals: dict[int, int] = {}  # by group: the instances that were chosen when its own proposals had ended
 
-    def settle(self, first: Group, groups: Collection[Group], timestamps: Timestamps) -> bool:
+    def settle(self, first: GroupRuntime, groups: Collection[GroupRuntime], timestamps: Timestamps) -> bool:
         """Refuses new proposals. Returns whether the node may stop applying. Call this on the applying thread."""
         if self._until is None:
             self._until, self._finish_by = first.peers.deadline(SETTLE), first.peers.deadline(FINISH)
@@ -88,7 +88,7 @@ class Closing:
             waits = waits or self._waits(group)
         return not waits or self._now() >= self._until
 
-    def _waits(self, group: Group) -> bool:
+    def _waits(self, group: GroupRuntime) -> bool:
         applier, engine = group.applier, group.engine
         if not (applier.machines.typed_in_memory or group.agreed.has_timers) or applier.stopped or applier.suspended:
             return False
@@ -97,15 +97,15 @@ class Closing:
         # Other nodes may propose for ever, so the goal does not move.
         return group.applied + 1 < self._goals.setdefault(group.id, engine.chosen())
 
-    def make_checkpoints(self, groups: Collection[Group], seconds: float) -> None:
+    def make_checkpoints(self, groups: Collection[GroupRuntime], seconds: float) -> None:
         """Call this on any thread, after all other work of the groups has ended. Takes at most ``seconds``."""
         due = sorted(filter(_needs_checkpoint, groups), key=lambda group: (group.id > 0, group.checkpoints.size))
         left_out = {group: _obstacle(group) or _LATE for group in due}
         copies = {group: _SmallCopy() for group in due if left_out[group] == _LATE}
-        stopped = {group: Copy() for group in groups if self._directory and _can_be_rebuilt(group)}
+        stopped = {group: CopyMonitor() for group in groups if self._directory and _can_be_rebuilt(group)}
         left_out |= dict.fromkeys(stopped, _LATE)
 
-        def make(group: Group, copy: Copy) -> None:
+        def make(group: GroupRuntime, copy: CopyMonitor) -> None:
             try:
                 self._write(group, copy)
                 left_out[group] = ""
@@ -118,9 +118,9 @@ class Closing:
                 copy.break_off(_LATE)
         _report(left_out)
 
-    def _write(self, group: Group, copy: Copy) -> None:
+    def _write(self, group: GroupRuntime, copy: CopyMonitor) -> None:
         engine, applier = group.engine, group.applier
-        store = CheckpointStore(engine.files())  # that of the group reads nothing any more
+        store = CheckpointStore(engine.files())  # the group's own store no longer reads
         end, members, older = applier.applied + 1, engine.membership(), store.list()
         if older and older[0].instance >= end:
             return  # a regular checkpoint has just been completed
@@ -142,7 +142,7 @@ class Closing:
         for instance in store.surplus(self._kept, (), base + regular):
             store.remove(instance)
 
-    def _rebuilt(self, group: Group, cut: Cut, copy: Copy) -> Machines:
+    def _rebuilt(self, group: GroupRuntime, cut: Cut, copy: CopyMonitor) -> Machines:
         """Does the work of a mirror in this process, because the files may have the corrected code by now."""
         failed, typed, node = group.applier.machines, group.agreed.typed, group.engine.node
         made = make_machines(self._kinds.factory(group.kind))
@@ -158,7 +158,7 @@ class Closing:
         return replayed(job, group.engine.files(), copy.step)
 
 
-def _can_be_rebuilt(group: Group) -> bool:
+def _can_be_rebuilt(group: GroupRuntime) -> bool:
     """Whether typed code has stopped a group at its next instance, and all earlier outcomes are certain."""
     applier, typed = group.applier, group.agreed.typed
     if group.state.value is not State.FAILED or applier.chain is None or typed.waits:
@@ -168,14 +168,17 @@ def _can_be_rebuilt(group: Group) -> bool:
     return is_typed and is_next and not applier.machines.skips.contains_skipped(applier.sure)
 
 
-def _needs_checkpoint(group: Group) -> bool:
-    """Only a batch changes a state, and each batch has a timestamp. So an idle group needs nothing after each election."""
+def _needs_checkpoint(group: GroupRuntime) -> bool:
+    """Whether a typed state in memory may have changed since its newest checkpoint.
+
+    Only a batch changes a state, and each batch has a timestamp. So an election alone makes no checkpoint necessary.
+    """
     newest = group.checkpoints.newest
     changed = group.agreed.times.stamped > newest if newest else group.applied >= 0
     return changed and group.applier.machines.typed_in_memory and not group.state.tombstoned
 
 
-def _obstacle(group: Group) -> str | None:
+def _obstacle(group: GroupRuntime) -> str | None:
     applier = group.applier
     if (why := group.checkpoints.refusal()) is not None:
         return why
@@ -187,8 +190,8 @@ def _obstacle(group: Group) -> str | None:
     return None
 
 
-def _report(left_out: dict[Group, str]) -> None:
-    """Logs one line for each reason, because there may be thousands of groups."""
+def _report(left_out: dict[GroupRuntime, str]) -> None:
+    """Logs one message for each reason, because there may be thousands of groups."""
     names: dict[str, list[str]] = {}
     for group, why in left_out.items():
         if why:

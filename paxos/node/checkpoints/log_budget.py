@@ -12,13 +12,13 @@ from typing import Final
 
 from paxos.errors import group_title
 from paxos.group.checkpoints.manager import HUNG
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 from paxos.native.engine._node_engine import NodeEngine
 
-#: A log is too long if it has more than this many times its budget for ``PATIENCE`` ns.
+#: A log is too long if it has more than this many times its budget for ``GRACE_PERIOD`` ns.
 TOO_LONG: Final = 2
-PATIENCE: Final = 5_000_000_000
+GRACE_PERIOD: Final = 5_000_000_000
 
 STOPPED: Final = (
     "the state machine of this group has stopped, and no other node has a newer checkpoint. Its values held back the deletion "
@@ -48,14 +48,14 @@ class LogBudget:
     ``budget`` is the option ``log_budget``.
     """
 
-    def __init__(self, engine: NodeEngine, running: Mapping[int, Group], table: GroupTable, budget: int) -> None:
+    def __init__(self, engine: NodeEngine, running: Mapping[int, GroupRuntime], table: GroupTable, budget: int) -> None:
         self._engine = engine
         self._running = running
         self._table = table
         self._budget = budget
-        self._long_since: int | None = None  # the time from which on the log has been too long
+        self._long_since: int | None = None  # the time since which the log has been too long
         self._reported = 0  # the size of the log at the last alarm; 0: the log has been within its budget since then
-        self._told: dict[int, Group] = {}  # the groups with files that have had their alarm, by id
+        self._told: dict[int, GroupRuntime] = {}  # the groups with files that have had their alarm, by id
         self._abstaining: set[int] = set()
 
     def check(self) -> None:
@@ -100,7 +100,7 @@ class LogBudget:
             self._long_since = None
         elif self._long_since is None:
             self._long_since = now
-        elif now - self._long_since >= PATIENCE:
+        elif now - self._long_since >= GRACE_PERIOD:
             self._reported = used
             self._report(used)
 

@@ -7,12 +7,12 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from paxos.errors import error_text
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.machine.replicated import begin_snapshot
 from paxos.machine.samples import is_small
 from paxos.machine.statemachine import unwrapped
 
-#: The time between two trials of a group is at least this many times as long as a trial takes, up to so many ns.
+#: The time between two trials of a group is SPACING times the duration of a trial, but at most LONGEST_PAUSE ns.
 SPACING: Final = 1000
 LONGEST_PAUSE: Final = 10 * 10**9
 _NOWHERE: Final = types.SimpleNamespace(write=len)
@@ -22,11 +22,15 @@ class TrialSnapshots:
     """Tries each group with new values. Use it on the applying thread only."""
 
     def __init__(self) -> None:
-        self._tried: WeakKeyDictionary[Group, tuple[int, int]] = WeakKeyDictionary()  # the instance; the next time
-        self._failed: WeakKeyDictionary[Group, str] = WeakKeyDictionary()  # why the last trial of a group has failed
+        self._tried: WeakKeyDictionary[GroupRuntime, tuple[int, int]] = (
+            WeakKeyDictionary()
+        )  # the instance; the next time
+        self._failed: WeakKeyDictionary[GroupRuntime, str] = (
+            WeakKeyDictionary()
+        )  # why the last trial of a group has failed
 
-    def step(self, group: Group) -> bool:
-        """Is a step of upkeep for a group that may have new values."""
+    def step(self, group: GroupRuntime) -> bool:
+        """Does one step of upkeep for a group that may have new values."""
         begun = group.engine.now()
         applied, due = self._tried.get(group, (-1, begun))
         if applied != group.applied and begun >= due:
@@ -34,7 +38,7 @@ class TrialSnapshots:
             self._tried[group] = group.applied, begun + min(SPACING * (group.engine.now() - begun), LONGEST_PAUSE)
         return applied != group.applied and begun < due
 
-    def _try(self, group: Group) -> None:
+    def _try(self, group: GroupRuntime) -> None:
         failures = group.checkpoints.failures
         if not group.state.serves or failures.last not in (None, self._failed.get(group)):
             return  # a real checkpoint has failed, and only a real one ends that alarm

@@ -10,21 +10,21 @@ import itertools
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.tasks.messages import MOST_CHECKSUMS, GroupChecksums, LatestChecksums
 from paxos.machine._checksums import REMEMBERED
 from paxos.node.upkeep import Upkeep
 
 #: The checks of a group stay urgent for this many ns after a difference, or after a request for a sample.
 URGENT: Final = 10 * 10**9
-#: About the ns that a node needs for the messages and the record that follow a step.
+#: The estimated ns that a node spends on the messages and the record that follow a step.
 ANSWERS: Final = 300_000
 
 
 class Comparisons:
     """Begins the checks of the ``running`` groups. Use it on the applying thread only."""
 
-    def __init__(self, running: Mapping[int, Group], upkeep: Upkeep) -> None:
+    def __init__(self, running: Mapping[int, GroupRuntime], upkeep: Upkeep) -> None:
         self._running, self._upkeep, self._first = running, upkeep, running[0]
         self._untold: dict[int, None] = {}
         self._differing: dict[int, int] = {}  # by group: until when its checks are urgent
@@ -36,7 +36,7 @@ class Comparisons:
         self._first.peers.on(LatestChecksums, self._on_checksums)
 
     def continue_with(self, active: Mapping[int, None]) -> None:
-        """Call this once in a second. The groups ``active`` may have new values."""
+        """Call this once a second. The groups ``active`` may have new values."""
         now, named = self._first.engine.now(), [*filter(None, active)]
         self._untold |= active
         self._tell(now)
@@ -47,7 +47,7 @@ class Comparisons:
         waiting = (at for id_, (at, _) in self._uncompared.items() if id_ in self._running)
         self.lag = (now - next(waiting, now)) / 1e9
 
-    def _check(self, group: Group) -> bool:
+    def _check(self, group: GroupRuntime) -> bool:
         """Does the next step of the checks of a group. The first group compares its values by itself."""
         results = group.checks.step(group.leads(), group.id in self._differing)
         values = group.id != 0 and group.divergence.catch_up(group.applied + 1)
@@ -55,11 +55,11 @@ class Comparisons:
             self._upkeep.charge(ANSWERS + (0 if group.applier.own_thread else group.checks.take_cost()))
         return results or values
 
-    def _check_unless_urgent(self, group: Group) -> bool:
+    def _check_unless_urgent(self, group: GroupRuntime) -> bool:
         return group.id in self._differing or group.id in self._awaited or self._check(group)
 
-    def _check_fast_group(self, group: Group) -> None:
-        """Has a queue of its own, because the checksums of such a group are out of date when they arrive."""
+    def _check_fast_group(self, group: GroupRuntime) -> None:
+        """Checks a group whose checksums are out of date when they arrive. A separate method gets a separate upkeep queue."""
         self._check_unless_urgent(group)
 
     def _tell(self, now: int) -> None:

@@ -18,8 +18,8 @@ from typing import Final
 import msgspec
 
 from paxos.errors import Diverged
-from paxos.group.group import Group
-from paxos.group.life_cycle.state import Change
+from paxos.group.group import GroupRuntime
+from paxos.group.life_cycle.state import StateChange
 from paxos.group.system.records import Check
 from paxos.group.tasks.background import Background, Serial
 from paxos.logger import logger
@@ -31,11 +31,11 @@ FILE: Final = "shutdown_checksums"
 RECENT: Final = "shutdown_checksums.recent"
 #: After this many ns, a closing node takes no more samples of states. The results of all groups are still covered.
 SAMPLES_NS: Final = 250_000_000
-#: Seconds between two writes of a running node: at least, and for each group in the file.
+#: Seconds between two writes of a running node: a fixed part, and a part for each group in the file.
 PAUSE: Final = 0.1
 PAUSE_PER_GROUP: Final = 0.001
 
-#: The incarnation of the node, and the checksums by group. The values of another incarnation may be other ones.
+#: The incarnation of the node, and the checksums by group. Another incarnation may have had different values.
 _Content = tuple[str, dict[int, Check]]
 
 
@@ -62,7 +62,7 @@ def _end(tail: Check | None) -> int:
     return 0 if tail is None else tail.checksums[-1].end
 
 
-def _unsure(group: Group) -> bool:
+def _unsure(group: GroupRuntime) -> bool:
     """A tail must have the verdict of each failed call below its end. Otherwise it would say that the call has succeeded."""
     return group.applier.unproven() or bool(group.applier.failed_calls.open)
 
@@ -78,7 +78,7 @@ class ShutdownChecksums:
         self._next = dict(self._stored)
         #: The groups that need ``notice`` if they apply more than this instance, by id.
         self.watched: dict[int, int] = {}
-        self._waiting: list[Group] | None = None  # for the end of the pause; None: there is no pause
+        self._waiting: list[GroupRuntime] | None = None  # these wait for the end of the pause; None: no pause
         self._unwritten = self._written = self._warned = False
 
     def of(self, group: int) -> Check | None:
@@ -97,7 +97,7 @@ class ShutdownChecksums:
 
     # -- a running node
 
-    def watch(self, group: Group) -> None:
+    def watch(self, group: GroupRuntime) -> None:
         """Call this for each new group."""
         machines = group.applier.machines
         if machines.results.revision is not None and not machines.stored():
@@ -105,10 +105,10 @@ class ShutdownChecksums:
             if machines.typed_in_memory:
                 self.watched[group.id] = -1
 
-    def _follow(self, group: Group, change: Change) -> None:
-        if change is Change.DIVERGE or isinstance(group.state.error, Diverged):
+    def _follow(self, group: GroupRuntime, change: StateChange) -> None:
+        if change is StateChange.DIVERGE or isinstance(group.state.error, Diverged):
             tail = self.of(group.id)  # the results of this process must not keep the right code from starting
-        elif change is Change.FAIL and not (group.state.differs or _unsure(group)):
+        elif change is StateChange.FAIL and not (group.state.differs or _unsure(group)):
             tail = max(self._next.get(group.id), group.applier.machines.results.before_failure, key=_end)
         else:
             return
@@ -117,7 +117,7 @@ class ShutdownChecksums:
             self._unwritten = True
             self._write_recent()
 
-    def notice(self, group: Group) -> None:
+    def notice(self, group: GroupRuntime) -> None:
         """Stores the checksums of a ``watched`` group: at once, or at the end of the pause after the last write."""
         del self.watched[group.id]
         if self._waiting is None:
@@ -125,7 +125,7 @@ class ShutdownChecksums:
         else:
             self._waiting.append(group)
 
-    def _note_recent(self, group: Group) -> None:
+    def _note_recent(self, group: GroupRuntime) -> None:
         if group.closed:
             return
         applier = group.applier
@@ -169,7 +169,7 @@ class ShutdownChecksums:
 
     # -- a closing node
 
-    def note(self, running: Mapping[int, Group], dropped: Callable[[int], bool], now: Callable[[], int]) -> None:
+    def note(self, running: Mapping[int, GroupRuntime], dropped: Callable[[int], bool], now: Callable[[], int]) -> None:
         """Takes the checksums of the groups. Call this after the last instance."""
         self._next = {id_: tail for id_, tail in self._next.items() if not dropped(id_)}
         until = now() + SAMPLES_NS

@@ -5,7 +5,7 @@ from typing import final
 
 from typing_extensions import disjoint_base
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.tasks.completion import Completion
 from paxos.group.tasks.runner import Future
 from paxos.node.cluster.groups import Groups
@@ -21,7 +21,7 @@ class Reference:
     """The id of the group. 0: no group has answered yet."""
     seen: int
     """The id of the group that had the name when the handle was made. 0: this node may have been out of date then."""
-    group: Group | None
+    group: GroupRuntime | None
     """The group that was found last."""
 
     def __init__(self, name: str, id_: int = 0) -> None: ...
@@ -39,7 +39,7 @@ class NamedCall:
 
     def confirm(self) -> None:
         """Notes that the table has all changes from before this call."""
-    def attempt(self, group: Group, timeout: float) -> None:
+    def attempt(self, group: GroupRuntime, timeout: float) -> None:
         """Begins the call in this group. Raises the errors with which the group refuses the call at once."""
     def done(self) -> bool: ...
     def set_result(self, result: object, /) -> None: ...
@@ -58,7 +58,12 @@ class FastLookups:
     def reference(self, name: str, id_: int) -> Reference:
         """Returns the reference for a new handle. Raises ConfigError if the name is not valid."""
     def first_attempt(
-        self, reference: Reference, group: Group, completion: Completion, timeout: float, begin: tuple[object, ...]
+        self,
+        reference: Reference,
+        group: GroupRuntime,
+        completion: Completion,
+        timeout: float,
+        begin: tuple[object, ...],
     ) -> NamedCall | None:
         """Returns the completion with which a new handle may take a fast path of ``group``. None: it must use ``call``.
 
@@ -69,7 +74,7 @@ class FastLookups:
         reference: Reference,
         completion: Completion,
         timeout: float,
-        begin: Callable[[Group, Completion, float], object],
+        begin: Callable[[GroupRuntime, Completion, float], object],
     ) -> None:
         """Finds the group, and begins a call there. Raises the errors that are certain at once.
 

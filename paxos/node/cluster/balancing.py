@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from paxos.errors import ConfigError, NotAvailable, group_title
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 from paxos.group.tasks.completion import Completion, nanoseconds
 from paxos.group.tasks.messages import Appointed, SpareMe
@@ -38,7 +38,7 @@ class Balancer:
     """Spreads the ``groups`` of one node. Use it on the applying thread, except for ``appoint`` and ``transfer_all``."""
 
     def __init__(
-        self, first: Group, table: GroupTable, groups: Mapping[int, Group], tasks: Tasks, scores: Scores
+        self, first: GroupRuntime, table: GroupTable, groups: Mapping[int, GroupRuntime], tasks: Tasks, scores: Scores
     ) -> None:
         self._engine = engine = first.engine
         self._tasks = tasks
@@ -50,7 +50,7 @@ class Balancer:
         self._appointed: dict[int, tuple[int, float]] = {}
         self._offers: dict[int, tuple[int, int]] = {}  # by group: its offers to better nodes, and the time of the next
         self._balanced_for: object = None  # the candidates when the leaderships were last found well spread
-        # For the busy or other groups of some voters, by node: how many it led before it was to take over some, and when.
+        # By (voters, busy), then by node: how many such groups the node led when it was offered more, and the time of the offer.
         self._given: dict[tuple[Voters, bool], dict[int, tuple[int, int]]] = {}
         self._spared: dict[int, int] = {}  # by node: until when it wants no groups
         self._busy: set[int] = set()
@@ -68,8 +68,8 @@ class Balancer:
             self._scores.compare(sets | {self._voters(0)} if self._first.leads() else sets, self._willing())
         self._leave()
 
-    def balance(self, _first: Group) -> None:
-        """Is a step of upkeep, at most once in a second."""
+    def balance(self, _first: GroupRuntime) -> None:
+        """Does one step of upkeep. Runs at most once a second."""
         now, active = self._engine.now(), False
         if now >= self._measure_at:
             self._measure_at = now + PERIOD
@@ -77,7 +77,7 @@ class Balancer:
         up, declining = self._willing(), self._scores.declining()
         if (up, declining) != self._balanced_for or active:
             self._balanced_for = up, declining
-            pools: dict[Voters, dict[int, Group]] = {}
+            pools: dict[Voters, dict[int, GroupRuntime]] = {}
             for id_, group in self._groups.items():
                 if id_ in self._table.rows:
                     pools.setdefault(self._table.rows[id_].voters, {})[id_] = group
@@ -108,7 +108,7 @@ class Balancer:
             self._scores.rest(voters)
             group.engine.transfer(to, False)
 
-    def appoint(self, group: Group, leader: Leader | None, to: int) -> None:
+    def appoint(self, group: GroupRuntime, leader: Leader | None, to: int) -> None:
         """Tells node ``to`` that an operator has chosen it as the successor of ``leader``. May be called on any thread."""
         if leader and to:
             self._first.peers.send(to, Appointed(group.id, leader.version + 1))
@@ -134,7 +134,7 @@ class Balancer:
                 self._busy.add(id_)
         return self._busy != was
 
-    def _give(self, voters: Voters, pool: Mapping[int, Group], up: list[int], busy: bool) -> bool:
+    def _give(self, voters: Voters, pool: Mapping[int, GroupRuntime], up: list[int], busy: bool) -> bool:
         """Hands some groups over to the voter that leads the fewest, if this node leads clearly more. Returns whether it did."""
         now, me = self._engine.now(), self._first.node_id
         counted = {id_: group for id_, group in pool.items() if id_ in self._busy or not busy}
@@ -174,7 +174,7 @@ class Balancer:
         self._tasks.start(self._transfer_all(node_id, deadline), completion)
 
     async def _transfer_all(self, to: int, deadline: int) -> None:
-        attempts: Counter[Group] = Counter()
+        attempts: Counter[GroupRuntime] = Counter()
         while led := [group for group in self._groups.values() if group.leads()]:
             if self._tasks.now() >= deadline:
                 name = repr(led[-1].name) if led[-1].name else "the first one"

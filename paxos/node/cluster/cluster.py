@@ -20,12 +20,12 @@ from paxos.errors import (
     UnknownGroup,
     no_cluster_advice,
 )
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.members.change_requests import MembershipChanges
 from paxos.group.members.group_members import staying_voters
 from paxos.group.members.join_requests import admit_nodes
 from paxos.group.members.members_copy import keep_copy
-from paxos.group.members.own_place import OwnPlace
+from paxos.group.members.own_membership import OwnMembership
 from paxos.group.members.wait_reasons import group_waits_for
 from paxos.group.system.epochs import epoch_at
 from paxos.group.system.group_names import checked_name
@@ -42,7 +42,7 @@ from paxos.node.cluster.group_member_steps import MemberSteps
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.lost_majorities import LostMajorities
 from paxos.node.cluster.missing_voters import MissingVoters
-from paxos.node.cluster.restore_group import STRIDE, Seeding
+from paxos.node.cluster.restore_group import STRIDE, GroupRestorer
 from paxos.status import GroupInfo
 
 #: Seconds between two attempts to report the own kinds.
@@ -54,7 +54,7 @@ LAST_ATTEMPT: Final = 500_000_000
 CLOCKS_AGREE: Final = 250_000_000
 
 
-class Cluster:
+class ClusterRuntime:
     """The cluster, as one node sees it. Use it on the applying thread only, except where a method says otherwise.
 
     ``tasks`` are those of the node. ``kinds`` are the kinds of groups that this node knows, in sorted order. ``addresses``
@@ -72,8 +72,8 @@ class Cluster:
         stride: int = STRIDE,
     ) -> None:
         self._groups = groups
-        #: A number that changes with the groups, and the callbacks for each new one.
-        self.groups_mark = 0
+        #: A number that changes with the groups, and the callbacks for each change.
+        self.groups_hash = 0
         self._told_revision = self._told_running = -1
         self.group_changes: Subscriptions[int] = Subscriptions("groups", groups.first.alarms)
         self._first = first = groups.first
@@ -86,18 +86,18 @@ class Cluster:
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
         self.missing_voters = MissingVoters(first, groups.table)
         self._lost_majorities = LostMajorities(first, groups.table, groups.running)
-        self.place = place = OwnPlace(
+        self.own_membership = own_membership = OwnMembership(
             first.engine, first.alarms, first.members, first.leadership, first.state.set_outside
         )
         self.changes = MembershipChanges(
-            first.engine, first.peers, first.tasks, tasks, first.leadership, first.members, place, self.steps,
+            first.engine, first.peers, first.tasks, tasks, first.leadership, first.members, own_membership, self.steps,
             addresses, lambda: first.error is not None,
         )  # fmt: skip
         #: The addresses in ``cluster=``, by node.
         self.addresses = addresses
         admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
         self._drops = Drops(groups, tasks)
-        self.seeding = Seeding(groups, tasks, self._reported, self._create, stride)
+        self.restorer = GroupRestorer(groups, tasks, self._reported, self._create, stride)
         self.deployment = Deployment(groups, versions, tasks)
         self.rollbacks = Rollbacks(first, versions, self.deployment, tasks)
         self._reporting: Task | None = None
@@ -133,7 +133,7 @@ class Cluster:
             return False
         return self._first.applied + 1 < self._old_below or self._groups.starting
 
-    def notice(self, first: Group) -> None:
+    def notice(self, first: GroupRuntime) -> None:
         """Call this after the first group has handled events."""
         self.versions.notice(first)
         groups = self._groups
@@ -153,8 +153,8 @@ class Cluster:
         # The first two numbers name the set of groups at any node. The others change when a group moves or starts here.
         table = self._groups.table
         self._told_revision, self._told_running = table.revision, len(self._groups.running)
-        self.groups_mark = hash((table.newest, len(table.rows), self._told_revision, self._told_running))
-        self.group_changes.tell(self.groups_mark)
+        self.groups_hash = hash((table.newest, len(table.rows), self._told_revision, self._told_running))
+        self.group_changes.tell(self.groups_hash)
 
     def tend_members(self, active: Mapping[int, None]) -> None:
         """Makes the members of the named groups follow those of the cluster. Call this every second.
@@ -166,7 +166,7 @@ class Cluster:
         self._drops.follow_table()  # a group may have started since the last events of the first group
         self.versions.admit_learner()
         self.deployment.tend()
-        self.seeding.tend()
+        self.restorer.tend()
         # The table is out of date while the node starts, and after it has left the cluster.
         if not self.versions.starting and self._first.state.outside is None:
             self.missing_voters.check()
@@ -178,7 +178,7 @@ class Cluster:
     # -- the kinds of this node
 
     def _must_report_kinds(self) -> bool:
-        """Whether the table needs the kinds of this node. A cluster without groups needs none, so ``kinds=`` is free there."""
+        """Whether the table needs the kinds of this node. Without groups it needs none, so ``kinds=`` then costs nothing."""
         if not self.steps.any() or self._table.kinds.get(self._first.node_id) == self._reported:
             return False
         # The versions come first, because the first group of a kind begins with the highest one that its nodes know.
@@ -260,7 +260,7 @@ class Cluster:
     async def _create(
         self, name: str, kind: str, voters: list[int] | None, deadline: int, owner: str, start: int = 0, least: int = 0
     ) -> GroupRow | None:
-        """With ``start``, the group waits for a seed, and its epoch is at least ``least``."""
+        """With ``start``, the group waits for an initial checkpoint, and its epoch is at least ``least``."""
         first, table = self._first, self._table
         make = partial(RestoreGroup, start=start) if start else CreateGroup
         repeat_until = deadline - min(LAST_ATTEMPT, (deadline - self._tasks.now()) // 2)
@@ -305,7 +305,8 @@ class Cluster:
             raise obstacle
 
     def _check_first_of_kind(self, name: str, kind: str, voters: list[tuple[int, str]]) -> PaxosError | None:
-        """Returns why a kind cannot get its first group yet, or None. This group binds the schema in the rows (rule 38)."""
+        """Returns why a kind cannot get its first group yet, or None. That group binds the schema in the
+        version entries (rule 38)."""
         if self._table.has_groups(kind) or self._table.find(name) is not None:
             return None
         self.versions.learn(kind, name)

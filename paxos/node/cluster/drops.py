@@ -16,7 +16,7 @@ import contextlib
 from typing import Final
 
 from paxos.errors import OutcomeUnknown, PaxosError, UnknownGroup
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupAnswer, GroupRow
 from paxos.group.system.records import BeginDrop, DropGroup, Tombstone
 from paxos.group.tasks.runner import Future, Signal, Tasks
@@ -81,7 +81,7 @@ class Drops:
             self._finishing.discard(id_)
 
 
-async def _propose_tombstone(group: Group, deadline: int) -> None:
+async def _propose_tombstone(group: GroupRuntime, deadline: int) -> None:
     """Returns when the proposal has ended. No node applies a tombstone, so a chosen one ends with an error, too."""
     ended: Future[None] = Future()
     group.proposals.propose_unapplied(ended, Tombstone(group.id).encode(), deadline)

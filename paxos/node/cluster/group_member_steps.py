@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from paxos.errors import PaxosError, listed
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.members.group_members import (
     dispensable,
     next_members,
@@ -20,7 +20,7 @@ from paxos.group.members.group_members import (
     wanted_hosts,
     wanted_voters,
 )
-from paxos.group.members.member_table import LEAVING, VOTER, Table, node_names
+from paxos.group.members.member_table import LEAVING, VOTER, MembershipTable, node_names
 from paxos.group.members.wait_reasons import waits_for
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.records import NodeJoining, NodeLeaving, NodeRemoved, ReportVoters, SetHosts
@@ -34,7 +34,7 @@ MOST: Final = 50
 #: The largest number of groups whose members a node checks in one second.
 MOST_CHECKED: Final = 500
 #: The groups have this many ns to do without a node that leaves. Then the first group does not wait for them any more.
-PATIENCE: Final = 5 * 10**9
+GRACE_PERIOD: Final = 5 * 10**9
 #: A group that needs a voter takes another node if its new host has been down for this many ns.
 HOST_DOWN: Final = 10 * 10**9
 
@@ -46,7 +46,11 @@ class MemberSteps:
     """
 
     def __init__(
-        self, first: Group, table: GroupTable, running: Mapping[int, Group], infos: Callable[[], list[GroupInfo]]
+        self,
+        first: GroupRuntime,
+        table: GroupTable,
+        running: Mapping[int, GroupRuntime],
+        infos: Callable[[], list[GroupInfo]],
     ) -> None:
         self._infos = infos
         self._first = first
@@ -102,7 +106,7 @@ class MemberSteps:
             row, group = rows[id_], groups[id_]
             del self._unfit[id_]
             self._unfit[id_] = None  # the others come first the next time
-            if row.restoring:  # the seed would undo a change (rule 73)
+            if row.restoring:  # the initial checkpoint would undo a change (rule 73)
                 continue
             members, chosen = group.members.read()
             wanted = wanted_voters(members, cluster, leaving) if row.everywhere else self._hosts(row, members, staying)
@@ -135,7 +139,7 @@ class MemberSteps:
         """Returns the members to which this node has no connection."""
         return {node for node, up in self._first.engine.node.peers().items() if not up}
 
-    def _announced(self, group: int, members: Table, after: Table) -> bool:
+    def _announced(self, group: int, members: MembershipTable, after: MembershipTable) -> bool:
         """Whether the table of groups knows the learner that a change adds. If not, tells the table."""
         for node in after.learners - members.learners:
             if self._table.joining.get(group, {}).get(node) != members.version:
@@ -143,7 +147,7 @@ class MemberSteps:
                 return False
         return True
 
-    def _hosts(self, row: GroupRow, members: Table, staying: frozenset[int]) -> frozenset[int] | None:
+    def _hosts(self, row: GroupRow, members: MembershipTable, staying: frozenset[int]) -> frozenset[int] | None:
         """Returns the voters that a group on some nodes should have. None: first, the table must name other hosts."""
         hosts = keep = frozenset(row.hosts)
         unable = {node for node in staying if row.kind not in self._table.kinds.get(node, (row.kind,))}
@@ -164,7 +168,7 @@ class MemberSteps:
         self.propose_once(SetHosts(row.id, sorted(wanted), row.placement).encode())
         return None
 
-    def _removable(self, cluster: Table, now: int) -> list[int]:
+    def _removable(self, cluster: MembershipTable, now: int) -> list[int]:
         """Does the next step for the nodes that leave. Returns the node that this node, as the leader, must now remove."""
         leaving = self._table.leaving if self._first.leads() else {}
         ready = [node for node, instead in leaving.items() if not instead or instead in cluster.voters]
@@ -173,7 +177,7 @@ class MemberSteps:
             return [node for node, instead in leaving.items() if self._let_go(cluster, node, instead)]
         return [node for node in sorted(cluster.departing) if not self.held(node)][:1]
 
-    def _let_go(self, cluster: Table, node: int, instead: int) -> bool:
+    def _let_go(self, cluster: MembershipTable, node: int, instead: int) -> bool:
         """Does the next step for the node whose turn it is to leave. Returns whether the first group must do without it."""
         row, successor, down = cluster.find(node), cluster.find(instead), self._down_since
         if row is None or (instead and successor is None):  # it has left, or it stays
@@ -195,7 +199,7 @@ class MemberSteps:
 
     def overdue(self, node: int) -> bool:
         """Whether the first group has waited long enough for the other groups to do without a node."""
-        return node in self._leaves_since and self._first.engine.now() - self._leaves_since[node] >= PATIENCE
+        return node in self._leaves_since and self._first.engine.now() - self._leaves_since[node] >= GRACE_PERIOD
 
     def propose_once(self, *records: bytes) -> None:
         """Proposes records in this order, but not again within some seconds."""

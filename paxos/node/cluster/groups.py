@@ -14,8 +14,8 @@ from typing import Final, Protocol
 from paxos.alarm import ends_process
 from paxos.errors import NotAvailable, PaxosError, SchemaDiffers, UnknownGroup, error_repr
 from paxos.group.applying.applier import Applier
-from paxos.group.group import Group
-from paxos.group.life_cycle.state import Change, dropped
+from paxos.group.group import GroupRuntime
+from paxos.group.life_cycle.state import StateChange, dropped
 from paxos.group.members.group_members import staying_voters, wanted_everywhere
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.logger import logger
@@ -45,8 +45,8 @@ class TableChanges:
 class Builder(Protocol):
     """Returns groups that are not started yet."""
 
-    def named(self, row: GroupRow) -> Group: ...
-    def stand_in(self, row: GroupRow) -> Group: ...
+    def named(self, row: GroupRow) -> GroupRuntime: ...
+    def stand_in(self, row: GroupRow) -> GroupRuntime: ...
 
 
 class Groups:
@@ -58,7 +58,7 @@ class Groups:
     def __init__(
         self,
         engine: NodeEngine,
-        running: dict[int, Group],
+        running: dict[int, GroupRuntime],
         table: GroupTable,
         changes: TableChanges,
         builder: Builder,
@@ -88,7 +88,7 @@ class Groups:
         self._moved: dict[int, None] = {}  # groups that have moved away, or never were here
         self._changed: dict[int, None] = {}  # groups whose rows have changed since `take_changed`
         self._early = False  # whether the table has groups that must wait until this node has joined the cluster
-        self.first.state.watch(self._follow_own_place)
+        self.first.state.watch(self._follow_own_membership)
         files.erase()  # an earlier process may have ended too soon
 
     def claim_thread(self) -> None:
@@ -145,7 +145,7 @@ class Groups:
 
     @property
     def starting(self) -> bool:
-        """Whether groups of the table wait for their start. May be read on any thread."""
+        """Whether groups of the table wait to be started. May be read on any thread."""
         return (
             bool(self._unstarted or self._changes or self._following) or self._restores != self.first.applier.restores
         )
@@ -170,7 +170,7 @@ class Groups:
         if row.id in self.running:
             return
         if row.restoring and (self.first.node_id, self._engine.incarnation) not in row.members:
-            return  # the group would take back this node after the loss of its disk, and the seed would undo that (rule 73)
+            return  # after a lost disk, this node would rejoin the group, and the initial checkpoint would undo that (rule 73)
         self._engine.report_alive()  # one record, or a checkpoint, may bring thousands of groups
         try:
             self._engine.make_group(row.id, row.first_members())
@@ -194,25 +194,25 @@ class Groups:
                 raise
             self._run_stand_in(row, error)
 
-    def _run(self, group: Group) -> None:
+    def _run(self, group: GroupRuntime) -> None:
         try:
             self._versions.admit(group)
             group.start(self._versions.add)
         except BaseException:
             group.close()
             raise
-        group.members.after_each_read(partial(_check_place, self.first, group))
+        group.members.after_each_read(partial(_check_membership, self.first, group))
         if self.first.state.outside is not None:
-            _check_place(self.first, group)
+            _check_membership(self.first, group)
         with self._lock:
             self.running[group.id], self.appliers[group.id] = group, group.applier
 
-    def _follow_own_place(self, change: Change) -> None:
-        """Stops all groups after this node has lost its place in the cluster. It would never hear of a drop or a successor."""
-        if change is Change.LEAVE:
+    def _follow_own_membership(self, change: StateChange) -> None:
+        """Stops all groups after this node has been removed or replaced. It would never hear of a drop or a successor."""
+        if change is StateChange.LEAVE:
             for group in self.snapshot().values():
                 if group.id:
-                    _check_place(self.first, group)
+                    _check_membership(self.first, group)
 
     def _run_stand_in(self, row: GroupRow, error: BaseException) -> None:
         """Starts a group that applies nothing, after its kind has raised ``error``.
@@ -240,7 +240,7 @@ class Groups:
         self._engine.drop_group(id_)
         self._files.erase()
 
-    def _close(self, group: Group, gone: Callable[[], PaxosError]) -> None:
+    def _close(self, group: GroupRuntime, gone: Callable[[], PaxosError]) -> None:
         with self._lock:
             del self.running[group.id], self.appliers[group.id]
         self._versions.timestamps.forget(group)
@@ -283,16 +283,21 @@ class Groups:
 
     # -- any thread
 
-    def snapshot(self) -> dict[int, Group]:
+    def snapshot(self) -> dict[int, GroupRuntime]:
         """Returns a copy of ``running``."""
         with self._lock:
             return self.running.copy()
 
-    def find(self, name: str, id_: int = 0) -> Group | None:
+    def find(self, name: str, id_: int = 0) -> GroupRuntime | None:
         """Like :meth:`get`, but returns None if the answer may change when this node has caught up with the first group."""
         row = self.table.find(name)
         usual = row is not None and row.id == id_ and row.everywhere and id_ not in self.failed
-        if row is not None and row.start and id_ in (0, row.id) and (row.restoring or self._lacks_seed(row)):
+        if (
+            row is not None
+            and row.start
+            and id_ in (0, row.id)
+            and (row.restoring or self._lacks_initial_checkpoint(row))
+        ):
             return None
         if usual and (group := self.running.get(id_)) is not None:
             return group
@@ -312,14 +317,14 @@ class Groups:
     def has_followed(self, name: str) -> bool:
         """Whether this node has tried to start the group with this name, if it has to."""
         row = self.table.find(name)
-        if row is not None and (row.restoring or self._lacks_seed(row)):
+        if row is not None and (row.restoring or self._lacks_initial_checkpoint(row)):
             return row.restoring  # a call fails at once during a restore, but waits for a node that is only late
         if row is None or row.id in self.running or not self._lives_here(row):
             return True
         self._start_now(row)
         return row.id in self.running or row.id in self.failed
 
-    def _lacks_seed(self, row: GroupRow) -> bool:
+    def _lacks_initial_checkpoint(self, row: GroupRow) -> bool:
         """Whether a restored group still has its empty state here. Not even a stale read may see that state (rule 73)."""
         group = self.running.get(row.id)
         return group is not None and group.error is None and group.applied + 1 < row.start
@@ -331,7 +336,7 @@ class Groups:
             if row.id in self._unstarted:
                 self._start(row)
 
-    def get(self, name: str, id_: int = 0) -> Group:
+    def get(self, name: str, id_: int = 0) -> GroupRuntime:
         """Returns the group that has this name, as far as this node knows. With ``id_``, returns no other group than this one.
 
         Raises UnknownGroup, or NotAvailable if the group does not run on this node.
@@ -365,7 +370,7 @@ class Groups:
             )
             error.__cause__ = failed
             raise error
-        if group is None or self._lacks_seed(row):
+        if group is None or self._lacks_initial_checkpoint(row):
             raise NotAvailable(
                 f"group {name!r} does not run on this node yet, because the node has just got it: try again"
             )
@@ -397,7 +402,7 @@ class Groups:
         )  # fmt: skip
 
 
-def _check_place(first: Group, group: Group) -> None:
+def _check_membership(first: GroupRuntime, group: GroupRuntime) -> None:
     """Notes whether a named group has left this node. The group may come back, so this is no reason for an alarm."""
     gone = group.members.now.get(group.node_id) is None and group.engine.replaced()
     moved = f"the group has moved away from node {group.node_id}" if gone else None

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from paxos.errors import ConfigError
 from paxos.group.system.agreed import FIRST
-from paxos.group.system.deploy.schemas import BYTES, Code, code_of
+from paxos.group.system.deploy.schemas import BYTES, LiveCode, code_of
 from paxos.group.system.group_names import checked_name
 from paxos.logger import logger
 from paxos.machine.inspection import known_versions
@@ -48,7 +48,7 @@ class Kinds:
         #: The versions of the rules that this node knows, for each kind of named groups.
         self.versions = {kind: known_versions(make) for kind, make in named.items()}
         #: The schemas of each kind; see :meth:`learn`. None: the factory has raised an exception.
-        self.codes: dict[str, Code | None] = dict.fromkeys(named)
+        self.codes: dict[str, LiveCode | None] = dict.fromkeys(named)
         self._spare: dict[str, dict[int, StateMachine]] = {}
         self._of_first: dict[int, StateMachine] = {}
 

@@ -1,4 +1,4 @@
-"""Finds out whether this node is a bad place for a leader. The balancer acts on the result.
+"""Finds out whether this node is badly suited to lead. The balancer acts on the result.
 
 The score of a node is its round trip to the nearest majority of some voters, plus the time of its log write. Each node judges
 only itself, and tells the others for which voters it declines to lead. So no node gets a group that it would hand back.
@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.tasks.messages import AskDelays, Delays
 
 Voters: TypeAlias = tuple[int, ...]
@@ -40,7 +40,7 @@ def _distance(delays: Delays, voters: Voters) -> float:
 class Scores:
     """Compares this node with the other nodes of its ``priority``. Use it on the applying thread."""
 
-    def __init__(self, first: Group, priority: int) -> None:
+    def __init__(self, first: GroupRuntime, priority: int) -> None:
         self._engine = first.engine.node
         self._node_id = first.node_id
         self._peers = first.peers
@@ -110,15 +110,15 @@ class Scores:
         return _distance(self._own(), voters) + self._engine.log_write() / 1e9
 
     def lost_with(self, voters: Voters) -> tuple[float, float]:
-        """Returns the round trip and the log write of this node, in the best of its last lost comparisons."""
+        """Returns this node's round trip and log write time, from the best of the comparisons that it has recently lost."""
         return min([(_distance(own, voters), own.log_write or 0.0) for own in self._losses[voters]], key=sum)
 
     def declining(self) -> set[tuple[int, Voters]]:
-        """Returns pairs of another node, and of voters whose groups it does not want."""
+        """Returns pairs (node, voters): that node does not want to lead the groups with these voters."""
         return {(node, voters) for node, (_, delays) in self._heard.items() for voters in delays.declines}
 
     def rest(self, voters: Voters) -> None:
-        """Call this when this node hands over to a better one. A rest that soon follows another one is twice as long."""
+        """Declines to lead for a while. Call this at a hand-over to a better node. A rest soon after another is twice as long."""
         now = self._engine.now()
         end, length = self._rests.get(voters, (now, 0))
         if now >= end:

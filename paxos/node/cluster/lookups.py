@@ -11,7 +11,7 @@ from typing import Any
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed, UnknownGroup
 from paxos.group.calls._reads import MAX_WAITING
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.members.known_leader import no_leader
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.records import EMPTY
@@ -43,14 +43,14 @@ class Lookups(FastLookups):
         super().__init__(groups, tasks.now)
         self._tasks = tasks
 
-    def _group_for(self, name: str, id_: int) -> Group | None:
+    def _group_for(self, name: str, id_: int) -> GroupRuntime | None:
         """Returns the group for a new handle, or None if this node cannot tell it yet."""
         try:
             return self._groups.find(checked_name("group", name), id_)
         except (NotAvailable, UnknownGroup):
             return None  # only the calls of the handle fail, as at a client
 
-    def find(self, name: str, id_: int) -> Group | None:
+    def find(self, name: str, id_: int) -> GroupRuntime | None:
         """Like :meth:`Groups.find`. Also returns None while calls wait for this name, so that no call overtakes them."""
         if self._waits and any(call.reference.name == name for call in self._waits.copy().values()):
             return None
@@ -63,7 +63,7 @@ class Lookups(FastLookups):
             run_call(self._wait(call), NOBODY)
 
     async def _wait(self, call: NamedCall) -> None:
-        """Keeps a call in line until its own task has begun it, or that of another call."""
+        """Keeps a call queued until a task has begun it. That may be the task of another call."""
         begun: Future[None] = Future()
         self._waits[begun] = call
         self._tasks.start(self._find_and_begin(call), begun)
@@ -86,7 +86,7 @@ class Lookups(FastLookups):
         # Later calls go with this one. Otherwise a call that finds the group at once could overtake them.
         for begun, other in self._waits.copy().items():
             if begun.done():
-                continue  # the thread of that call is about to take it out of the line
+                continue  # the thread of that call is about to take it out of the queue
             if other is call or (alive and other.reference.name == group.name and other.reference.id in (0, group.id)):
                 try:
                     if not other.done():

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 
 #: A group raises the alarm after this many ns. A node that has just got a group knows only its first members for a moment.
-PATIENCE: Final = 10 * 10**9
+GRACE_PERIOD: Final = 10 * 10**9
 #: The largest number of groups that one call checks again.
 MOST: Final = 200
 
@@ -26,7 +26,7 @@ LOST: Final = (
 class LostMajorities:
     """Watches the named groups among the ``running`` ones. Use it while the ``first`` group is not applying."""
 
-    def __init__(self, first: Group, table: GroupTable, running: Mapping[int, Group]) -> None:
+    def __init__(self, first: GroupRuntime, table: GroupTable, running: Mapping[int, GroupRuntime]) -> None:
         self._first = first
         self._table = table
         self._running = running
@@ -51,12 +51,12 @@ class LostMajorities:
                 group.state.note_lost_majority(None)
                 continue
             self._since[id_] = since = since if self._knows_members(group) else now
-            if now - since >= PATIENCE and group.state.lost_majority is None:
+            if now - since >= GRACE_PERIOD and group.state.lost_majority is None:
                 text = LOST.format(voters=list(group.members.now.voters), lost=lost)
                 group.state.note_lost_majority(text)
                 group.alarms.sound("majority-lost", "%s", text)
 
-    def _knows_members(self, group: Group) -> bool:
+    def _knows_members(self, group: GroupRuntime) -> bool:
         """Whether no other node is likely to know newer members of the cluster, or of the group."""
         row, up = self._table.rows.get(group.id), self._first.engine.node.peers()
         others = set(self._first.members.now.ids) - {group.node_id}
@@ -70,8 +70,8 @@ class LostMajorities:
         )
 
 
-def _lost_voters(group: Group, present: Collection[tuple[int, str]]) -> list[int]:
-    """Returns the voters whose logs are not ``present`` in the cluster, if the other voters are no majority."""
+def _lost_voters(group: GroupRuntime, present: Collection[tuple[int, str]]) -> list[int]:
+    """Returns the voters whose logs are not ``present`` in the cluster, if the other voters are not a majority."""
     voters = [member for member in group.members.now.members if member.role == "voter"]
     lost = [member.node_id for member in voters if (member.node_id, member.incarnation) not in present]
     return lost if 2 * len(lost) >= len(voters) else []

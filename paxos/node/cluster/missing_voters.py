@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Final, NamedTuple
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.members.group_members import staying_voters, wanted_everywhere
 from paxos.group.system.group_table import GroupTable
 
@@ -27,7 +27,7 @@ class Shortage(NamedTuple):
 class MissingVoters:
     """Watches all groups of the ``table``, also those on other nodes. Use it while the ``first`` group is not applying."""
 
-    def __init__(self, first: Group, table: GroupTable) -> None:
+    def __init__(self, first: GroupRuntime, table: GroupTable) -> None:
         self._first = first
         self._table = table
         #: The groups that miss voters, by id. Any thread may read this dictionary, because it is only replaced.
@@ -42,7 +42,7 @@ class MissingVoters:
         if (state := (self._table.revision, self._first.members.now)) != self._counted:
             self._counted = state
             self._count(now)
-        for id_ in [id_ for id_, since in self._since.items() if now - since >= self._patience(id_)][:MOST]:
+        for id_ in [id_ for id_, since in self._since.items() if now - since >= self._max_wait(id_)][:MOST]:
             del self._since[id_]
             present, wanted = self.groups[id_]
             advice = (
@@ -56,7 +56,7 @@ class MissingVoters:
                 present, wanted, advice, level=logging.WARNING,
             )  # fmt: skip
 
-    def _patience(self, group: int) -> int:
+    def _max_wait(self, group: int) -> int:
         return WITHOUT_NODES if self._nodes < self.groups[group].wanted else WITH_NODES
 
     def _count(self, now: int) -> None:

@@ -1,11 +1,11 @@
 """Gives a new group an old state, while the cluster runs (rule 73). :mod:`paxos.offline.backups.restore_group` is the side of
 the tool.
 
-The old state comes as a checkpoint, the *seed*. Its instance ``start`` is far above all that the empty group chooses.
+The old state comes as the *initial checkpoint*. Its instance ``start`` is far above all that the empty group chooses.
 
 1. ``RestoreGroup`` makes the group. While it is ``restoring``, it takes no calls.
-2. The process that has made the group receives the seed, and installs it. The other nodes fetch it.
-3. A node without the seed cannot vote at ``start``. So a majority has the seed when this instance is chosen.
+2. The process that has made the group receives the checkpoint, and installs it. The other nodes fetch it.
+3. A node without the checkpoint cannot vote at ``start``. So a majority has the checkpoint when this instance is chosen.
 4. ``EndRestore`` opens the group.
 """
 
@@ -21,8 +21,8 @@ import msgspec
 
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, StorageError
 from paxos.group.checkpoints.checkpoint import CheckpointReceiver, Manifest
-from paxos.group.group import Group
-from paxos.group.system.deploy.schemas import Schemas, with_leave
+from paxos.group.group import GroupRuntime
+from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
 from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import GroupRow
@@ -31,14 +31,14 @@ from paxos.group.tasks.runner import Future, Tasks
 from paxos.machine.statemachine import unwrapped
 from paxos.node.cluster.groups import Groups
 
-#: The instance of a seed is a multiple of this number.
+#: The instance of an initial checkpoint is a multiple of this number.
 STRIDE: Final = 10**9
 #: The chain checksum before that instance. testing/_judge.pyx repeats this number.
 CHAIN: Final = 0x5EED5EED
 
 
-class Plan(msgspec.Struct, frozen=True):
-    """The facts that the tool needs for a seed. A new group of the kind would get ``version``."""
+class SeedPlan(msgspec.Struct, frozen=True):
+    """The facts that the tool needs for an initial checkpoint. A new group of the kind would get ``version``."""
 
     schemas: Schemas
     version: int
@@ -51,13 +51,14 @@ class _Restore:
     group: int = 0
     offered: bool = False
     incoming: CheckpointReceiver | None = None
-    """None while another thread uses it."""
+    """None while another thread uses the receiver."""
 
 
-class Seeding:
+class GroupRestorer:
     """The restores of groups at one node. The coroutines run as ``tasks`` of the node, and deadlines are in ns.
 
-    The tool names its restore with a ``ticket``. Only this process knows the ticket, so no other one can take a second seed.
+    The tool names its restore with a ``ticket``. Only this process knows the ticket, so no other process can accept
+    a second initial checkpoint.
     """
 
     def __init__(
@@ -71,24 +72,24 @@ class Seeding:
         self._groups, self._first, self._table = groups, groups.first, groups.table
         self._tasks, self._kinds, self._create, self._stride = tasks, kinds, create, stride
         self._restores: dict[str, _Restore] = {}
-        self._unseeded: list[Group] = []
+        self._lacking: list[GroupRuntime] = []
 
     def tend(self) -> None:
-        """Call this every second. No leader tells a node that it lacks the seed, so each node must ask."""
+        """Call this every second. No leader tells a node that it lacks the initial checkpoint, so each node must ask."""
         for ticket, restore in list(self._restores.items()):
             if restore.made.done() and restore.group not in self._table.restoring:
                 del self._restores[ticket]
                 if restore.incoming is not None:
                     restore.incoming.close()
-        before, self._unseeded = self._unseeded, []
+        before, self._lacking = self._lacking, []
         for id_, start in self._table.restoring.copy().items():
             if (group := self._groups.running.get(id_)) is not None and group.checkpoints.newest < start:
                 group.fetcher.look_for(start)
-                self._unseeded.append(group)
-        for group in before + self._unseeded:
-            group.state.await_seed(group in self._unseeded)
+                self._lacking.append(group)
+        for group in before + self._lacking:
+            group.state.await_initial_checkpoint(group in self._lacking)
 
-    async def plan(self, name: str, kind: str, voters: list[int] | None, deadline: int) -> Plan:
+    async def plan(self, name: str, kind: str, voters: list[int] | None, deadline: int) -> SeedPlan:
         """Raises the errors that are certain before the tool begins its long work."""
         first = self._first
         if kind not in self._kinds:
@@ -116,12 +117,12 @@ class Seeding:
                 f"the voters {list(members.voters)}. Use one of these nodes, or name others with --voters or voters="
             )
         now, then = first.agreed.versions, VersionTable(lambda: first.agreed.versions.version_of(kind))
-        then.restore(now.rows, now.kinds, now.schemas)
+        then.restore(now.entries, now.kinds, now.schemas)
         if not self._table.has_groups(kind):  # its first group may bring new code into force
             founders = [(each.node_id, each.incarnation) for each in members.members if each.node_id in wanted]
             then.begin_kind(kind, founders, self._table.nodes_with(kind), first.node_id)
-        schemas = with_leave(then.schemas, first.engine.files(), first.engine.node.signature())
-        return Plan(schemas, then.version_of(kind), self._stride)
+        schemas = with_accepted_code(then.schemas, first.engine.files(), first.engine.node.signature())
+        return SeedPlan(schemas, then.version_of(kind), self._stride)
 
     async def begin(
         self, ticket: str, name: str, kind: str, voters: list[int] | None, start: int, epoch: int, deadline: int
@@ -141,7 +142,7 @@ class Seeding:
         row, versions = await restore.made, self._first.agreed.versions
         return row.id, row.epoch, versions.version_of(kind), versions.rules_of(kind).code
 
-    def _find(self, ticket: str) -> tuple[_Restore, Group, int]:
+    def _find(self, ticket: str) -> tuple[_Restore, GroupRuntime, int]:
         restore = self._restores.get(ticket)
         if restore is None or (start := self._table.restoring.get(restore.group)) is None:
             raise ChangeRefused("the node was restarted during the restore, or the new group was dropped")
@@ -152,7 +153,7 @@ class Seeding:
         return restore, group, start
 
     async def offer(self, ticket: str, data: bytes, deadline: int) -> None:
-        """Takes the manifest of the seed."""
+        """Takes the manifest of the initial checkpoint."""
         restore, group, start = self._find(ticket)
         manifest, node = Manifest.decode(data), group.engine.node
         if restore.offered or manifest.instance != start:
@@ -161,11 +162,11 @@ class Seeding:
             raise StorageError(f"the checkpoint needs {manifest.stored} bytes, but the node has only {free}: make room")
         restore.offered = True
         members = self._table.rows[group.id].first_members(start)
-        seed = Manifest(start, CHAIN, bytes.fromhex(node.signature()), members, manifest.entries)
-        restore.incoming = await self._tasks.submit(partial(group.checkpoints.store.incoming, seed))
+        initial = Manifest(start, CHAIN, bytes.fromhex(node.signature()), members, manifest.entries)
+        restore.incoming = await self._tasks.submit(partial(group.checkpoints.store.incoming, initial))
 
     async def put(self, ticket: str, entry: int, piece: int, data: bytes, deadline: int) -> None:
-        """Takes a piece of the seed. Installs the seed after its last piece."""
+        """Takes a piece of the initial checkpoint. Installs the checkpoint after its last piece."""
         restore, group, start = self._find(ticket)
         incoming, restore.incoming = restore.incoming, None
         if incoming is None:
@@ -179,16 +180,16 @@ class Seeding:
                 incoming.close()
                 raise
 
-        if (seed := await self._tasks.submit(write)) is None:
+        if (initial := await self._tasks.submit(write)) is None:
             restore.incoming = incoming
             return
         self._find(ticket)  # the group may have ended meanwhile
         if 2 * group.engine.chosen() > start:
             raise ChangeRefused(f"group {group.name!r} has waited too long for its checkpoint")
-        group.fetcher.take(seed)
+        group.fetcher.take(initial)
 
     async def finish(self, ticket: str, group: int, deadline: int) -> bool:
-        """Opens the group as soon as a majority has the seed. Returns False if the caller must ask again."""
+        """Opens the group as soon as a majority has the initial checkpoint. Returns False if the caller must ask again."""
         async for _ in self._tasks.attempts(deadline, first=0.02, most=0.1):
             with suppress(NotAvailable, OutcomeUnknown):  # the next attempt follows
                 if (row := self._table.rows.get(group)) is not None and not row.restoring:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple, Protocol
 
 from paxos.errors import how_to_name
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.leader_calls import has_majority, propose_timestamp
 from paxos.group.members.known_leader import Leader
 from paxos.group.system.agreed import PAUSED
@@ -24,8 +24,8 @@ SOON: Final = 0.01
 AGAIN: Final = 0.25
 #: The longest wait for a timer, in seconds. A longer one is repeated.
 LONGEST: Final = 3600
-#: Only the clocks of running processes know the time since the last timestamp, so restarts lose it. Therefore a leader writes
-#: it down after this share of the wait for a timer, but after at least so many seconds, and at most ``LONGEST``.
+#: Only the clocks of running processes know the time since the last timestamp, so restarts lose it. Therefore a leader writes a
+#: timestamp after SHARE of the wait for a timer: at least SAVE_AFTER seconds, and at most ``LONGEST``.
 SHARE, SAVE_AFTER = 1 / 20, 60
 #: A close writes no timestamp for a timer that is due within this many ns. It might wake the timer after the last checkpoint.
 SHORT: Final = 10**9
@@ -51,7 +51,7 @@ class _Seen(NamedTuple):
     leader: Leader | None
 
 
-class Rules(Protocol):
+class RuleVersions(Protocol):
     """The versions of the rules; see :class:`paxos.node.cluster.deploy.versions.Versions`."""
 
     formed: bool
@@ -67,7 +67,12 @@ class Timestamps:
     """
 
     def __init__(
-        self, first: Group, running: Mapping[int, Group], tasks: Tasks, versions: Rules, wall: Callable[[], int]
+        self,
+        first: GroupRuntime,
+        running: Mapping[int, GroupRuntime],
+        tasks: Tasks,
+        versions: RuleVersions,
+        wall: Callable[[], int],
     ) -> None:
         self._engine = first.engine.node
         self._tasks = tasks
@@ -82,7 +87,7 @@ class Timestamps:
         #: The steady time is at most this number plus the clock of the node. group/calls/_batches.pyx uses and sets it, too.
         self.bounds: dict[int, int] = {}
         #: The groups whose state machines have ``wake_at``.
-        self.with_timers: dict[int, Group] = {}
+        self.with_timers: dict[int, GroupRuntime] = {}
         self._ahead: dict[int, None] = {}  # the groups whose agreed time has raised the alarm
         self._closing: dict[int, int] = {}  # by node: the time until which it counts as gone
         first.peers.on(Closes, self._note_closing)
@@ -96,7 +101,7 @@ class Timestamps:
             now, up = self._tasks.now(), self._engine.peers()
             self._closing = {node: until for node, until in self._closing.items() if now < until and up.get(node)}
 
-    def forget(self, group: Group) -> None:
+    def forget(self, group: GroupRuntime) -> None:
         """Call this when a group is closed."""
         for table in (self._told, self._timers, self._seen, self.bounds, self.with_timers, self._ahead):
             table.pop(group.id, None)
@@ -106,7 +111,7 @@ class Timestamps:
     def check_clocks(self, changed: Iterable[int]) -> None:
         """Tells the engine the wall clock. Raises an alarm for each ``changed`` group whose agreed time is far ahead.
 
-        Call this before the engine starts, and then once in a second.
+        Call this before the engine starts, and then once a second.
         """
         self._forget_closed()
         wall = self._wall()
@@ -135,11 +140,11 @@ class Timestamps:
 
     # -- the steady time, as callers need it
 
-    def note_answer(self, group: Group, proposed_at: int) -> None:
+    def note_answer(self, group: GroupRuntime, proposed_at: int) -> None:
         """Call this when a record is applied that this node has proposed at ``proposed_at`` (ns, by its own clock)."""
         self.bounds[group.id] = group.agreed.times.steady - proposed_at
 
-    def steady_bound(self, group: Group) -> int | None:
+    def steady_bound(self, group: GroupRuntime) -> int | None:
         """Returns a time in ns that the steady time of a group has not passed yet. May be called on any thread.
 
         None: ``note_answer`` was not called yet. The log alone gives no bound, because its last instance may be old.
@@ -154,7 +159,7 @@ class Timestamps:
         for number, group in enumerate(self._running.values()):
             self.update(group, SOON + number * APART)
 
-    def update(self, group: Group, least: float = SOON) -> None:
+    def update(self, group: GroupRuntime, least: float = SOON) -> None:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed, formed = group.agreed, self._versions.formed
         version = PAUSED if self._pauses(group) else self._versions.wanted(group.kind)
@@ -171,23 +176,23 @@ class Timestamps:
         if (left := self._left(group)) is not None:
             self._set_timer(group, max(min(left, LONGEST), least))
 
-    def save_time(self, group: Group) -> None:
+    def save_time(self, group: GroupRuntime) -> None:
         """Call this when the node begins to close. Otherwise a timer could lose the time that it has waited."""
         due, seen = group.agreed.due, self._seen.get(group.id)
         if due is not None and seen is not None and due - seen.steady - (self._tasks.now() - seen.at) > SHORT:
             propose_timestamp(group)
 
-    def _loses_majority(self, group: Group) -> bool:
+    def _loses_majority(self, group: GroupRuntime) -> bool:
         """Whether a timestamp might be chosen only after a restart. Its timer would then need the old code."""
         self._forget_closed()
         return group.agreed.due is not None and not has_majority(group, without=self._closing)
 
-    def _pauses(self, group: Group) -> bool:
-        """Whether a group waits for new code. One that has missed the last upgrade must first get that, or say why it cannot."""
+    def _pauses(self, group: GroupRuntime) -> bool:
+        """Whether a group waits for new code. A group that missed the last upgrade must first apply it, or say why it cannot."""
         agreed, versions = group.agreed, self._versions
         return versions.lacks(group.kind) and not (agreed.typed.begun and agreed.in_force < versions.wanted(group.kind))
 
-    def _left(self, group: Group) -> float | None:
+    def _left(self, group: GroupRuntime) -> float | None:
         """Returns the seconds until a group needs a timestamp, or None if it needs none."""
         agreed, seen = group.agreed, self._seen.get(group.id)
         if group.closed or group.error is not None or self._pauses(group):
@@ -204,13 +209,13 @@ class Timestamps:
         spread = 1 - group.id * 37 % 256 / 1024  # many groups must not wake together
         return min(wait, min(max(wait * SHARE, SAVE_AFTER), LONGEST) * spread) - (self._tasks.now() - seen.at) / 1e9
 
-    def _set_timer(self, group: Group, seconds: float) -> None:
+    def _set_timer(self, group: GroupRuntime, seconds: float) -> None:
         at = self._tasks.now() + int(seconds * 1e9)
         if at < self._timers.get(group.id, at + 1):
             self._timers[group.id] = at
             self._tasks.background.later(seconds, lambda: self._stamp_if_due(group, at))
 
-    def _stamp_if_due(self, group: Group, timer: int) -> None:
+    def _stamp_if_due(self, group: GroupRuntime, timer: int) -> None:
         if group.closed or self._timers.get(group.id) != timer:
             return  # an earlier timer has replaced this one
         del self._timers[group.id]

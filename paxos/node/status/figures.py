@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.native.engine.engine_status import EngineLink, EngineStatus
 from paxos.node.runtime import NodeRuntime
 from paxos.node.status.state_machine_figures import Reports
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 class GroupSnapshot:
     """The figures of a group that are cheap enough to copy them for many thousand groups."""
 
-    def __init__(self, group: Group, reports: Reports) -> None:
+    def __init__(self, group: GroupRuntime, reports: Reports) -> None:
         self.name = group.name
         #: Returns the figures of the state machines.
         self.figures: Callable[[], Mapping[str, float]] = partial(reports.figures, group)
@@ -62,7 +62,7 @@ class NodeSnapshot:
     histograms: tuple[_Histogram, _Histogram]
     #: Whether this node has kinds of groups, and so may have named groups.
     has_kinds: bool
-    #: Whether groups of the table wait for their start.
+    #: Whether groups of the table wait to be started.
     groups_starting: bool
     #: By id. The first group has id 0.
     groups: dict[int, GroupSnapshot]

@@ -8,19 +8,19 @@ from contextlib import suppress
 from pathlib import Path
 
 from paxos.alarm import Limit
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.machine.statemachine import limits_of
 from paxos.node.cluster.groups import Groups
 from paxos.node.status.room_to_grow import Room
 
 
-class Limits:
+class LimitWatcher:
     """Watches the limits of a node. The first group also has those of the whole node. A simulated node has no ``volume``."""
 
     def __init__(self, groups: Groups, room: Room, volume: Path | None) -> None:
         self._groups, self._room, self._volume = groups, room, volume
 
-    def _measure(self, group: Group) -> Iterator[tuple[str, int, int]]:
+    def _measure(self, group: GroupRuntime) -> Iterator[tuple[str, int, int]]:
         keys, machines = group.agreed.keys, group.applier.machines
         callers = machines.system.callers
         yield "keys", len(keys), keys.limit
@@ -39,12 +39,12 @@ class Limits:
                     if (used := found.f_files - found.f_ffree) > 0:  # some file systems do not count inodes
                         yield "inodes", used, used + found.f_favail
 
-    def check(self, group: Group) -> None:
-        """Is a step of upkeep for a group that may have new values."""
+    def check(self, group: GroupRuntime) -> None:
+        """Does one step of upkeep for a group that may have new values."""
         group.alarms.note_limits(self._measure(group))
 
 
-def fullest(groups: Iterable[Group]) -> list[Limit]:
+def fullest(groups: Iterable[GroupRuntime]) -> list[Limit]:
     """Returns each limit once, for the group that has used the largest part of it. Any thread may call this."""
     limits = [limit for group in groups for limit in group.alarms.limits]
     rising = sorted(reversed(limits), key=lambda limit: limit.used / limit.allowed)  # among equals, the first one wins

@@ -29,11 +29,11 @@ from paxos.status import GroupInfo
 
 #: Seconds to wait for the members that have a connection.
 WAIT: Final = 2.0
-#: A member counts as silent if it has answered no question of the last ns.
+#: A member counts as silent if it has answered no question that was asked within this many ns.
 FRESH: Final = 3 * 10**9
 #: Two wall clocks agree if they differ by at most this many ns, as for the alarm ``clock-wrong``.
 CLOCKS_AGREE: Final = 5 * 10**9
-#: A disk is slow if a log write takes more seconds on average. A fifth is enough if another member is ten times as fast.
+#: A disk is slow if its mean log write exceeds this many seconds, or a fifth of that if another member is ten times as fast.
 SLOW_DISK: Final = 0.05
 #: A disk has little room with fewer free bytes. These are four segments of the log, at their default size.
 LITTLE_ROOM: Final = 256 << 20
@@ -174,14 +174,14 @@ def _paused(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]
     ids = sorted({id_ for told in facts.values() for id_ in told.paused})
     if names := [rows[id_].name if id_ else "" for id_ in ids if not id_ or id_ in rows]:
         titles = ", ".join(map(group_title, names[:10])) + " and others" * (len(names) > 10)
-        several = "--all" if "" in names else "--group NAME"  # a group beside its original would repeat its effects
+        several = "--all" if "" in names else "--group NAME"  # a restored copy would repeat the effects of its original
         option = several if len(names) > 1 else f"--group {shlex.quote(names[0])}"
         yield f"timers, outbox and queues are paused in {titles}. To allow them: paxos admin resume {option}"
 
 
 def _slow(facts: dict[int, Facts]) -> list[Problem]:
     # The first entry of each node comes first, so that a short list shows all nodes.
-    found = sorted((place, node, *each) for node, told in facts.items() for place, each in enumerate(told.slow))
+    found = sorted((index, node, *each) for node, told in facts.items() for index, each in enumerate(told.slow))
     return [
         Problem(f"node {node}: {printable(text)}", CAUSES.get(cause, "Look at the problems and the log of this node"))
         for _, node, cause, text in found
@@ -259,7 +259,7 @@ def _outages(
 
 
 def _too_many_full(voters: Collection[int], facts: dict[int, Facts]) -> list[int]:
-    """Returns the voters whose disk is full, if the other voters are no majority. A leader refuses values then."""
+    """Returns the voters whose disk is full, if the other voters are not a majority. A leader refuses values then."""
     full = [node for node in voters if node in facts and facts[node].disk_full]
     return full if 2 * len(full) >= len(voters) else []
 
@@ -280,7 +280,7 @@ def _problems(
     for (peer, cause), nodes in sorted(hindered.items()):
         why, advice = explain(node_names(nodes), cause)
         yield Problem(f"{node_names(nodes)} cannot connect to node {peer}: {why}", advice)
-    # Something answers for these nodes, so nobody must be told to replace them.
+    # A process answers at the addresses of these nodes, so the advice must not be to replace them.
     alive = {peer for peer, _ in hindered} | {link.to for its in facts.values() for link in its.links}
     for member in members:
         node, told = member.node_id, facts.get(member.node_id)

@@ -6,26 +6,28 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.tasks.messages import RoomLeft
 
-#: Bytes for further spare segments of the log, and for the small writes that ask nobody.
+#: Bytes for further spare segments of the log, and for the small writes that do not check for room.
 RESERVE: Final = 64 << 20
-#: A sum over all groups is used for this many ns for each group. So thousands of groups take a small share of the time.
+#: The sum over all groups is cached for this many ns per group. So even thousands of groups take a small share of the time.
 _SUM_LASTS: Final = 500_000
 
 
 def largest_states(room: int, policy: CheckpointPolicy) -> int:
     """Returns the bytes that all states on disk may have, if they share ``room`` bytes with their checkpoints and the log."""
-    # Besides the old checkpoints: the next one, the state, and its second copy during a large change or a long read.
+    # Three copies besides the kept checkpoints: the next checkpoint, the state, and its copy during a large change or long read.
     copies, shared = policy.kept + 3, room - RESERVE
-    return max(shared // (copies + 1), (shared - policy.budget) // copies, 0)  # the log: one more, or its budget
+    return max(
+        shared // (copies + 1), (shared - policy.budget) // copies, 0
+    )  # the log takes one more copy, or its budget
 
 
 class Room:
     """The room of this node, and the last report of each other one. Any thread may call :meth:`of`."""
 
-    def __init__(self, running: Mapping[int, Group], policy: CheckpointPolicy, free: Callable[[], int]) -> None:
+    def __init__(self, running: Mapping[int, GroupRuntime], policy: CheckpointPolicy, free: Callable[[], int]) -> None:
         self._running, self._policy, self._free = running, policy, free
         self._engine, self._peers = running[0].engine.node, running[0].peers
         self._sums, self._summed_until = (0, 0), 0
@@ -47,7 +49,7 @@ class Room:
 
     def _own(self) -> RoomLeft:
         size, saved = self._stored()
-        free = self._free() + self._engine.log_used()  # the log gives way on a small volume
+        free = self._free() + self._engine.log_used()  # the log shrinks on a small volume
         most = largest_states(free + size + saved, self._policy)
         # A change takes room in the state and in the log. It may be a deletion, so it can use all reserves.
         return RoomLeft(max(most - size, 0), free // 2)
@@ -61,13 +63,13 @@ class Room:
         self._heard[node] = room, self._stored()[0]
 
     def report(self) -> None:
-        """Tells the other nodes. Call this once in a second."""
+        """Tells the other nodes. Call this once a second."""
         if self._stored()[0]:
             own = self._own()
             for node in [node for node, up in self._engine.peers().items() if up]:
                 self._peers.send(node, own)
 
-    def of(self, group: Group) -> tuple[int, int]:
+    def of(self, group: GroupRuntime) -> tuple[int, int]:
         """Returns the bytes that a group can add and change: at a majority of its voters, and without filling this node."""
         if not group.checkpoints.stored_bytes():
             return 0, 0

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.node.upkeep import Upkeep
 
@@ -22,7 +22,7 @@ class _Report:
         self.figures: dict[str, float] = {}
         self.warned: set[int] = set()
 
-    def renew(self, group: Group) -> None:
+    def renew(self, group: GroupRuntime) -> None:
         if group.state.serves:
             try:
                 self._ask(group)
@@ -34,7 +34,7 @@ class _Report:
                         level=logging.ERROR, error=error,
                     )  # fmt: skip
 
-    def _ask(self, group: Group) -> None:
+    def _ask(self, group: GroupRuntime) -> None:
         figures: dict[str, float] = {}
         for id_, machine in group.applier.machines.machines.items():
             own, text = machine.local_status()
@@ -50,7 +50,7 @@ class _Report:
         self.figures = figures
 
 
-def _has_report(group: Group) -> bool:
+def _has_report(group: GroupRuntime) -> bool:
     kinds = [type(unwrapped(each)) for each in group.applier.machines.machines.values()]
     return any([kind.local_status is not StateMachine.local_status for kind in kinds])
 
@@ -60,26 +60,26 @@ class Reports:
 
     def __init__(self, upkeep: Upkeep) -> None:
         self._upkeep = upkeep
-        self._reports: WeakKeyDictionary[Group, _Report | None] = WeakKeyDictionary()
+        self._reports: WeakKeyDictionary[GroupRuntime, _Report | None] = WeakKeyDictionary()
         self._reporting: set[int] = set()  # the ids of the groups that have a report
         self._checks = 0
 
     def check(self, changed: Collection[int]) -> None:
-        """Call this once in a second, with the ids of the groups that have applied values."""
+        """Call this once a second, with the ids of the groups that have applied values."""
         self._checks += 1
         self._upkeep.add(self._renew, changed)
         if not self._checks % _IDLE:
             self._upkeep.add(self._renew, sorted(self._reporting))
             self._reporting.clear()
 
-    def _renew(self, group: Group) -> None:
+    def _renew(self, group: GroupRuntime) -> None:
         if group not in self._reports:
             self._reports[group] = _Report() if _has_report(group) else None
         if (report := self._reports[group]) is not None:
             self._reporting.add(group.id)
             report.renew(group)
 
-    def figures(self, group: Group) -> Mapping[str, float]:
+    def figures(self, group: GroupRuntime) -> Mapping[str, float]:
         """Returns the last figures of a group. Any thread may call this."""
         report = self._reports.get(group)
         return {} if report is None else report.figures

@@ -11,11 +11,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from paxos.alarm import LIMITS, Raised, text_of_peer
+from paxos.alarm import LIMITS, LastAlarm, text_of_peer
 from paxos.errors import NodeClosed
 from paxos.group.calls.slow import CONVERSION
 from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
 from paxos.machine.deploy.schema import CODE
@@ -32,10 +32,10 @@ from paxos.node.status.room_to_grow import Room
 MAX_LAG: Final = 1000
 #: ns between two questions. Callers in between share the answers, so many callers cost the members no more than one.
 AGAIN: Final = 500_000_000
-#: The time of a log write is the mean over this number of seconds with writes, as far as they are younger than ``MINUTE``.
+#: The time of a log write is averaged over this many seconds with writes. Seconds older than ``MINUTE`` do not count.
 SECONDS_OF_WRITES: Final = 10
 MINUTE: Final = 60 * 10**9
-#: An alarm about a single event is active for this many ns. An alarm that is not active is shown up to the second age.
+#: An alarm about a single event is active for EVENT_LASTS ns. An inactive alarm is shown until it is SHOWN ns old.
 EVENT_LASTS, SHOWN = 10 * MINUTE, 60 * MINUTE
 
 FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
@@ -116,13 +116,13 @@ class Survey:
                 self._changed.notify_all()
 
     def note_log_writes(self) -> None:
-        """Call this once in a second. The mean since the start would hide a disk that has just become slow."""
+        """Call this once a second. The mean since startup would hide a disk that has just become slow."""
         if (written := self._all_writes()) != self._written:
             self._writes.append((self._engine.now(), *self._written))
             self._written = written
 
     def check_other_clusters(self) -> None:
-        """Raises or ends the alarm ``other-cluster``. Call this once in a second, on the thread that applies values."""
+        """Raises or ends the alarm ``other-cluster``. Call this once a second, on the thread that applies values."""
         foreign = {node for node, cause in self._obstacles().items() if cause == OTHER_CLUSTER}
         if foreign - self._foreign:
             text = "this node has met %s of another cluster. Both sides keep their data, and may take different writes"
@@ -217,7 +217,7 @@ class Survey:
             for over, _, age, alarm in sorted(found, key=lambda each: each[:3])[:MOST_FACTS]
         ]
 
-    def _is_active(self, alarm: Raised, troubles: dict[int, str]) -> bool:
+    def _is_active(self, alarm: LastAlarm, troubles: dict[int, str]) -> bool:
         """Returns whether the cause of an alarm is still there."""
         id_ = alarm.group_id
         if alarm.ended or (id_ and id_ not in self._groups.table.rows):  # dropped; a new group may have its name
@@ -230,7 +230,7 @@ class Survey:
             return troubles.get(id_) == FAILED
         return (group := self._groups.running.get(id_)) is not None and self._lasts(alarm, group)
 
-    def _lasts(self, alarm: Raised, group: Group) -> bool:
+    def _lasts(self, alarm: LastAlarm, group: GroupRuntime) -> bool:
         match alarm.cause:
             case "stuck":
                 return group.state.hangs or self._engine.stuck()[1]

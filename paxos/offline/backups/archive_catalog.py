@@ -24,11 +24,11 @@ from paxos.offline.stopped_node import Progress, silent
 ArchivePlace = str | os.PathLike[str] | Archive
 
 
-def is_archive(place: object) -> bool:
+def is_archive(location: object) -> bool:
     """Returns whether this is the URL or the folder of an archive, and not a backup or a data directory."""
-    if not isinstance(place, str | os.PathLike):
-        return isinstance(place, Archive)
-    text = os.fspath(place)
+    if not isinstance(location, str | os.PathLike):
+        return isinstance(location, Archive)
+    text = os.fspath(location)
     if "://" in text or ("?" in text and not os.path.exists(text)):
         return True
     return os.path.isdir(text) and bool(glob.glob("[0-9a-f]" * 16, root_dir=text))
@@ -113,17 +113,17 @@ def has_cluster(archive: ArchivePlace, id_: str) -> bool:
 def choose_cluster(archive: ArchivePlace, id_: str | None) -> str:
     """Returns the id of the named cluster, or of the only one. Raises ConfigError."""
     archive = Archive.at(archive)
-    ids, place = archive.clusters(), archive.store.place
+    ids, location = archive.clusters(), archive.store.location
     if not ids:
         raise ConfigError(
-            f"{place} has no archive. Give exactly the place that the nodes have as `archive`. They fill it while they run"
+            f"{location} has no archive. Give exactly the location that the nodes have as `archive`. They fill it while they run"
         )
     if id_ in ids or (id_ is None and len(ids) == 1):
         return id_ or ids[0]
     if id_ is not None:
-        raise ConfigError(f"the archive {place} has no cluster {id_!r}, but only {', '.join(ids)}")
+        raise ConfigError(f"the archive {location} has no cluster {id_!r}, but only {', '.join(ids)}")
     raise ConfigError(
-        f"the archive {place} has the clusters {', '.join(ids)}, the oldest first: choose one with --cluster-id. "
+        f"the archive {location} has the clusters {', '.join(ids)}, the oldest first: choose one with --cluster-id. "
         "`paxos backup list` describes them, and says which are copies"
     )
 
@@ -131,8 +131,8 @@ def choose_cluster(archive: ArchivePlace, id_: str | None) -> str:
 class Catalog:
     """The objects of one cluster that have not expired. The keys are ids of groups. For errors, see :func:`list_archive`."""
 
-    def __init__(self, place: ArchivePlace, cluster_id: str | None, progress: Progress) -> None:
-        whole = Archive.at(place)
+    def __init__(self, location: ArchivePlace, cluster_id: str | None, progress: Progress) -> None:
+        whole = Archive.at(location)
         self.archive = archive = ClusterArchive(whole, choose_cluster(whole, cluster_id))
         self.progress, self.copy = progress, False
         self._older = [id_ for id_ in whole.clusters() if id_ < archive.id]
@@ -149,7 +149,7 @@ class Catalog:
         progress("reading the index of the archive", 0, 1)
         known = len(self.damage)
         self._read_heads()
-        #: Whether the archive has values of which nothing is known. They may be the newest ones of any group.
+        #: Whether the archive has unidentified values. They may be the newest values of any group.
         self.lacks_heads = len(self.damage) > known
         if not self.signature and self.damage:  # probably the key is wrong
             raise DamagedBackup(self.damage[0])

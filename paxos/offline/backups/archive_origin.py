@@ -16,10 +16,10 @@ from paxos.machine.deploy.schema import CODE
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.log._python_files import Files
 from paxos.offline.backups.archive_catalog import Catalog
-from paxos.offline.backups.archive_reader import ArchiveSource, Limit, fetch_values, runs_of
+from paxos.offline.backups.archive_reader import ArchiveSource, HistoryLimit, fetch_values, runs_of
 from paxos.offline.log_records import batch_value, membership_fields
 from paxos.offline.moments import Moment
-from paxos.offline.recovery.new_cluster import Origin, Recovered
+from paxos.offline.recovery.new_cluster import Origin, SalvagedGroup
 from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
 from paxos.offline.recovery.survivors import Checkpoint
 from paxos.offline.replay import OwnStorage, cluster_state, machines_of
@@ -35,11 +35,11 @@ class ArchivedCluster:
     def __init__(self, catalog: Catalog, before: Moment | None, name: str, files: Files, spool: IO[bytes]) -> None:
         self._catalog, self._files, self._spool = catalog, files, spool
         self._sources: dict[int, ArchiveSource] = {}
-        limit = Limit.of(before)
+        limit = HistoryLimit.of(before)
         if isinstance(before, int):
             named = self._fetch_needed(catalog.find(name, None), limit)
             is_newest = named.end == catalog.end_of(named.id)
-            limit = Limit(time=math.inf if is_newest else named.next_time or named.time + 1)
+            limit = HistoryLimit(time=math.inf if is_newest else named.next_time or named.time + 1)
         first = self._sources.get(0) or self._fetch_needed(0, limit)
         self._table, self._schemas, self._table_in_log = _cluster_after(first)
         rows = [row for row in self._table.rows.values() if row.id not in self._table.dropping and not row.restoring]
@@ -56,20 +56,20 @@ class ArchivedCluster:
         living = {0, *(row.id for row in rows)}
         self._sources = {id_: each for id_, each in self._sources.items() if id_ in living and not each.dropped}
 
-    def _fetch(self, limits: dict[int, Limit]) -> None:
+    def _fetch(self, limits: dict[int, HistoryLimit]) -> None:
         wanted = [ArchiveSource(self._catalog, id_, limit, self._files, self._spool) for id_, limit in limits.items()]
         found = {each.id: each for each in wanted if each.begin_with_state()}
         fetch_values(self._catalog, found.values(), self._spool)
         self._sources |= found
 
-    def _fetch_needed(self, id_: int, limit: Limit) -> ArchiveSource:
+    def _fetch_needed(self, id_: int, limit: HistoryLimit) -> ArchiveSource:
         self._fetch({id_: limit})
         if id_ not in self._sources or not self._sources[id_].end:
             raise self._catalog.refusal(id_, "the archive has no such early state of")
         self._sources[id_].require_moment()
         return self._sources[id_]
 
-    def _had_begun(self, id_: int, limit: Limit) -> bool:
+    def _had_begun(self, id_: int, limit: HistoryLimit) -> bool:
         wrote = any(0 < each.span.earliest < limit.time for each in self._catalog.spans[id_])
         return id_ in self._sources or (wrote and not self._sources[0].complete)
 
@@ -156,13 +156,13 @@ def _numbers(source: ArchiveSource) -> dict[str, int]:
     return numbers
 
 
-def _recovered(source: ArchiveSource) -> Recovered:
+def _recovered(source: ArchiveSource) -> SalvagedGroup:
     # A value stays skipped even if the decision came after the moment.
     skipped = [pair for each in source.skips.instances.values() for pair in each.items()]
     late = [batch_value(SKIPS, [Skip(*value).encode()]) for value, at in skipped if value.instance < source.end <= at]
     checkpoint = next((Checkpoint("the archive", source.store.files, each) for each in source.checkpoints), None)
     numbers = _numbers(source)
-    return Recovered(
+    return SalvagedGroup(
         checkpoint, itertools.chain(source.values(), enumerate(late, source.end)), source.end + len(late),
         beyond_lost_nodes(0), beyond_lost_nodes(numbers["leadership"]), numbers["lease_ns"],
     )  # fmt: skip

@@ -30,7 +30,7 @@ from paxos.offline.stopped_node import Progress, silent
 _SKIPS: Final = SKIPS.to_bytes(4, "little")
 
 
-class Limit(NamedTuple):
+class HistoryLimit(NamedTuple):
     """A history ends before the first instance that reaches this number, this time in ns, or this version; see ``Moment``."""
 
     instance: float = math.inf
@@ -38,7 +38,7 @@ class Limit(NamedTuple):
     version: float = math.inf
 
     @classmethod
-    def of(cls, before: Moment | None) -> Limit:
+    def of(cls, before: Moment | None) -> HistoryLimit:
         if before is None:
             return cls()
         return cls(time=wall_at(before)) if isinstance(before, datetime) else cls(instance=before)
@@ -58,7 +58,7 @@ def runs_of(value: Value) -> Runs:
 class ArchiveSource(GroupSource):
     """One group of an archive, up to ``limit``. Call one of the ``begin`` methods, and then :func:`fetch_values`."""
 
-    def __init__(self, catalog: Catalog, id_: int, limit: Limit, files: Files, spool: IO[bytes]) -> None:
+    def __init__(self, catalog: Catalog, id_: int, limit: HistoryLimit, files: Files, spool: IO[bytes]) -> None:
         self._catalog, self.id, self._limit, self._spool = catalog, id_, limit, spool
         self.name, self.row, self.progress = catalog.name_of(id_), catalog.rows.get(id_), catalog.progress
         self.schemas, self.skips = catalog.schemas, catalog.skips[id_]
@@ -92,7 +92,7 @@ class ArchiveSource(GroupSource):
             return True
         return False
 
-    def begin_with_values(self, since: Limit) -> None:
+    def begin_with_values(self, since: HistoryLimit) -> None:
         """Begins at ``since`` or a little earlier, without a state."""
         spans = [each.span for each in self._catalog.spans[self.id]]
         later = [span.first for span in spans if span.end > since.instance or span.latest >= since.time]
@@ -161,7 +161,7 @@ class ArchiveSource(GroupSource):
         self.complete = self.end == limit.instance
 
     def _is_tombstone(self, instance: int, value: Value) -> bool:
-        """Also notes skips. The uploader may have read their record before its node had learned it."""
+        """Also notes skipped values, because the uploader may have read the record of a skip before its node knew of the skip."""
         records = [data for _, machine, data in value.values() if machine == SKIPS]
         for skipped in filter(None, map(skipped_by, records)):
             if self.skips.decided(skipped) is None:
@@ -223,12 +223,12 @@ def group_in_archive(
     :raises StorageError: the archive cannot be read. Or the moment lies in a gap, or outside of the archive.
     """
     require_past(before if since is None else since, archive)
-    catalog, limit = Catalog(archive, cluster_id, progress), Limit.of(before)
+    catalog, limit = Catalog(archive, cluster_id, progress), HistoryLimit.of(before)
     id_ = catalog.find(name, int(limit.time) if isinstance(before, datetime) else None, group_id)
     with scratch_files() as files, tempfile.TemporaryFile() as spool:
         source = ArchiveSource(catalog, id_, limit, files, spool)
         if since is not None:
-            source.begin_with_values(Limit.of(since))
+            source.begin_with_values(HistoryLimit.of(since))
         elif not source.begin_with_state():
             raise catalog.refusal(id_, "the archive has no such early state of")
         fetch_values(catalog, [source], spool)

@@ -60,10 +60,10 @@ class _Copy(GroupSource):
             shutil.copyfileobj(stream, self._log)
 
     def _pieces(self, manifest: Manifest, records: Iterator[bytes]) -> Iterator[tuple[int, int, bytes]]:
-        places = manifest.pieces()
-        for done, place in enumerate(places):
-            self.progress("fetching a checkpoint", done, len(places))
-            yield *place, next(records)
+        pieces = manifest.pieces()
+        for done, piece in enumerate(pieces):
+            self.progress("fetching a checkpoint", done, len(pieces))
+            yield *piece, next(records)
 
 
 def _records(stream: IO[bytes]) -> Iterator[bytes]:
@@ -77,7 +77,7 @@ def _records(stream: IO[bytes]) -> Iterator[bytes]:
 
 
 def groups_in_backup(backup: Backup, names: Collection[str], progress: Progress = silent) -> Generator[GroupSource]:
-    """Yields those of these groups that a backup has, each until the next one. For the errors, see :func:`group_in_backup`."""
+    """Yields the wanted groups that a backup has. Each is valid until the next. For errors, see :func:`group_in_backup`."""
     with opened_backup(backup, progress) as reader:
         for section in reader.sections():
             head, manifest = section.head, section.manifest

@@ -24,7 +24,7 @@ from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageErr
 from paxos.group.backups.backup_format import BackupReader, Section
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.files import PieceFile, StreamReader
-from paxos.group.checkpoints.manifest import Entry, Manifest
+from paxos.group.checkpoints.manifest import Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE, table_in
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import MAX_GROUPS, GroupTable
@@ -37,7 +37,7 @@ from paxos.offline.backups.archive_catalog import ArchivePlace, Catalog, is_arch
 from paxos.offline.backups.archive_origin import ArchivedCluster, CodeOf
 from paxos.offline.log_records import membership_fields
 from paxos.offline.moments import Moment, require_past
-from paxos.offline.recovery.new_cluster import ClusterMaker, NewCluster, Origin, Recovered, building, free_place
+from paxos.offline.recovery.new_cluster import ClusterMaker, NewCluster, Origin, SalvagedGroup, building, free_target
 from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
 from paxos.offline.recovery.survivors import Checkpoint
 from paxos.offline.stopped_node import Progress, silent
@@ -45,9 +45,9 @@ from paxos.status import BackupInfo
 
 Backup = str | os.PathLike[str] | BinaryIO
 
-#: The numbers in a membership are below these limits; see native/protocol/_types.pxd. The new cluster needs room to count on.
+#: The numbers in a membership are below these limits; see native/protocol/_types.pxd. The new cluster needs room above them.
 _LIMITS: Final = {"instance": 1 << 55, "version": (1 << 31) - 1, "leadership": 1 << 62, "lease_ns": 60 * 10**9 + 1}
-#: The table of groups has at most this size in bytes, and this size for each group in addition.
+#: The table of groups has at most _TABLE bytes, plus _ROW bytes for each group.
 _TABLE, _ROW = 4 << 20, 4 << 10
 
 
@@ -88,11 +88,11 @@ def restore(
     :raises UnknownVersion: ``code`` cannot apply the values in the archive.
     :raises ConfigError: a file cannot be opened, ``to`` is not empty, or the node ids cannot be used.
     :raises StorageError: a backup is damaged or incomplete. Or groups are missing, or the backups belong to different clusters.
-        Or the disk is full or has failed, or another process makes a cluster in the same place.
+        Or the disk is full or has failed, or another process makes a cluster in the same directory.
     """
     if not backups:
         raise ConfigError("no backup was named: name a file that `paxos backup create` has written")
-    place = free_place(to, nodes, filter(has_log, Path(os.path.realpath(to)).parents))
+    target = free_target(to, nodes, filter(has_log, Path(os.path.realpath(to)).parents))
     room = f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
     with ExitStack() as stack:
         catalog, readers = None, []
@@ -103,14 +103,14 @@ def restore(
             raise ConfigError("name either one archive, or backups. Only an archive has several moments and clusters")
         else:
             readers = [stack.enter_context(opened_backup(cast("Backup", each), progress)) for each in backups]
-        with building(place, room) as folder:
+        with building(target, room) as folder:
             with closing(DataDir(str(folder / "unpacked"))) as directory, tempfile.TemporaryFile(dir=folder) as spool:
                 directory.open()
                 if catalog is None:
                     origin = _unpack(readers, directory.files(), accept_loss)
                 else:
                     origin = ArchivedCluster(catalog, before, group, directory.files(), spool).origin(code, accept_loss)
-                made = ClusterMaker(replace(origin, copy=copy), folder, nodes, progress).make(place)
+                made = ClusterMaker(replace(origin, copy=copy), folder, nodes, progress).make(target)
             shutil.rmtree(directory.path)
     return made
 
@@ -147,7 +147,7 @@ def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) ->
             f"{readers[0].name} belongs to the cluster {id_of(signature)}, but "
             f"{other.name} to the cluster {id_of(other.head.signature)}: name backups of one cluster only"
         )
-    newest: dict[int, Recovered] = {}
+    newest: dict[int, SalvagedGroup] = {}
     dropped: set[int] = set()
     for reader in readers:
         for section in reader.sections():
@@ -160,7 +160,7 @@ def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) ->
             # Even the first group gets a prefix, so no node can find a checkpoint here.
             store = CheckpointStore(files.part(f"u{id_}-"))
             section.unpack(store)
-            newest[id_] = Recovered(
+            newest[id_] = SalvagedGroup(
                 Checkpoint(reader.name, store.files, manifest), (), manifest.instance, beyond_lost_nodes(0),
                 beyond_lost_nodes(numbers["leadership"]), numbers["lease_ns"],
             )  # fmt: skip
@@ -206,7 +206,7 @@ def _table_index(manifest: Manifest) -> int | None:
 class _InMemory(PieceFile):
     """The verified pieces of the table of groups."""
 
-    def __init__(self, entry: Entry, pieces: list[bytes]) -> None:
+    def __init__(self, entry: ManifestEntry, pieces: list[bytes]) -> None:
         self.name, self.entry, self._pieces = "the table", entry, pieces
 
     def piece(self, index: int) -> bytes:
@@ -217,7 +217,7 @@ class _InMemory(PieceFile):
 
 
 def _numbers(reader: BackupReader, manifest: Manifest) -> dict[str, int]:
-    """Returns the checked numbers from which the new cluster counts on."""
+    """Returns the checked numbers from which the new cluster continues counting."""
     try:
         fields = membership_fields(manifest.membership) | {"instance": manifest.instance}
     except (struct.error, ValueError) as error:

@@ -19,18 +19,18 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints
 from paxos.group.system.records import SYSTEM, NewEpoch
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.node.cluster.restore_group import Plan
+from paxos.node.cluster.restore_group import SeedPlan
 from paxos.offline.rehearsal import Rehearsal, replayed
-from paxos.offline.replay import GroupSource, Replica, machines_of, scratch_files
+from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, scratch_files
 from paxos.remote.client.admin_calls import ask
-from paxos.remote.client.link import Link, Target
+from paxos.remote.client.link import ClientLink, TargetGroup
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.verbs import VERBS
 
 #: Seconds for one call.
-PATIENCE: Final = 10.0
+CALL_TIMEOUT: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class RestoredGroup:
     kind: str
     epoch: int
     instances: int
-    """The state is that after so many instances of the old group."""
+    """The number of instances of the old group that the state includes."""
     unconfirmed: int
     """The number of replayed instances whose results no checksum confirms."""
     warning: str | None
@@ -65,7 +65,7 @@ def restore_group(
     ``factory`` is the code of the group. ``at`` is the address of one node, and ``login`` has the keywords of
     :func:`paxos.connect`. After an error or an interrupt, the unfinished group is dropped. If that fails, the error has a note.
 
-    :param kind: the kind of the new group. Default: that of the old one. That of the first group is empty.
+    :param kind: the kind of the new group. Default: the kind of the old group. The first group has the empty kind.
     :param voters: the nodes of the new group. Default: those of the old one.
     :param timeout: seconds for a majority of these nodes to fetch the state.
     :raises ChangeRefused: the name is taken.
@@ -76,7 +76,7 @@ def restore_group(
 
         async def call(verb: str, seconds: float, /, **arguments: object) -> Any:
             done: Future[Any] = Future()
-            thread.post(ask, done, Target(), verb, seconds, VERBS[verb].encode(arguments))
+            thread.post(ask, done, TargetGroup(), verb, seconds, VERBS[verb].encode(arguments))
             return done.result()
 
         # No await suspends, so no event loop is needed. Under a loop, Ctrl-C would wait for the end of the replay.
@@ -87,8 +87,8 @@ def restore_group(
     return made
 
 
-async def _linked(address: str, login: Login) -> Link:
-    return await Link(address, ClusterIdentity(), login, PATIENCE).reached(PATIENCE)
+async def _linked(address: str, login: Login) -> ClientLink:
+    return await ClientLink(address, ClusterIdentity(), login, CALL_TIMEOUT).reached(CALL_TIMEOUT)
 
 
 class GroupRestore:
@@ -105,13 +105,13 @@ class GroupRestore:
         self._call, self._source, self._name, self._kind = call, source, name, kind or source.kind
         if voters is None and source.row is not None and not source.row.everywhere:
             voters = source.row.hosts  # the data may have to stay on these nodes
-        self._place = {"name": name, "kind": self._kind, "voters": None if voters is None else list(voters)}
+        self._target = {"name": name, "kind": self._kind, "voters": None if voters is None else list(voters)}
         self._ticket, self._group = secrets.token_hex(8), 0
 
     async def run(self, factory: StateMachineFactory, revision: int = 0, timeout: float = 3600) -> RestoredGroup:
         """See :func:`restore_group`."""
         source, report = self._source, Rehearsal(self._source.name)
-        plan = msgspec.json.decode(await self._call("PLANRESTORE", PATIENCE, **self._place), type=Plan)
+        plan = msgspec.json.decode(await self._call("PLANRESTORE", CALL_TIMEOUT, **self._target), type=SeedPlan)
         if not has_checkpoints(machines_of(factory)):  # only now, because the node may refuse a second object
             raise ConfigError(f"{group_title(source.name)} cannot be brought back: give it snapshot() and restore()")
         with scratch_files() as files, replayed(source, factory, revision, None, report) as copy:
@@ -137,8 +137,8 @@ class GroupRestore:
                     raise
         return RestoredGroup(self._name, self._kind, epoch, end, report.replayed - report.compared, report.problem)
 
-    def _version_in(self, plan: Plan, copy: Replica) -> int:
-        """Returns the number that the version of the state has in the new group's kind. Each cluster and kind counts alone."""
+    def _version_in(self, plan: SeedPlan, copy: OfflineReplica) -> int:
+        """Returns the state's version as the new group's kind numbers it. Each cluster and each kind has its own numbering."""
         agreed, bound = copy.state.agreed, plan.schemas.bound.get(self._kind, {})
         if (refusal := plan.schemas.refusal(self._kind, agreed.code, used=True)) is not None:
             raise refusal
@@ -146,7 +146,7 @@ class GroupRestore:
         if not agreed.typed.begun:
             return plan.version
         if same := [number for number, version in bound.items() if version == own]:
-            return same[-1]  # the state must not pass through a release that was taken back
+            return same[-1]  # the state must not pass through a release that was rolled back
         if agreed.in_force <= plan.version and bound.get(agreed.in_force) == own:
             return agreed.in_force
         raise ConfigError(
@@ -155,32 +155,32 @@ class GroupRestore:
             "--kind or kind=. Or restore a new cluster"
         )
 
-    async def _begin(self, plan: Plan, start: int, epoch: int) -> int:
+    async def _begin(self, plan: SeedPlan, start: int, epoch: int) -> int:
         self._group, epoch, version, code = await self._call(
-            "BEGINRESTORE", PATIENCE, ticket=self._ticket, **self._place, start=start, epoch=epoch
+            "BEGINRESTORE", CALL_TIMEOUT, ticket=self._ticket, **self._target, start=start, epoch=epoch
         )
         planned = plan.schemas.in_force(self._kind).code if self._kind in plan.schemas.bound else ""
-        if (version, code) != (plan.version, planned):  # a later upgrade converts the seed, like any checkpoint
+        if (version, code) != (plan.version, planned):  # a later upgrade converts this checkpoint, like any other
             raise ChangeRefused(f"the kind {self._kind!r} has got other code meanwhile. Repeat the restore")
         return int(epoch)
 
     async def _send(self, store: CheckpointStore, manifest: Manifest) -> None:
-        await self._call("SEEDMANIFEST", PATIENCE, ticket=self._ticket, data=manifest.encode())
-        places = manifest.pieces()
-        for done, (entry, piece) in enumerate(places, 1):
+        await self._call("SEEDMANIFEST", CALL_TIMEOUT, ticket=self._ticket, data=manifest.encode())
+        pieces = manifest.pieces()
+        for done, (entry, piece) in enumerate(pieces, 1):
             data = store.piece(manifest, entry, piece)
-            await self._call("SEEDPIECE", PATIENCE, ticket=self._ticket, entry=entry, piece=piece, data=data)
-            self._source.progress("sending the checkpoint", done, len(places))
+            await self._call("SEEDPIECE", CALL_TIMEOUT, ticket=self._ticket, entry=entry, piece=piece, data=data)
+            self._source.progress("sending the checkpoint", done, len(pieces))
 
     async def _finish(self, timeout: float) -> None:
         self._source.progress("waiting for a majority of the nodes", 0, 1)
-        while not await self._call("ENDRESTORE", min(timeout, PATIENCE), ticket=self._ticket, group=self._group):
-            if (timeout := timeout - PATIENCE) <= 0:
+        while not await self._call("ENDRESTORE", min(timeout, CALL_TIMEOUT), ticket=self._ticket, group=self._group):
+            if (timeout := timeout - CALL_TIMEOUT) <= 0:
                 raise NotAvailable("no majority of the nodes has fetched the state in time. `paxos status` says why")
 
     async def _cancel(self, error: BaseException) -> None:
         try:
-            if await self._call("CANCELRESTORE", PATIENCE, ticket=self._ticket, group=self._group):
+            if await self._call("CANCELRESTORE", CALL_TIMEOUT, ticket=self._ticket, group=self._group):
                 return
         except PaxosError as again:
             error.add_note(f"The restore could not be taken back: {again}.")

@@ -8,16 +8,16 @@ from msgspec.structs import replace
 
 from paxos.errors import ConfigError, kind_title
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.system.deploy.schemas import GUIDE, Accepted, Schemas, Stop
+from paxos.group.system.deploy.schemas import GUIDE, AcceptedCode, Schemas, StoppedVersion
 from paxos.native.log._python_files import Files
 from paxos.offline.stopped_node import StoppedNode
 
 
-def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:
-    """Notes the operator's leave in a data directory, and returns it by kind.
+def accept_code(directory: str | os.PathLike[str]) -> dict[str, AcceptedCode]:
+    """Notes the operator's permission in a data directory, and returns it by kind.
 
     :raises ConfigError: the node has no typed state, or it has other members and its code has stopped no group. Or
-        nothing could give back the state before a failed instance.
+        the state before a failed instance cannot be rebuilt.
     :raises StorageError: the node runs.
     """
     with StoppedNode(directory) as node:
@@ -33,8 +33,8 @@ def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:
             if stops or alone:
                 earlier = (
                     schemas.accepted[kind].stops if stops and kind in schemas.accepted else {}
-                )  # replays need them
-                accepted[kind] = Accepted(schemas.newest(kind), earlier | stops, alone)
+                )  # replays need the earlier stops
+                accepted[kind] = AcceptedCode(schemas.newest(kind), earlier | stops, alone)
         if not accepted:
             raise ConfigError(
                 "this cluster has several nodes, and its code has stopped no group here. So the old code can still apply its "
@@ -44,8 +44,8 @@ def accept_code(directory: str | os.PathLike[str]) -> dict[str, Accepted]:
         return accepted
 
 
-def _still_holds(stop: Stop, kind: str, files: Files | None) -> bool:
-    """Whether no checkpoint has passed a stop. Raises ConfigError if nothing could give back the state before it."""
+def _still_holds(stop: StoppedVersion, kind: str, files: Files | None) -> bool:
+    """Whether no checkpoint is newer than the stop. Raises ConfigError if the state before the stop cannot be rebuilt."""
     saved = max([each.instance for each in CheckpointStore(files).list()], default=0) if files else 0
     if files and saved < stop.instance and not stop.replayable:
         raise ConfigError(

@@ -77,7 +77,7 @@ def _in_child(name: str, result: str, *folders: str) -> None:
         Path(result).write_bytes(msgspec.json.encode(found))
     except (ImportError, AttributeError) as error:
         sys.exit(
-            f"{error_text(error)}. If the class had another name or place, run `paxos freeze` in that checkout, and take the "
+            f"{error_text(error)}. If the class had another name or module, run `paxos freeze` in that checkout, and take the "
             "folder paxos_frozen from there"
         )
     except ConfigError as error:

@@ -17,10 +17,10 @@ from paxos.machine.codec.hints import is_type
 from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.borrowed import Borrowed, definition_of
 from paxos.machine.deploy.constants import Constants, Variable, is_settings_class
-from paxos.machine.deploy.frozen import INIT, Facts, text_checksum
+from paxos.machine.deploy.frozen import INIT, CopyFacts, text_checksum
 from paxos.machine.deploy.nondeterminism import checked_constants, mistakes_in
-from paxos.machine.deploy.program import Module, Target, is_instrument, parts_of
-from paxos.machine.deploy.source import ROOTS, Piece, Reach, source_of
+from paxos.machine.deploy.program import Module, NameTarget, is_instrument, parts_of
+from paxos.machine.deploy.source import ROOTS, CodePiece, Reach, source_of
 from paxos.machine.deploy.syntax import DEFINITIONS, assignments, is_cached_result, lines_of, text_of, writes_of
 
 _HEAD: Final = """\
@@ -45,17 +45,17 @@ class Extract:
             is_at_top = kind in classes and classes[kind].node in classes[kind].module.body
             if not is_at_top and (kind is owner or reach.program.is_own(kind.__module__)):
                 raise self._refusal(f"{kind.__qualname__} is not defined at the top level of a .py file. Move it there")
-        self._kept = {piece.node for piece in (*reach.words, *classes.values())}
-        self._globals = {each: label for each, label in reach.labels.items() if isinstance(each, Target)}
+        self._kept = {piece.node for piece in (*reach.tokens, *classes.values())}
+        self._globals = {each: label for each, label in reach.labels.items() if isinstance(each, NameTarget)}
         #: The modules that have a part in the copy.
-        self.modules = {each.module for each in reach.words} | {each.module for each in self._globals if each.module}
+        self.modules = {each.module for each in reach.tokens} | {each.module for each in self._globals if each.module}
         self.modules |= {module for module, _ in reach.trail} | reach.whole
         for module in self.modules:
             if not module.has_source:
                 raise self._refusal(f"{module.name} has no source. Install that module as a library of its own")
         self.constants = Constants(reach.program, self._kept, on_disk=rules_of(owner).on_disk)
         self._known = rules_of(owner).known.classes
-        targets = [each for each in Reach(owner, ROOTS[:-1]).labels if isinstance(each, Target)]
+        targets = [each for each in Reach(owner, ROOTS[:-1]).labels if isinstance(each, NameTarget)]
         self._counted = {each for target in targets for each in self.constants.named(target)}  # in the checksum
         if not mistakes_in(owner):  # then the commands only log their settings
             objects = [each for each in self._counted if is_settings_class(type(each.value)) and not each.is_allowed]
@@ -84,7 +84,7 @@ class Extract:
         definer, commands = reach.outline.classes[owner].module.name, sorted(rules_of(owner).commands.methods)
         imports = [each.name for each in reach.program.loaded() if each in fillers]
         borrowed = [*self._borrowed()]
-        facts = Facts(
+        facts = CopyFacts(
             definer,
             owner.__name__,
             commands,
@@ -99,12 +99,12 @@ class Extract:
         ]
         return files | {INIT: "".join([_HEAD, "\n", *lines]).encode()}
 
-    def _variables(self) -> dict[Variable, list[Piece]]:
+    def _variables(self) -> dict[Variable, list[CodePiece]]:
         """Returns the variables of the copy, each global with the statements that bind or change it."""
-        named, found = self.constants.named, dict[Variable, list[Piece]]()
+        named, found = self.constants.named, dict[Variable, list[CodePiece]]()
         for module in self.modules:
             for title, _ in assignments(each for each in module.body if each in self._kept):
-                found |= {each: [] for each in named(Target(module, tuple(title.split("."))))}
+                found |= {each: [] for each in named(NameTarget(module, tuple(title.split("."))))}
         for target, label in self._globals.items():
             found |= {each: self._reach.pieces.get(label, []) for each in named(target)}
         return found
@@ -112,11 +112,11 @@ class Extract:
     def _borrowed(self) -> Iterator[Borrowed]:
         """Yields the variables that the copy takes from the live program."""
         reach, pieces = self._reach, self._variables()
-        uses = [(at, use) for at, node, _ in reach.words for use in text_of(node).uses.values()]
+        uses = [(at, use) for at, node, _ in reach.tokens for use in text_of(node).uses.values()]
         targets = [target for at, use in uses for target in reach.program.resolve(at, use, set())]
         numbers = {at: [node for node in at.body if node in self._kept] for at in self.modules}
         # A statement runs as a whole, and it must not change a variable of the live program.
-        own, running = {each for each in pieces if self._is_own(each, pieces[each])}, set[Piece]()
+        own, running = {each for each in pieces if self._is_own(each, pieces[each])}, set[CodePiece]()
         while more := {piece for each in own for piece in pieces[each]} - running:
             running |= more
             own |= {each for each in pieces if running.intersection(pieces[each])}
@@ -129,13 +129,13 @@ class Extract:
                 sort = "variable" if each.holder or each in self._counted or not self._is_setting(each) else "setting"
                 sort = "instrument" if is_instrument(each.value) else sort
                 read = sorted({path[1] for at, path in targets if at is module and path[1:] and path[0] == title})
-                places = [(at.name, numbers[at].index(cast("ast.stmt", node))) for at, node, _ in pieces[each]]
-                yield Borrowed(module.name, title, sort, definition_of(self.constants, each), read, places)
+                locations = [(at.name, numbers[at].index(cast("ast.stmt", node))) for at, node, _ in pieces[each]]
+                yield Borrowed(module.name, title, sort, definition_of(self.constants, each), read, locations)
 
     def _is_setting(self, variable: Variable) -> bool:
         return variable.is_allowed or is_instrument(variable.value) or self.constants.flaw(variable) is not None
 
-    def _is_own(self, variable: Variable, pieces: list[Piece]) -> bool:
+    def _is_own(self, variable: Variable, pieces: list[CodePiece]) -> bool:
         """Whether the copy needs its own variable, because the value belongs to one release."""
         value = variable.value
         if variable in checked_constants(self._owner) or isinstance(variable.holder, enum.EnumType):
@@ -157,7 +157,7 @@ class Extract:
             return any(each.is_code for each in behind)
         # A table that the copied code fills is a cache.
         setup = {node for each in behind for node in self.constants.makers(each)}
-        code = [node for _, node, _ in self._reach.words if isinstance(node, DEFINITIONS) and node not in setup]
+        code = [node for _, node, _ in self._reach.tokens if isinstance(node, DEFINITIONS) and node not in setup]
         written = {name for node in code for _, use in writes_of(node) for name in use.path}
         return isinstance(value, Collection) and variable.name in written
 
@@ -195,7 +195,7 @@ class Extract:
                     new = "; ".join(self._imports(module, node, at_top=False)) or "pass"
                     if isinstance(parent, ast.ClassDef) and new == "pass":
                         raise self._refusal(
-                            f"{module.place(node)} is an import in a class. Move it to the top of the file"
+                            f"{module.location(node)} is an import in a class. Move it to the top of the file"
                         )
                     yield text.start(node), text.end(node), new
                 elif node not in unused:

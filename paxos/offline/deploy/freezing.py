@@ -1,4 +1,4 @@
-"""Adds frozen copies to the user's source tree, proves them, and removes those that nothing needs."""
+"""Adds frozen copies to the user's source tree, verifies them, and removes those that nothing needs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Final
 
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
 from paxos.machine.codec.classes import type_name
-from paxos.machine.declarations import Rules
+from paxos.machine.declarations import ClassRules
 from paxos.machine.deploy.conversion import check_conversion, needed_drops
 from paxos.machine.deploy.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
 from paxos.machine.deploy.imported import is_installed, is_standard
@@ -29,7 +29,7 @@ from paxos.machine.deploy.schema import (
     schema_of,
 )
 from paxos.machine.replicated import new_object, state_in
-from paxos.machine.state import State
+from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
 from paxos.node.archive.archive_format import Archive
 from paxos.offline.backups.archive_catalog import Catalog, choose_cluster, is_archive
@@ -52,19 +52,19 @@ def typed_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
 
 
 def code_to_keep(
-    own: str | None, places: Collection[str], used: Mapping[int, int | None], groups: Collection[GroupInfo]
+    own: str | None, locations: Collection[str], used: Mapping[int, int | None], groups: Collection[GroupInfo]
 ) -> dict[str, set[str]]:
-    """Returns the checksums that the archive ``own`` needs, and each backup or archive in ``places``.
+    """Returns the checksums that the archive ``own`` needs, and each backup or archive in ``locations``.
 
     ``used`` has the id of each member's archive. Raises ConfigError unless all these archives are given.
     """
-    archives = [Archive.at(each) for each in (own, *filter(is_archive, places)) if each]
-    needed = {each: _code_in_backup(each) for each in places if not is_archive(each)}
+    archives = [Archive.at(each) for each in (own, *filter(is_archive, locations)) if each]
+    needed = {each: _code_in_backup(each) for each in locations if not is_archive(each)}
     ours, missing = [], set(used)
     for archive in archives:
         for id_ in archive.clusters() or [choose_cluster(archive, None)]:
             catalog = Catalog(archive, id_, silent)
-            needed.setdefault(f"the archive {archive.store.place}", set()).update(_code_in_archive(catalog))
+            needed.setdefault(f"the archive {archive.store.location}", set()).update(_code_in_archive(catalog))
             if found := catalog.archive.identities().keys() & used.values():
                 ours.append(catalog)
                 missing -= {node for node in used if used[node] in found}
@@ -111,7 +111,7 @@ def _schema(machine: StateMachine, kind: type) -> Schema:
     return schema_of(state_in(new_object(machine, kind)))
 
 
-def _warnings_for_callers(old: Rules, new: Rules) -> Iterator[str]:
+def _warnings_for_callers(old: ClassRules, new: ClassRules) -> Iterator[str]:
     """Yields a warning for each change that makes calls of the old code fail."""
     methods = {**old.commands.methods, **old.queries.methods}
     if gone := sorted(methods.keys() - new.commands.methods.keys() - new.queries.methods.keys()):
@@ -128,7 +128,7 @@ def _warnings_for_callers(old: Rules, new: Rules) -> Iterator[str]:
             )
 
 
-def _way_forward(old: State, new: State) -> Iterator[str]:
+def _way_forward(old: StateSpec, new: StateSpec) -> Iterator[str]:
     """Yields what an upgrade will do. Raises TypeError if nodes would refuse it."""
     had, has = conversions_in(schema_of(old)), conversions_in(schema_of(new))
     had.check_count(has)
@@ -146,7 +146,7 @@ def _way_forward(old: State, new: State) -> Iterator[str]:
             yield f"warning: a rollback of this release would be refused: {error}"
 
 
-def _way_back(new: State, old: State) -> Iterator[str]:
+def _way_back(new: StateSpec, old: StateSpec) -> Iterator[str]:
     """Yields a warning if earlier code cannot come as a new release. Raises TypeError if no rollback leads to it either."""
     steps = conversions_in(schema_of(new)).steps_to(conversions_in(schema_of(old)))
     drop = schema_of(new)[STORAGE] == IN_ATTRIBUTES and needed_drops(schema_of(new), old, steps, new.rules.owner)
@@ -155,7 +155,7 @@ def _way_back(new: State, old: State) -> Iterator[str]:
 
 
 def proven_files(machine: StateMachine) -> dict[str, bytes]:
-    """Returns the files of a copy of the live class, after it has loaded them and compared them with it. Raises ConfigError."""
+    """Returns the files of a copy of the live class, after loading the copy and comparing the two. Raises ConfigError."""
     owner = type(machine)
     files, live = (extract := Extract(owner)).files(), schema_of(state_in(machine))
     try:
@@ -179,7 +179,7 @@ def proven_files(machine: StateMachine) -> dict[str, bytes]:
     return files
 
 
-class Series:
+class CopySeries:
     """The copies of the class of a new ``machine``. The methods yield lines for the user, and raise ConfigError."""
 
     def __init__(self, machine: StateMachine) -> None:

@@ -30,10 +30,10 @@ import msgspec
 from paxos.config import MAX_ID, MAX_MEMBERS
 from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageError
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.manifest import PIECE, UNCOMPRESSED, Entry, Manifest
+from paxos.group.checkpoints.manifest import PIECE, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE
 from paxos.group.members.group_members import wanted_hosts
-from paxos.group.members.member_table import ALPHA, VOTER, Row, Table
+from paxos.group.members.member_table import ALPHA, VOTER, MembershipTable, Row
 from paxos.group.system.epochs import epoch_at
 from paxos.group.system.group_table import GroupRow, GroupTable, files_of_group
 from paxos.group.system.records import (
@@ -110,7 +110,7 @@ class NewCluster:
 
 
 @dataclass(frozen=True, slots=True)
-class Recovered:
+class SalvagedGroup:
     """The data of one group for a new cluster."""
 
     source: Checkpoint | None
@@ -123,14 +123,14 @@ class Recovered:
     lease: int
 
     @classmethod
-    def of(cls, judgement: Judgement) -> Recovered:
+    def of(cls, judgement: Judgement) -> SalvagedGroup:
         report = judgement.report
         values = ((at, _unchecked(value) if at > report.certain else value) for at, value in judgement.values())
         return cls(judgement.source, values, report.kept, report.round, report.leadership, judgement.lease)
 
 
 def _unchecked(value: Value) -> Value:
-    """Takes the checksums and verdicts out of a value. They may be those of other values than the kept ones (rules 19, 64)."""
+    """Takes the checksums and verdicts out of a value. They may refer to values that were not kept (rules 19, 64)."""
 
     def change(machine: int, data: bytes) -> bytes:
         if machine == SYSTEM and data.startswith(Check.BEGINNING) and isinstance(record := decode(data), Check):
@@ -148,8 +148,8 @@ class Origin:
 
     signature: str
     """The signature of the old cluster."""
-    first: Recovered
-    groups: dict[int, Recovered]
+    first: SalvagedGroup
+    groups: dict[int, SalvagedGroup]
     """The other groups, by their ids in ``table``."""
     table: GroupTable
     membership: int
@@ -165,32 +165,32 @@ class Origin:
     code: dict[str, dict[int, str]] = field(default_factory=dict)
 
 
-def check_place(recovery: Recovery, to: str | os.PathLike[str], nodes: Sequence[int]) -> Path:
+def check_target(recovery: Recovery, to: str | os.PathLike[str], nodes: Sequence[int]) -> Path:
     """Returns the path for the new directories. Raises ConfigError if this path or the node ids cannot be used."""
-    return free_place(to, nodes, recovery.places)
+    return free_target(to, nodes, recovery.places)
 
 
-def free_place(to: str | os.PathLike[str], nodes: Sequence[int], old: Iterable[Path] = ()) -> Path:
-    """Like :func:`check_place`. The path must be outside the ``old`` directories."""
+def free_target(to: str | os.PathLike[str], nodes: Sequence[int], old: Iterable[Path] = ()) -> Path:
+    """Like :func:`check_target`. The path must be outside the ``old`` directories."""
     if not 1 <= len(nodes) <= MAX_MEMBERS or len(set(nodes)) != len(nodes):
         raise ConfigError(
             f"a cluster has 1 to {MAX_MEMBERS} nodes with different ids, not {', '.join(map(str, nodes)) or 'none'}"
         )
     if wrong := [node for node in nodes if not 1 <= node <= MAX_ID]:
         raise ConfigError(f"node id {wrong[0]}: ids are from 1 to {MAX_ID}")
-    place = Path(os.path.realpath(to))
+    target = Path(os.path.realpath(to))
     for directory in old:
-        if place == directory or directory in place.parents or place in directory.parents:
+        if target == directory or directory in target.parents or target in directory.parents:
             raise ConfigError(
-                f"{place} and {directory} overlap: name a place for the new directories outside the old ones"
+                f"{target} and {directory} overlap: name a path for the new directories outside the old ones"
             )
-    if not place.parent.is_dir():
-        raise ConfigError(f"{place.parent} is not a directory: create it, or name a place in an existing directory")
-    if place.exists() and (not place.is_dir() or any(place.iterdir())):
+    if not target.parent.is_dir():
+        raise ConfigError(f"{target.parent} is not a directory: create it, or name a path in an existing directory")
+    if target.exists() and (not target.is_dir() or any(target.iterdir())):
         raise ConfigError(
-            f"{place} exists already and is not empty: name a new directory. Existing files are never overwritten"
+            f"{target} exists already and is not empty: name a new directory. Existing files are never overwritten"
         )
-    return place
+    return target
 
 
 def make_cluster(
@@ -205,13 +205,13 @@ def make_cluster(
 
     The directory ``to`` appears only after the new cluster is complete.
 
-    :raises ConfigError: the place or the node ids cannot be used.
-    :raises StorageError: another process is making a new cluster in the same place.
+    :raises ConfigError: the directory or the node ids cannot be used.
+    :raises StorageError: another process is making a new cluster in the same directory.
         Or nothing would be kept, or chosen values would be lost and ``accept_loss`` is not set.
         Or the disk is full or has failed. Files that were already written are removed. They are also
         removed after an interrupt.
     """
-    place = check_place(recovery, to, nodes)
+    target = check_target(recovery, to, nodes)
     if recovery.report.kept == 0:
         raise RecoveryRefused(
             "nothing would be kept, so the new cluster would be empty. Name more of the old directories. To begin "
@@ -231,44 +231,44 @@ def make_cluster(
             "none exist, accept the loss (--accept-loss)"
         )
     report = recovery.report
-    groups = {id_: Recovered.of(judgement) for id_, judgement in recovery.groups.items()}
+    groups = {id_: SalvagedGroup.of(judgement) for id_, judgement in recovery.groups.items()}
     origin = Origin(
-        report.signature, Recovered.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log,
+        report.signature, SalvagedGroup.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log,
         lost_groups=tuple(group.name for group in report.lost_groups),
     )  # fmt: skip
-    with building(place, f"Each node needs about {report.bytes} bytes and one more segment of the log") as folder:
-        made = ClusterMaker(origin, folder, nodes, progress).make(place)
-        _write_report(recovery, made, folder, place)
+    with building(target, f"Each node needs about {report.bytes} bytes and one more segment of the log") as folder:
+        made = ClusterMaker(origin, folder, nodes, progress).make(target)
+        _write_report(recovery, made, folder, target)
     return made
 
 
 @contextmanager
-def building(place: Path, needs: str) -> Iterator[Path]:
-    """Yields an empty directory, and renames it to ``place`` at the end. Removes it after an error.
+def building(target: Path, needs: str) -> Iterator[Path]:
+    """Yields an empty directory, and renames it to ``target`` at the end. Removes it after an error.
 
     Raises StorageError instead of OSError. If the disk is full, the message includes the sentence ``needs``.
     """
     try:
-        with _unfinished_folder(place) as folder:
+        with _unfinished_folder(target) as folder:
             yield folder
             sync_directory(folder)
-            os.rename(folder, place)
-        sync_directory(place.parent)
-        (place / MARKER).unlink()
+            os.rename(folder, target)
+        sync_directory(target.parent)
+        (target / MARKER).unlink()
     except OSError as error:
         full = error.errno in (errno.ENOSPC, errno.EDQUOT)
         room = f". {needs}" if full else ""
         raise StorageError(
-            f"{error.filename or place}: {error.strerror or error}{room}. No new cluster was made. If {place} exists, "
-            "do not start nodes from it, and name another place for the next try"
+            f"{error.filename or target}: {error.strerror or error}{room}. No new cluster was made. If {target} exists, "
+            "do not start nodes from it, and name another path for the next try"
         ) from error
 
 
 @contextmanager
-def _unfinished_folder(place: Path) -> Iterator[Path]:
+def _unfinished_folder(target: Path) -> Iterator[Path]:
     """Creates and locks the temporary directory for the new cluster. Removes it after an error. If an earlier run has
     crashed, its directory is removed first."""
-    folder = place.with_name(place.name + ".unfinished")
+    folder = target.with_name(target.name + ".unfinished")
     if folder.exists():
         marker = folder / MARKER
         if marker.is_file():
@@ -281,8 +281,8 @@ def _unfinished_folder(place: Path) -> Iterator[Path]:
             folder.rmdir()
     folder.mkdir()
     try:
-        with (folder / MARKER).open("xb") as mark:
-            _lock(mark.fileno(), folder)
+        with (folder / MARKER).open("xb") as marker_file:
+            _lock(marker_file.fileno(), folder)
             yield folder
     except BaseException:
         # If the directory cannot be removed now, the next run removes it.
@@ -308,16 +308,16 @@ def _lock(handle: int, folder: Path) -> None:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         raise DirectoryInUse(
-            f"another process is making a new cluster in {folder}: wait for it, or name another place"
+            f"another process is making a new cluster in {folder}: wait for it, or name another path"
         ) from None
 
 
-def _write_report(recovery: Recovery, made: NewCluster, folder: Path, place: Path) -> None:
+def _write_report(recovery: Recovery, made: NewCluster, folder: Path, target: Path) -> None:
     """Writes the report next to the data directories. It documents which instances were kept and which were lost."""
     content = {
         "new_signature": made.signature,
         "nodes": sorted(made.directories),
-        "made": str(place),
+        "made": str(target),
         **asdict(recovery.report),
     }
     with (folder / REPORT).open("x", encoding="utf-8") as file:
@@ -329,14 +329,14 @@ def _write_report(recovery: Recovery, made: NewCluster, folder: Path, place: Pat
 
 def renewed_groups(
     origin: Origin, incarnations: Incarnations, epoch: int
-) -> tuple[list[bytes], GroupTable, list[tuple[GroupRow, Recovered]]]:
+) -> tuple[list[bytes], GroupTable, list[tuple[GroupRow, SalvagedGroup]]]:
     """Gives each group a new id, new members and an epoch from ``epoch`` on, in the table of groups.
 
     Returns the records that do this, the table after them, and the new rows of the groups that are kept.
     """
     table = copy.deepcopy(origin.table)
     records: list[bytes] = []
-    groups: list[tuple[GroupRow, Recovered]] = []
+    groups: list[tuple[GroupRow, SalvagedGroup]] = []
 
     def add(record: TableRecord) -> GroupRow | None:
         records.append(record.encode())
@@ -350,7 +350,7 @@ def renewed_groups(
         add(NodeLeaving(node, None))
     for node in incarnations if old else ():
         add(KnownKinds(node, kinds))  # each node reports its own kinds after its start
-    cluster = Table(rows=tuple(Row(node, VOTER) for node in sorted(incarnations)))
+    cluster = MembershipTable(rows=tuple(Row(node, VOTER) for node in sorted(incarnations)))
     load: Counter[int] = Counter()
     for row in old:
         add(DropGroup(row.name))
@@ -382,12 +382,12 @@ def group_values(records: list[bytes]) -> list[Value]:
     return [batch_value(SYSTEM, records[at : at + RECORDS]) for at in range(0, len(records), RECORDS)]
 
 
-def _table_file(table: GroupTable) -> tuple[Entry, list[bytes]]:
+def _table_file(table: GroupTable) -> tuple[ManifestEntry, list[bytes]]:
     """Returns the entry and the pieces of a checkpoint's file with this table."""
     table.snapshot(out := io.BytesIO())
     data = out.getvalue()
     pieces = [data[at : at + PIECE] for at in range(0, len(data), PIECE)]
-    return Entry(
+    return ManifestEntry(
         SYSTEM, TABLE_FILE, len(data), len(data), UNCOMPRESSED, checksum(data), tuple(map(checksum, pieces))
     ), pieces
 
@@ -409,8 +409,8 @@ class ClusterMaker:
         self.incarnations: Incarnations = {}
         self.written: dict[int, _Written] = {}
 
-    def make(self, place: Path) -> NewCluster:
-        """Writes the data directories of all nodes, and then verifies them. The caller will rename the folder to ``place``."""
+    def make(self, target: Path) -> NewCluster:
+        """Writes the data directories of all nodes, and then verifies them. The caller will rename the folder to ``target``."""
         with ExitStack() as stack:
             logs: dict[int, LogStore] = {}
             for node in self.nodes:
@@ -452,7 +452,7 @@ class ClusterMaker:
             self._verify_node(node)
         first, origin = self.written[0], self.origin
         return NewCluster(
-            self.signature.hex(), {node: str(place / str(node)) for node in self.nodes}, first.end, first.chain,
+            self.signature.hex(), {node: str(target / str(node)) for node in self.nodes}, first.end, first.chain,
             origin.lost_groups, origin.cut_short, origin.time, origin.code,
         )  # fmt: skip
 
@@ -472,7 +472,7 @@ class ClusterMaker:
             lease=first.lease, settled=first.end,
         )  # fmt: skip
 
-    def _members_of(self, row: GroupRow, recovered: Recovered) -> bytes:
+    def _members_of(self, row: GroupRow, recovered: SalvagedGroup) -> bytes:
         """Returns the encoded first membership of another group. Its log has no earlier changes of the members."""
         return membership_bytes(
             1, {node: self.incarnations[node] for node in row.hosts}, leadership=recovered.leadership,
@@ -482,7 +482,7 @@ class ClusterMaker:
     def _write_group(
         self,
         group: int,
-        recovered: Recovered,
+        recovered: SalvagedGroup,
         logs: dict[int, LogStore],
         membership: bytes,
         more: list[Value],
@@ -495,8 +495,8 @@ class ClusterMaker:
         the log, and never sees the BASE record.
         """
         more = leadership_values(recovered.leadership, recovered.lease) + more
-        places = [files_of_group(log.files(), group) for log in logs.values()]
-        chain = self._copy_checkpoint(recovered, places, membership, table)
+        targets = [files_of_group(log.files(), group) for log in logs.values()]
+        chain = self._copy_checkpoint(recovered, targets, membership, table)
         first, end = recovered.source.manifest.instance if recovered.source else 0, recovered.end
         # Every log needs a BASE record, even a log that begins at instance 0. This record contains the members and the
         # leadership of the new cluster.
@@ -508,7 +508,7 @@ class ClusterMaker:
             # Old changes of the members would bring old members back.
             values = ((instance, NOTHING if value.kind == "change" else value) for instance, value in values)
         chain, skips = self._write_values(group, values, chain, (first, end), list(logs.values()))
-        for files in places:
+        for files in targets:
             known = SkipList(files)
             for skipped, decided in skips.items():
                 known.add(skipped, decided)
@@ -542,7 +542,7 @@ class ClusterMaker:
         return chain, skips
 
     def _copy_checkpoint(
-        self, recovered: Recovered, places: list[Files], membership: bytes, table: GroupTable | None
+        self, recovered: SalvagedGroup, targets: list[Files], membership: bytes, table: GroupTable | None
     ) -> int:
         """Copies the checkpoint to each new node. The copy gets the new signature, the new members, and ``table`` if there is
         one. Returns the chain checksum after the checkpoint."""
@@ -555,8 +555,8 @@ class ClusterMaker:
         )
         manifest = Manifest(old.instance, old.chain, self.signature, membership, entries)
         read = CheckpointStore(source.files)
-        done, total = 0, manifest.stored * len(places)
-        for files in places:
+        done, total = 0, manifest.stored * len(targets)
+        for files in targets:
             store = CheckpointStore(files)
             with store.incoming(manifest) as incoming:
                 for entry, piece in incoming.missing():

@@ -67,7 +67,7 @@ from paxos.errors import DamagedCheckpoint, RecoveryRefused
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.members.member_table import ALPHA
 from paxos.offline.log_records import Value, leadership_of, membership_fields
-from paxos.offline.recovery.survivors import Ballot, Checkpoint, Run, Survivor
+from paxos.offline.recovery.survivors import Ballot, Checkpoint, ChosenRun, Survivor
 from paxos.offline.stopped_node import Progress
 
 #: This number is added to the highest round found. The new cluster uses only rounds above the sum. The lost nodes
@@ -82,7 +82,7 @@ Who = tuple[int, str]
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class SourceLog:
     """Describes a log that was read for the recovery."""
 
     path: str
@@ -100,7 +100,7 @@ class Source:
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class OldMember:
     """A member of the old cluster."""
 
     node: int
@@ -180,12 +180,12 @@ class RecoveryReport:
     """
 
     signature: str
-    members: list[Member]
+    members: list[OldMember]
     electorates: list[Electorate]
     """The possible sets of voters. The first set contains the voters of the newest membership."""
     quorum: int
     """Number of voters that are needed for a majority in the newest membership."""
-    sources: list[Source]
+    sources: list[SourceLog]
     damaged_checkpoints: list[str]
     known_chosen: int
     """A log or a checkpoint proves that all instances below this one were chosen."""
@@ -309,7 +309,7 @@ class Judgement:
         self._first = first
         #: Ranges of chosen instances after the checkpoint, with the logs that have their values: (first, end, log,
         #: run).
-        self._pieces: list[tuple[int, int, Survivor, Run]] = []
+        self._pieces: list[tuple[int, int, Survivor, ChosenRun]] = []
         #: The kept instances after these ranges, in order, each as (log that has the value, number of the record with
         #: the value).
         self._above: list[tuple[Survivor, int]] = []
@@ -390,8 +390,8 @@ class Judgement:
         runs = [(survivor, run) for survivor in self.survivors for run in survivor.runs]
         for index, (one, run) in enumerate(runs):
             for other, second in runs[:index]:
-                if (place := _differ(run, second)) is not None:
-                    raise _contradiction(one.path, other.path, place)
+                if (where := _differ(run, second)) is not None:
+                    raise _contradiction(one.path, other.path, where)
         before: list[Checkpoint] = []
         for checkpoint in [checkpoint for survivor in self.survivors for checkpoint in survivor.checkpoints]:
             instance, chain = checkpoint.manifest.instance, checkpoint.manifest.chain
@@ -430,7 +430,7 @@ class Judgement:
         self.report = report
         return report
 
-    def _member(self, row: dict[str, Any], sets: list[_Voters], whole: dict[Who, Survivor]) -> Member:
+    def _member(self, row: dict[str, Any], sets: list[_Voters], whole: dict[Who, Survivor]) -> OldMember:
         node, incarnation, role = row["node"], row["incarnation"], row["role"]
         stays = role != VOTER or all(_who(row) in one.may for one in sets if one.possible)
         lost = _who(row) not in whole or not stays
@@ -450,11 +450,11 @@ class Judgement:
                 why = "it may have been replaced or removed: a log has accepted a change that does so"
             else:
                 why = f"its log is {own.state}"
-        return Member(node, incarnation, role, lost, why)
+        return OldMember(node, incarnation, role, lost, why)
 
     @staticmethod
-    def _source(survivor: Survivor, counts: bool) -> Source:
-        return Source(
+    def _source(survivor: Survivor, counts: bool) -> SourceLog:
+        return SourceLog(
             survivor.path, survivor.quarantined, survivor.id, survivor.incarnation, survivor.state, survivor.why,
             counts, survivor.chosen, len(survivor.slots),
             [checkpoint.manifest.instance for checkpoint in survivor.checkpoints],
@@ -585,7 +585,7 @@ def beyond_lost_nodes(highest: int) -> int:
     return highest + LEAP
 
 
-def _differ(one: Run, other: Run) -> str | None:
+def _differ(one: ChosenRun, other: ChosenRun) -> str | None:
     """Describes the first instance at which two logs have different chosen values. Returns None if there is no such
     instance."""
     first, end = max(one.first, other.first), min(one.end, other.end)
@@ -598,8 +598,8 @@ def _differ(one: Run, other: Run) -> str | None:
     if a[0] != b[0]:
         return f"somewhere below instance {first}"
     # If the chain checksums differ at one instance, they also differ at all later instances.
-    place = bisect_right(range(len(a)), False, key=lambda index: a[index] != b[index])
-    return f"at instance {first + place - 1}"
+    offset = bisect_right(range(len(a)), False, key=lambda index: a[index] != b[index])
+    return f"at instance {first + offset - 1}"
 
 
 def _contradiction(one: str, other: str, where: str) -> RecoveryRefused:

@@ -34,7 +34,7 @@ QUARANTINE: Final = "quarantine"
 
 
 @dataclass(frozen=True, slots=True)
-class Accepted:
+class AcceptedValue:
     """A value that the node has accepted for an instance above its watermark. ``index`` is the number of the log record
     that contains the value."""
 
@@ -43,7 +43,7 @@ class Accepted:
 
 
 @dataclass(slots=True)
-class Run:
+class ChosenRun:
     """A run of consecutive instances that the log knows to be chosen."""
 
     first: int
@@ -93,8 +93,8 @@ class _Walk:
 
     def __init__(self, node: StoppedNode, from_zero: bool) -> None:
         self.node = node
-        self.runs: list[Run] = []
-        self.slots: dict[int, Accepted] = {}
+        self.runs: list[ChosenRun] = []
+        self.slots: dict[int, AcceptedValue] = {}
         if from_zero:
             self._begin_run(0, 0)
 
@@ -115,7 +115,7 @@ class _Walk:
         if (value := record.value) is None:
             raise _Contradiction
         if ballot is not None:
-            self._take_accepted(record.instance, Accepted(ballot, index))
+            self._take_accepted(record.instance, AcceptedValue(ballot, index))
         elif record.instance == self.runs[-1].end:
             self._choose(index, value)
         else:
@@ -124,7 +124,7 @@ class _Walk:
     def _begin_run(self, first: int, chain: int) -> None:
         """Begins a new run. The log does not have the instances between two runs: they were deleted, or a checkpoint
         replaced them."""
-        self.runs.append(Run(first, array("I", [chain])))
+        self.runs.append(ChosenRun(first, array("I", [chain])))
         for instance in [instance for instance in self.slots if instance < first]:
             del self.slots[instance]
 
@@ -153,7 +153,7 @@ class _Walk:
         elif first >= self.runs[-1].first and self.runs[-1].chain_at(first) != chain:
             raise _Contradiction
 
-    def _take_accepted(self, instance: int, new: Accepted) -> None:
+    def _take_accepted(self, instance: int, new: AcceptedValue) -> None:
         if instance < self.runs[-1].end:
             return
         old = self.slots.get(instance)
@@ -185,8 +185,8 @@ class Survivor:
     id: int = 0
     incarnation: str = ""
     system: System = field(default_factory=lambda: System(0, "", 0))
-    runs: list[Run] = field(default_factory=list)
-    slots: dict[int, Accepted] = field(default_factory=dict)
+    runs: list[ChosenRun] = field(default_factory=list)
+    slots: dict[int, AcceptedValue] = field(default_factory=dict)
     checkpoints: list[Checkpoint] = field(default_factory=list)
     """The checkpoints of the group in the same data directory. A log in ``quarantine/`` has none."""
     bad_checkpoints: list[str] = field(default_factory=list)
@@ -300,7 +300,7 @@ class Survivor:
                 )
 
     def _note_contradiction(self, record: Record) -> None:
-        number, offset = self.log.place(record.position)
+        number, offset = self.log.locate(record.position)
         self.state = "damaged"
         self.why = (
             f"{self.log.name_of(number)}, offset {offset}: the record here ({record.type}, instance {record.instance}) "
@@ -340,9 +340,9 @@ def _logs(directory: Path, quarantined: bool) -> Iterator[tuple[str, str | None]
         return
     yield str(directory), None
     if quarantined and (directory / QUARANTINE).is_dir():
-        for place in sorted((directory / QUARANTINE).iterdir()):
-            if place.is_dir():
-                yield str(directory), str(place)
+        for aside in sorted((directory / QUARANTINE).iterdir()):
+            if aside.is_dir():
+                yield str(directory), str(aside)
 
 
 def survivors_of(directory: Path, stack: ExitStack, quarantined: bool) -> Iterator[Survivor]:

@@ -13,9 +13,9 @@ from paxos.group.tasks.callbacks import ENDED
 from paxos.group.tasks.completion import NOBODY, Completion, Then, complete, complete_with
 from paxos.group.tasks.runner import Future, run_call
 from paxos.logger import logger
-from paxos.remote.client.link import Call, Link, Target
+from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.rpc.rights import FOR_PROGRAMS
-from paxos.remote.rpc.verbs import VERBS, Effect
+from paxos.remote.rpc.verbs import VERBS, VerbEffect
 from paxos.status import Leader
 
 #: ``post(begin, done, *arguments)`` calls ``begin(link, done, *arguments)`` in the event loop of a link.
@@ -27,17 +27,17 @@ _REACH: Final = 1.0
 _PAUSE: Final = 0.25
 
 
-def ask(link: Link, done: Completion, group: Target, name: str, timeout: float, arguments: bytes) -> None:
+def ask(link: ClientLink, done: Completion, group: TargetGroup, name: str, timeout: float, arguments: bytes) -> None:
     """Sends the call ``VERBS[name]``. Raises ConfigError if the client cannot tell which node the caller means."""
     verb = VERBS[name]
-    if verb.effect is Effect.NODE and len(link.addresses) > 1:
+    if verb.effect is VerbEffect.NODE and len(link.addresses) > 1:
         raise ConfigError(
             f"this call concerns one node, but the client may use any of {link.addresses}. Nothing was sent. Connect "
             "another client with only the address of the node that you mean"
         )
-    # An operator has decided by what was true in the old cluster, so even a first attempt must not follow a move (rule 47).
+    # The operator's decision was about the old cluster, so not even a first attempt may go to a new cluster (rule 47).
     moves = link.cluster_identity.moves if verb.right not in FOR_PROGRAMS else None
-    changes = verb.effect is not Effect.NONE
+    changes = verb.effect is not VerbEffect.NONE
     link.begin(Call(Then(done, verb.decode), group, name, timeout, (arguments,), changes, moves=moves, hold=verb.hold))
 
 
@@ -47,12 +47,12 @@ class Watch:
     While no node answers, the leader is None, and the members stay as they are.
     """
 
-    def __init__(self, group: Target, name: str) -> None:
+    def __init__(self, group: TargetGroup, name: str) -> None:
         self._group, self._name = group, name
         self._newest = 0, 0  # the moves of the client, and the version of the value
 
     def next_change(self, post: Post, done: Completion, known: object) -> Callable[[], None]:
-        """Is a :data:`paxos.group.tasks.callbacks.NextChange`, once it has ``post``."""
+        """With ``post`` bound, this method is a :data:`paxos.group.tasks.callbacks.NextChange`."""
         values: list[object] = [known] if isinstance(known, Leader | Members | int | None) else []
         return _start(post, lambda link: self._next(link, values, may_refuse=not values), done)
 
@@ -60,7 +60,7 @@ class Watch:
         """Calls ``call`` after each change, in the event loop of the link. Returns a function that ends these calls."""
         return _start(post, lambda link: self._call_after_changes(link, call), NOBODY)
 
-    async def _call_after_changes(self, link: Link, call: Callable[[Any], object]) -> None:
+    async def _call_after_changes(self, link: ClientLink, call: Callable[[Any], object]) -> None:
         try:
             value = await self._next(link, [])  # as at a node, the first value is no change
             while value is not ENDED and (value := await self._next(link, [value])) is not ENDED:
@@ -73,7 +73,7 @@ class Watch:
         except Exception as error:
             logger.error("a client no longer calls %r after changes: %s", call, error)
 
-    async def _next(self, link: Link, known: list[object], *, may_refuse: bool = False) -> object:
+    async def _next(self, link: ClientLink, known: list[object], *, may_refuse: bool = False) -> object:
         """Asks nodes until the value is not in ``known``. Returns it, or ENDED.
 
         With ``may_refuse``, raises the refusal of the last node, for example of one that does not hold the group.
@@ -81,8 +81,8 @@ class Watch:
         verb, heard = VERBS[self._name], known
         while True:
             reply: Future[Any] = Future()
-            done, words = Then(reply, verb.decode), (verb.encode({"known": heard}),)
-            link.begin(call := Call(done, self._group, self._name, _REACH, words, False, hold=verb.hold, watches=True))
+            done, args = Then(reply, verb.decode), (verb.encode({"known": heard}),)
+            link.begin(call := Call(done, self._group, self._name, _REACH, args, False, hold=verb.hold, watches=True))
             try:
                 value, failed = await reply, False
             except PaxosError as error:
@@ -104,7 +104,7 @@ class Watch:
 
         The next node of a client may lag behind, but the versions of one cluster must not go back.
         """
-        if isinstance(value, int):  # the marks of the groups have no order
+        if isinstance(value, int):  # the hashes of the groups have no order
             return [value]
         if value is not None and (moves, value.version) >= self._newest:
             self._newest = moves, value.version
@@ -112,7 +112,9 @@ class Watch:
         return [None] if self._name == "NEXTLEADER" else []
 
 
-def _start(post: Post, watch: Callable[[Link], Coroutine[Any, Any, object]], done: Completion) -> Callable[[], None]:
+def _start(
+    post: Post, watch: Callable[[ClientLink], Coroutine[Any, Any, object]], done: Completion
+) -> Callable[[], None]:
     """Runs ``watch`` in the event loop of the link. Returns a function that cancels it, on any thread."""
     outcome: Future[object] = Future()
     stopped: Future[None] = Future()

@@ -10,32 +10,32 @@ from typing import Any
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.backups.part_stream import PartStream
 from paxos.group.tasks.completion import NOBODY, Completion, ThreadFuture, complete
-from paxos.remote.client.link import Call, Link, Target
+from paxos.remote.client.link import Call, ClientLink, TargetGroup
 
 
 class FetchedBackup(PartStream):
     """The bytes of a backup at a client; see :meth:`paxos.Admin.open_backup`.
 
     The backup has a connection of its own. So it delays no calls, and stays at its node when the client goes on at another
-    one. ``post`` is :meth:`Link.post` for any thread. ``close`` may be called on any thread, and ends a read that is waiting.
+    one. ``post`` is :meth:`ClientLink.post` for any thread. ``close`` may be called on any thread, and ends a waiting read.
 
-    ``words`` begin the backup. A read fails after ``stall`` seconds without a reply. ``progress`` hears of each checkpoint.
+    ``args`` begin the backup. A read fails after ``stall`` seconds without a reply. ``progress`` tracks checkpoints.
     """
 
     def __init__(
         self,
         post: Callable[..., None],
         refuse_own_thread: Callable[[], None],
-        words: tuple[str, ...],
+        args: tuple[str, ...],
         timeout: float,
         stall: float | None = None,
         progress: Callable[[int, int], object] | None = None,
     ) -> None:
         super().__init__(refuse_own_thread)
         self._post, self._timeout = post, timeout
-        self._words, self._stall, self._progress = words, stall, progress
-        self._is_excerpt = words[0] != "BEGIN"
-        self._own: list[Link] = []  # the link of this backup, after the first read
+        self._args, self._stall, self._progress = args, stall, progress
+        self._is_excerpt = args[0] != "BEGIN"
+        self._own: list[ClientLink] = []  # the link of this backup, after the first read
 
     def _fetch(self) -> bytes:
         while isinstance(reply := self._reply(), list):
@@ -45,8 +45,8 @@ class FetchedBackup(PartStream):
 
     def _reply(self) -> bytes | list[int]:
         part: ThreadFuture[bytes | list[int]] = ThreadFuture()
-        words, self._words = self._words, ("NEXT",)
-        self._post(self._ask, part, words)
+        args, self._args = self._args, ("NEXT",)
+        self._post(self._ask, part, args)
         waiting: list[futures.Future[Any]] = [part, self._stop]
         if not futures.wait(waiting, self._stall, futures.FIRST_COMPLETED).done:
             raise PaxosError(f"the node has made no progress within {self._stall:g} s")
@@ -58,25 +58,27 @@ class FetchedBackup(PartStream):
                 raise
             raise PaxosError(f"the backup is incomplete, so begin another one: {error}") from error
 
-    def _ask(self, link: Link, part: Completion, words: tuple[str, ...]) -> None:
+    def _ask(self, link: ClientLink, part: Completion, args: tuple[str, ...]) -> None:
         self._check_open()
         if not self._own:
             self._own.append(link.apart())
         elif not (self._own[0].connected or link.closed):
             raise NotAvailable("the connection to the node has ended")
         # Only the first call may go to another node. A checkpoint may take any time.
-        tried = len(link.addresses) if words == ("NEXT",) else 0
-        call = Call(part, Target(), "BACKUP", self._timeout, (self._timeout, *words), True, tried=tried, hold=math.inf)
+        tried = len(link.addresses) if args == ("NEXT",) else 0
+        call = Call(
+            part, TargetGroup(), "BACKUP", self._timeout, (self._timeout, *args), True, tried=tried, hold=math.inf
+        )
         self._own[0].begin(call)
 
     def close(self) -> None:
         """Ends the backup. The node may then remove the checkpoint that was being read."""
         complete(self._stop, None)
-        if not self.closed and self._words == ("NEXT",):
+        if not self.closed and self._args == ("NEXT",):
             self._post(_end_all, NOBODY, self._own)
         super().close()
 
 
-def _end_all(link: Link, done: Completion, links: list[Link]) -> None:
+def _end_all(link: ClientLink, done: Completion, links: list[ClientLink]) -> None:
     for each in links:
         each.end()

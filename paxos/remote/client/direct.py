@@ -1,6 +1,6 @@
 """Lets a waiting thread make its call on a second connection, without a hand-over to the thread of the link (rule 39).
 
-That connection, the *line*, leads to the present node of the link, and carries one call at a time. It makes only the first
+This *direct connection* leads to the present node of the link, and carries one call at a time. It makes only the first
 attempt, and takes only a result. The link gets every other outcome, and goes on as if it had made that attempt itself.
 """
 
@@ -26,26 +26,26 @@ from paxos.kernel import keep_alive
 from paxos.logger import logger
 from paxos.machine.codec.classes import type_name
 from paxos.remote.client import writes
-from paxos.remote.client.link import GRACE, KEEPALIVE, Call, Link, Sent, Target, Wire, Word
+from paxos.remote.client.link import GRACE, KEEPALIVE, Arg, Call, ClientLink, Sent, TargetGroup, Wire
 from paxos.remote.client.write_attempts import Attempts
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import VERSION, decode_error
 
-#: A client opens its line after so many calls. Most short programs thus need no second connection.
+#: A client opens its direct connection after this many calls. Most short programs thus need no second connection.
 WARM: Final = 16
-#: Seconds for which all calls use the link after two of them have met. There they share requests.
+#: Seconds for which all calls use the link after two calls have overlapped. On the link, calls can share a request.
 SHARED: Final = 0.05
 _DIAL: Final = 2.0  # seconds for each step of a connection, and between two connections
-_LOOK: Final = 50  # ms between two looks at the link and at the time, while a call waits
+_LOOK: Final = 50  # ms between two checks of the link and the time, while a call waits
 
 _Form = Callable[[Any], object] | None
 
 
-class _Line:
+class _DirectConnection:
     """A connection beside ``wire``. Only the thread that has taken it may use it."""
 
-    def __init__(self, link: Link, wire: Wire) -> None:
+    def __init__(self, link: ClientLink, wire: Wire) -> None:
         self._link, self.wire, self.moves = link, wire, link.cluster_identity.moves
         self._parser: Any = hiredis.Reader(replyError=decode_error)
         self._buffer = bytearray(1 << 16)  # more than a record of TLS, so no bytes wait where `poll` does not see them
@@ -57,40 +57,42 @@ class _Line:
         self.room = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2
 
     def __del__(self) -> None:
-        if hasattr(self, "socket"):  # Ctrl-C may drop a line at any step
+        if hasattr(self, "socket"):  # Ctrl-C may drop a connection at any step
             self.socket.close()
 
     def connect(self) -> None:
-        """Raises OSError or PaxosError unless the node of ``wire`` lets this line in."""
-        place, login = parse_endpoint(self.wire.address), self._link.login
+        """Raises OSError or PaxosError unless the node of ``wire`` lets this connection in."""
+        endpoint, login = parse_endpoint(self.wire.address), self._link.login
         self.socket.settimeout(_DIAL)
-        self.socket.connect(place)
-        if not isinstance(place, str):
+        self.socket.connect(endpoint)
+        if not isinstance(endpoint, str):
             keep_alive(self.socket, *KEEPALIVE)
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if (context := login.context()) is not None:
-                self.socket = context.wrap_socket(self.socket, server_hostname=place[0], do_handshake_on_connect=False)
+                self.socket = context.wrap_socket(
+                    self.socket, server_hostname=endpoint[0], do_handshake_on_connect=False
+                )
                 self.socket.do_handshake()  # a step of its own, so that a fork finds the socket
         self.socket.setblocking(False)
         self.poller.register(self.socket, select.POLLIN)
-        if not isinstance(place, str) and (words := login.words()):
+        if not isinstance(endpoint, str) and (args := login.args()):
             self._greet("PING")  # a port that needs TLS must not get the password without it
-            self._greet("AUTH", *words)
+            self._greet("AUTH", *args)
         node = Identity.of(self._greet("HELLO", VERSION))
         # One address may lead to several nodes. A stale read at another one could miss what the link has seen.
         if node.signature != self.wire.cluster or node.node_id != self.wire.node_id or node.crowded:
             raise PaxosError(f"this is another node, or it has many connections: {node}")
 
-    def _greet(self, name: str, *words: Word) -> object:
-        outcome = self.exchange(Call(NOBODY, Target(), name, _DIAL, words, False))
+    def _greet(self, name: str, *args: Arg) -> object:
+        outcome = self.exchange(Call(NOBODY, TargetGroup(), name, _DIAL, args, False))
         if isinstance(outcome, Exception):
             raise PaxosError(f"{name} has failed: {outcome!r}")
         return outcome
 
     def exchange(self, call: Call) -> Any:
         """Makes a call, and returns its outcome as in :class:`Sent`."""
-        # A database repeats one read all the time. It may keep its number, because a line ends unless it gets the reply.
-        request = call.words, call.name, call.group.word, call.timeout
+        # A database repeats one read all the time. It may keep its number, because a lost reply ends the connection.
+        request = call.args, call.name, call.group.wire_name, call.timeout
         if call.changes or request != self._last[0]:
             self._number += 1
             self._last = request, call.packed(self._number, call.timeout)
@@ -126,39 +128,43 @@ class _Line:
 
 
 class Direct:
-    """The line of one link, for any thread but that of the link. ``resume`` is :meth:`LinkThread.resume`.
+    """A link's direct connection, for any thread but that of the link. ``resume`` is :meth:`LinkThread.resume`.
 
     A method for a call returns False if it has sent nothing. The caller then gives the call to the link.
     """
 
-    def __init__(self, link: Link, resume: Callable[..., None]) -> None:
+    def __init__(self, link: ClientLink, resume: Callable[..., None]) -> None:
         self._link, self._resume, self._pid = link, resume, os.getpid()
-        # `pop` takes the line. Unlike a lock, it cannot stay taken after Ctrl-C: the line is then gone, and a new one comes.
-        self._idle: list[_Line] = []
-        self._line: Callable[[], _Line | None] = lambda: None
+        # `pop` takes the connection. Unlike a lock, it cannot stay taken after Ctrl-C: it is then gone, and a new one opens.
+        self._idle: list[_DirectConnection] = []
+        self._conn: Callable[[], _DirectConnection | None] = lambda: None
         self._calls = 0
         self._shared_until = self._dial_at = 0.0
 
-    def _take(self, group: Target, size: int) -> _Line | None:
-        """Returns the line, if a call of so many bytes can use it now."""
+    def _take(self, group: TargetGroup, size: int) -> _DirectConnection | None:
+        """Returns the connection, if a call of this size can use it now."""
         # Only the link binds a handle (rule 41). A server that is written in C may fork without telling Python.
-        if monotonic() < self._shared_until or (group.word and "\0" not in group.word) or os.getpid() != self._pid:
+        if (
+            monotonic() < self._shared_until
+            or (group.wire_name and "\0" not in group.wire_name)
+            or os.getpid() != self._pid
+        ):
             return None
         try:
-            line = self._idle.pop()
+            conn = self._idle.pop()
         except IndexError:
             self._missed()
             return None
-        if line.wire is not self._link.wire or not line.wire.open:
-            line.socket.close()
-        elif size > line.room or group.moves != line.moves:
-            self._give_back(line)
+        if conn.wire is not self._link.wire or not conn.wire.open:
+            conn.socket.close()
+        elif size > conn.room or group.moves != conn.moves:
+            self._give_back(conn)
         else:
-            return line
+            return conn
         return None
 
-    def _give_back(self, line: _Line) -> None:
-        self._idle.append(line)
+    def _give_back(self, conn: _DirectConnection) -> None:
+        self._idle.append(conn)
         if self._link.closed:
             self.close()
 
@@ -172,96 +178,96 @@ class Direct:
                 self._link.loop.call_soon_threadsafe(self._dial)
 
     def _dial(self) -> None:
-        """Runs in the loop of the link. No call waits for the new line."""
+        """Runs in the loop of the link. No call waits for the new connection."""
         wire, monkey = self._link.wire, sys.modules.get("gevent.monkey")
         if monkey is not None and monkey.is_anything_patched():  # has_greenlets() would miss patched sockets
             return  # greenlets share a thread with the link, so there is no hand-over to save
         if wire is not None and wire.open and wire.node_id and not self.sockets():
             with suppress(OSError, RuntimeError):  # without a further descriptor or thread, the link makes all calls
-                self._line = weakref.ref(line := _Line(self._link, wire))
-                threading.Thread(target=self._connect, args=[line], name="paxos-dial", daemon=True).start()
+                self._conn = weakref.ref(conn := _DirectConnection(self._link, wire))
+                threading.Thread(target=self._connect, args=[conn], name="paxos-dial", daemon=True).start()
 
-    def _connect(self, line: _Line) -> None:
+    def _connect(self, conn: _DirectConnection) -> None:
         try:
-            line.connect()
+            conn.connect()
         except (OSError, PaxosError) as error:
-            line.socket.close()
+            conn.socket.close()
             self._dial_at = monotonic() + 30 * _DIAL
-            logger.debug("a client has no second connection to %s: %s", line.wire.address, error)
+            logger.debug("a client has no second connection to %s: %s", conn.wire.address, error)
         else:
             self._shared_until = 0.0
-            self._give_back(line)
+            self._give_back(conn)
 
-    def _exchange(self, line: _Line, call: Call) -> Any:
+    def _exchange(self, conn: _DirectConnection, call: Call) -> Any:
         try:
-            outcome = line.exchange(call)
+            outcome = conn.exchange(call)
         except BaseException:
-            line.socket.close()  # a part of the reply may be lost
+            conn.socket.close()  # a part of the reply may be lost
             raise
         if isinstance(outcome, OSError):
-            line.socket.close()
+            conn.socket.close()
         else:
-            self._give_back(line)
+            self._give_back(conn)
         return outcome
 
     def begin(self, call: Call) -> bool:
         """Makes the call READ with one query."""
-        query: Any = call.words[-1]
-        if type(call.timeout) not in (int, float) or (line := self._take(call.group, len(query))) is None:
+        query: Any = call.args[-1]
+        if type(call.timeout) not in (int, float) or (conn := self._take(call.group, len(query))) is None:
             return False
         begun = monotonic()
-        if isinstance(outcome := self._exchange(line, call), Exception):
-            self._resume(call, self._link.resume, call, Sent(line.wire, line.moves, monotonic() - begun, outcome))
+        if isinstance(outcome := self._exchange(conn, call), Exception):
+            self._resume(call, self._link.resume, call, Sent(conn.wire, conn.moves, monotonic() - begun, outcome))
         else:
             call.completion.set_result(outcome)
         return True
 
     def read(
-        self, done: Completion, group: Target, query: bytes, form: Callable[[Any], object], owner: type,
-        consistency: str, staleness: Word, timeout: float, machine: Word,
+        self, done: Completion, group: TargetGroup, query: bytes, form: Callable[[Any], object], owner: type,
+        consistency: str, staleness: Arg, timeout: float, machine: Arg,
     ) -> bool:  # fmt: skip
-        """Is :func:`writes.read`."""
+        """The same as :func:`writes.read`."""
         if monotonic() < self._shared_until:
             return False
-        words = machine, type_name(owner), consistency, staleness, 1, query
-        return self.begin(Call(Then(done, form), group, "READ", timeout, words, False))
+        args = machine, type_name(owner), consistency, staleness, 1, query
+        return self.begin(Call(Then(done, form), group, "READ", timeout, args, False))
 
     def execute(
-        self, done: Completion, group: Target, value: bytes, key: bytes | None, form: _Form, owner: type | None,
-        timeout: float, machine: Word,
+        self, done: Completion, group: TargetGroup, value: bytes, key: bytes | None, form: _Form, owner: type | None,
+        timeout: float, machine: Arg,
     ) -> bool:  # fmt: skip
-        """Is :func:`writes.execute`."""
-        if (line := self._take(group, len(value))) is None:
+        """The same as :func:`writes.execute`."""
+        if (conn := self._take(group, len(value))) is None:
             return False
-        if line.poller.poll(0):  # probably its end. An attempt would be in doubt, although no node has seen it
-            line.socket.close()
+        if conn.poller.poll(0):  # probably closed by the node. Sending now would make the outcome unknown for no reason
+            conn.socket.close()
             return False
         link, begun = self._link, monotonic()
-        attempts = Attempts(link, group, link.loop.time() + nanoseconds(timeout) / 1e9, key is not None, line.moves)
+        attempts = Attempts(link, group, link.loop.time() + nanoseconds(timeout) / 1e9, key is not None, conn.moves)
         if not attempts.choose_expiry_now():
-            self._give_back(line)
+            self._give_back(conn)
             return False
-        words = machine, type_name(owner) if owner else ""
+        args = machine, type_name(owner) if owner else ""
         try:
             name, identity = ("BATCH", attempts.name()) if key is None else ("KEYED", key)
-            call = attempts.call(done, name, (attempts.expiry or 0, *words, identity, value), True)
-            outcome = self._exchange(line, call)
+            call = attempts.call(done, name, (attempts.expiry or 0, *args, identity, value), True)
+            outcome = self._exchange(conn, call)
         except BaseException:
             attempts.close()
             raise
         if attempts.ends_with(outcome):
             (done if form is None else Then(done, form)).set_result(outcome[1])
         else:
-            attempts.go_on_after(call, Sent(line.wire, line.moves, monotonic() - begun, outcome))
-            self._resume(call, writes.resume, attempts, done, value, key, form, words)
+            attempts.go_on_after(call, Sent(conn.wire, conn.moves, monotonic() - begun, outcome))
+            self._resume(call, writes.resume, attempts, done, value, key, form, args)
         return True
 
     def sockets(self) -> list[object]:
-        """Returns the socket of the line, if it is open."""
-        return [line.socket] if (line := self._line()) is not None and line.socket.fileno() >= 0 else []
+        """Returns the socket of the connection, if it is open."""
+        return [conn.socket] if (conn := self._conn()) is not None and conn.socket.fileno() >= 0 else []
 
     def close(self) -> None:
-        """Call this after the end of the link. A thread that has the line notices that end itself."""
+        """Call this after the end of the link. A thread that has the connection notices that end itself."""
         with suppress(IndexError):
             while True:
                 self._idle.pop().socket.close()

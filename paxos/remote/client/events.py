@@ -16,7 +16,7 @@ from paxos.group.tasks.completion import NOBODY, Completion, complete, copied
 from paxos.group.tasks.runner import Future, run_call
 from paxos.machine.codec.classes import type_name
 from paxos.machine.events import ClassNames, loaded_class
-from paxos.remote.client.link import Call, Link, Target
+from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.rpc.events import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_news
 from paxos.remote.rpc.replies import decode_error
 
@@ -28,11 +28,11 @@ _PAUSE: Final = 0.1
 _SWEEP: Final = 1.0
 
 
-def subscribe(link: Link, done: Completion, group: Target, feed: Feed) -> None:
+def subscribe(link: ClientLink, done: Completion, group: TargetGroup, feed: Feed) -> None:
     """Attaches a feed to the channel of its group. Raises NodeClosed."""
     if link.closed:
         raise NodeClosed("this client was closed")
-    key = group.word, group.moves if group.bound else 0
+    key = group.wire_name, group.moves if group.bound else 0
     if key not in link.channels:
         link.channels[key] = _Channel(link, key)
     link.channels[key].add(_Member(feed, group, link.loop.time()))
@@ -44,7 +44,7 @@ class _Member:
     """A feed in a channel."""
 
     feed: Feed
-    group: Target
+    group: TargetGroup
     """The group of the subscriber's handle."""
     since: float | None
     """The time of the loop since which no node serves the feed. None: a node does."""
@@ -71,14 +71,14 @@ class _Classes:
 
 
 class _Channel:
-    """The feeds of a client in one group, and their source. ``key`` has the word and the moves of the group."""
+    """The feeds of a client in one group, and their source. ``key`` has the wire name and the moves of the group."""
 
     checks = 0
 
-    def __init__(self, link: Link, key: tuple[str, int]) -> None:
+    def __init__(self, link: ClientLink, key: tuple[str, int]) -> None:
         self._link, self._key = link, key
         self._id = next(link.channel_ids)
-        self._group = Target(*key)
+        self._group = TargetGroup(*key)
         self._ids = itertools.count()
         self._members: dict[int, _Member] = {}
         self._class_of: Callable[[int], type] = _Classes({})
@@ -198,7 +198,7 @@ class _Channel:
         self._reset()
         passing = isinstance(error, NotAvailable | NodeClosed | Overloaded)
         if isinstance(error, UnknownGroup):
-            self._group = Target(*self._key)
+            self._group = TargetGroup(*self._key)
         for id_, member in list(self._members.items()):
             if self._link.closed:
                 self._remove(id_, NodeClosed("this client was closed"))

@@ -58,11 +58,11 @@ _SILENT: Final = "no answer"
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
 
 #: An argument of a call.
-Word = str | bytes | int | float
+Arg = str | bytes | int | float
 
 
 class Heard(NamedTuple):
-    """The limits that a node has told. The client has asked at the time ``at`` of its loop, after so many ``moves``."""
+    """The limits that a node has reported. ``at`` and ``moves`` are the client's loop time and move count at the request."""
 
     limits: Limits
     at: float
@@ -70,45 +70,47 @@ class Heard(NamedTuple):
 
 
 class Sent(NamedTuple):
-    """A call that has taken so many ``seconds`` on the line beside ``wire``; see :mod:`paxos.remote.client.direct`."""
+    """A call that has taken ``seconds`` on the connection beside ``wire``; see :mod:`paxos.remote.client.direct`."""
 
     wire: Wire
     moves: int
     seconds: float
     outcome: object
-    """The answer of the node, or ConnectionError, or TimeoutError with whether data was still on its way."""
+    """The answer of the node, or ConnectionError, or a TimeoutError that says whether data was still on its way."""
 
 
 @dataclass(slots=True, eq=False)
-class Target:
+class TargetGroup:
     """The group of a handle. After the first result, the calls also name its id, so they never reach a later group."""
 
-    word: str = ""
+    wire_name: str = ""
     """The name, and perhaps a zero byte and the id. The first group has no name."""
     moves: int = 0
-    """The moves of the client at the last call. In a restored cluster, the id may be that of another group."""
+    """How often the client had changed clusters at the last call. In a restored cluster, the id may name another group."""
     heard: Heard | None = None
     """The last limits of the group; see :mod:`paxos.remote.client.write_attempts`."""
 
     @property
     def bound(self) -> bool:
         """Whether the calls name the id of the group."""
-        return "\0" in self.word
+        return "\0" in self.wire_name
 
-    def pass_on(self, handles: Sequence[Target]) -> None:
+    def pass_on(self, handles: Sequence[TargetGroup]) -> None:
         """Binds the new handles for which this group has answered."""
         for handle in handles if self.bound else ():
-            if "\0" not in handle.word:
-                handle.word, handle.moves, handle.heard = self.word, self.moves, self.heard
+            if "\0" not in handle.wire_name:
+                handle.wire_name, handle.moves, handle.heard = self.wire_name, self.moves, self.heard
 
-    def fits(self, handles: Sequence[Target]) -> bool:
+    def fits(self, handles: Sequence[TargetGroup]) -> bool:
         """Returns whether none of the handles is bound to another group."""
-        return all([(each.word, each.moves) == (self.word, self.moves) for each in handles if "\0" in each.word])
+        return all(
+            [(each.wire_name, each.moves) == (self.wire_name, self.moves) for each in handles if "\0" in each.wire_name]
+        )
 
     def bind(self, id_: int) -> None:
         """Notes the group that has answered. 0: no group has."""
-        if id_ and "\0" not in self.word:
-            self.word += f"\0{id_}"
+        if id_ and "\0" not in self.wire_name:
+            self.wire_name += f"\0{id_}"
 
     def hear(self, heard: Heard) -> None:
         """Notes the limits in a reply."""
@@ -117,7 +119,7 @@ class Target:
     def follow(self, moves: int) -> UnknownGroup | None:
         """Notes the moves of the client. Returns an error instead if the handle names a group of an earlier cluster."""
         if self.moves != moves:
-            name, bound, _ = self.word.partition("\0")
+            name, bound, _ = self.wire_name.partition("\0")
             if bound:
                 text = "this handle is out of date: the client has moved, because the cluster was restored or recovered"
                 return UnknownGroup(f"{text}. Call group({name!r}) for a new handle")
@@ -132,26 +134,26 @@ class KnownGroups:
     """
 
     def __init__(self) -> None:
-        self._targets: OrderedDict[str, Target] = OrderedDict()
+        self._targets: OrderedDict[str, TargetGroup] = OrderedDict()
 
-    def of_name(self, name: str) -> Target:
+    def of_name(self, name: str) -> TargetGroup:
         """Returns the target for the writes of new handles. The first reply binds it."""
-        target = self._targets.setdefault(name, Target(name))
+        target = self._targets.setdefault(name, TargetGroup(name))
         self._targets.move_to_end(name)
         if len(self._targets) > _MOST_KNOWN:
             self._targets.popitem(last=False)
         return target
 
-    def of_handle(self, handle: Target) -> Target:
+    def of_handle(self, handle: TargetGroup) -> TargetGroup:
         """Returns a target with the group of a bound handle, if possible one that has the limits."""
-        name = handle.word.partition("\0")[0]
+        name = handle.wire_name.partition("\0")[0]
         if name not in self._targets or not self._targets[name].fits([handle]):
             self._targets[name] = handle
         target = self.of_name(name)
-        handle.heard = target.heard  # for its calls on the line
+        handle.heard = target.heard  # for its calls on the direct connection
         return target
 
-    def forget(self, name: str, target: Target) -> None:
+    def forget(self, name: str, target: TargetGroup) -> None:
         """Call this if the group of a target is unknown."""
         if self._targets.get(name) is target:
             del self._targets[name]
@@ -162,10 +164,10 @@ class Call:
     """A call of a node. ``changes`` says whether it may change something if it is executed."""
 
     completion: Completion
-    group: Target
+    group: TargetGroup
     name: str
     timeout: float
-    words: tuple[Word, ...] = field(repr=False)  # they may have a password
+    args: tuple[Arg, ...] = field(repr=False)  # they may have a password
     changes: bool
     until: float = 0.0
     tried: int = 0  # number of connections on which the call has failed
@@ -181,8 +183,8 @@ class Call:
     def packed(self, number: int, timeout: float) -> bytes:
         """Returns the request. Raises TypeError."""
         limit = b"%.3f %.3f" % (timeout, self.more) if self.more else timeout
-        words: Any = "CALL", number, self.group.word, self.name, limit, *self.words
-        data: bytes = hiredis.pack_command(words)
+        args: Any = "CALL", number, self.group.wire_name, self.name, limit, *self.args
+        data: bytes = hiredis.pack_command(args)
         return data
 
     def end(self, outcome: object) -> None:
@@ -200,19 +202,19 @@ class Call:
             complete_with(self.completion, outcome)
 
 
-class Link:
+class ClientLink:
     """Sends calls to one of the nodes at ``addresses``. Raises ConfigError if an address is not valid.
 
     The link uses only nodes that ``cluster_identity`` allows, and keeps ``cluster_identity`` up to date.
 
-    ``patience`` is for the command line, where a person waits. The link then tries each address only once, but gives a node
+    ``step_timeout`` is for the command line, where a person waits. The link then tries each address only once, but gives a node
     these seconds for each step of a connection, and for an answer after its time limit.
     """
 
     def __init__(
-        self, addresses: str | Sequence[str], cluster_identity: ClusterIdentity, login: Login, patience: float = 0.0
+        self, addresses: str | Sequence[str], cluster_identity: ClusterIdentity, login: Login, step_timeout: float = 0.0
     ) -> None:
-        self.login, self._patience = login, patience
+        self.login, self._step_timeout = login, step_timeout
         self.cluster_identity = cluster_identity
         if isinstance(addresses, str) or not isinstance(addresses, Sequence):
             addresses = [addresses]
@@ -234,7 +236,7 @@ class Link:
         self.channel_ids = itertools.count()
         self._senders: list[tuple[Completion, Callable[[], object]]] = []
         self._next = 0  # the address to try next
-        self._aparts: list[Link] = []
+        self._aparts: list[ClientLink] = []
         self._later: dict[Callable[[], object], asyncio.TimerHandle] = {}
         self._pausing = 0  # the number of calls in `pause`
         self.wire: Wire | None = None  # the connection for new calls
@@ -340,16 +342,16 @@ class Link:
         finally:
             self._pausing -= 1
 
-    def apart(self) -> Link:
+    def apart(self) -> ClientLink:
         """Returns another link, which begins at the present node and ends with this link. Raises NodeClosed."""
         if self.closed:
             raise NodeClosed("this client was closed")
         # If the new link moves to a restored cluster, this one must still make its own move.
-        link = Link(
+        link = ClientLink(
             self.addresses[self._next :] + self.addresses[: self._next],
             replace(self.cluster_identity),
             self.login,
-            self._patience,
+            self._step_timeout,
         )
         self._aparts = [*(each for each in self._aparts if not each.closed), link]
         return link
@@ -369,7 +371,7 @@ class Link:
 
     def _wait(self, call: Call) -> None:
         """Sends a call as soon as there is a connection."""
-        if self.wire is not None and self.wire.open:  # the call has failed on an earlier one
+        if self.wire is not None and self.wire.open:  # the call has failed on an earlier connection
             self.wire.send(call, max(call.until - self.loop.time(), 0))
             return
         self._waiting[call] = None
@@ -382,7 +384,7 @@ class Link:
         for call in [call for call in self._waiting if now >= call.until]:
             del self._waiting[call]
             call.end(NotAvailable(f"no node could be reached in time ({self.all_reasons()})"))
-        now -= self._patience
+        now -= self._step_timeout
         for wire in list(self._wires):
             late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
             for number in late:
@@ -474,11 +476,11 @@ class Link:
 
     # -- connecting
 
-    async def reached(self, timeout: float) -> Link:
+    async def reached(self, timeout: float) -> ClientLink:
         """Returns this link after it has reached a node. Otherwise closes it, and raises the error."""
         try:
             hello: asyncio.Future[object] = self.loop.create_future()
-            self.begin(Call(hello, Target(), "HELLO", timeout, (VERSION,), False))
+            self.begin(Call(hello, TargetGroup(), "HELLO", timeout, (VERSION,), False))
             await hello
         except BaseException:
             await self.close()
@@ -495,14 +497,14 @@ class Link:
                         self.wire = wire
                         waiting, self._waiting = self._waiting, {}
                         for call in waiting:
-                            if call.name == "HELLO":  # the node has answered one just now
+                            if call.name == "HELLO":  # the node has just answered a HELLO
                                 call.end(None)
                             elif not call.completion.done():  # the caller may have cancelled it
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
                     self._next = (self._next + 1) % len(self.addresses)
                 denied = self._denied.issuperset(self.addresses)  # waiting does not help
-                if denied or self._patience:
+                if denied or self._step_timeout:
                     waiting, self._waiting = self._waiting, {}
                     for call in waiting:
                         kind = AccessDenied if denied else NotAvailable
@@ -515,30 +517,30 @@ class Link:
 
     def _step(self) -> float:
         """Returns the seconds for a step of a connection. Behind a proxy or a tunnel, one step takes two round trips."""
-        return self._patience or _DIAL * (2 if _SILENT in self._reasons.values() else 1)
+        return self._step_timeout or _DIAL * (2 if _SILENT in self._reasons.values() else 1)
 
     async def _reach(self, index: int) -> Wire | None:
         """Returns a connection to a node, or None."""
         address = self.addresses[index]
-        place = parse_endpoint(address)
+        endpoint = parse_endpoint(address)
         wire = Wire(self, address)
         self._denied.discard(address)
         try:
-            context, begun = None if isinstance(place, str) else self.login.context(), self.loop.time()
+            context, begun = None if isinstance(endpoint, str) else self.login.context(), self.loop.time()
             async with asyncio.timeout(self._step()):
-                if isinstance(place, str):
-                    await self.loop.create_unix_connection(lambda: wire, place)
+                if isinstance(endpoint, str):
+                    await self.loop.create_unix_connection(lambda: wire, endpoint)
                 else:
-                    await self.loop.create_connection(lambda: wire, *place)
+                    await self.loop.create_connection(lambda: wire, *endpoint)
                     _keep_alive(wire.transport.get_extra_info("socket"))
             wire.round_trip = self.loop.time() - begun
             if context is not None:
-                async with asyncio.timeout(self._step() + 2 * wire.round_trip):  # TLS 1.2 needs two
-                    await wire.start_tls(context, place[0])
-            if not isinstance(place, str) and (words := self.login.words()):
+                async with asyncio.timeout(self._step() + 2 * wire.round_trip):  # TLS 1.2 needs two round trips
+                    await wire.start_tls(context, endpoint[0])
+            if not isinstance(endpoint, str) and (args := self.login.args()):
                 # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
                 await self._greet(wire, "PING")
-                await self._greet(wire, "AUTH", *words)
+                await self._greet(wire, "AUTH", *args)
             begun = self.loop.time()
             self.named(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
             wire.round_trip = self.loop.time() - begun  # a near proxy may have accepted the connection
@@ -562,11 +564,11 @@ class Link:
                 wire.end()
         return None
 
-    async def _greet(self, wire: Wire, name: str, *words: Word) -> object:
+    async def _greet(self, wire: Wire, name: str, *args: Arg) -> object:
         """Makes a call on a new connection. Each call has its own time limit, because the node may be far away."""
         reply: asyncio.Future[object] = self.loop.create_future()
         # Without `until`, the call goes to no other node. With `hold`, the check for late calls leaves it alone.
-        wire.send(Call(reply, Target(), name, _DIAL, words, True, hold=math.inf), _DIAL)
+        wire.send(Call(reply, TargetGroup(), name, _DIAL, args, True, hold=math.inf), _DIAL)
         async with asyncio.timeout(self._step() + wire.round_trip):
             return await reply
 
@@ -619,7 +621,7 @@ def _keep_alive(sock: socket.socket | None) -> None:
 class Wire(asyncio.BufferedProtocol):
     """A connection to one node."""
 
-    def __init__(self, link: Link, address: str) -> None:
+    def __init__(self, link: ClientLink, address: str) -> None:
         self._link = link
         self.address = address
         self.calls: dict[int, Call] = {}
@@ -660,7 +662,7 @@ class Wire(asyncio.BufferedProtocol):
 
     def is_late(self, call: Call, now: float) -> bool:
         """Returns whether to give a call up. Progress restarts the time limits of the library, but never that of a caller."""
-        if call.watches or call.follows:  # the answer to one call that follows another speaks for all
+        if call.watches or call.follows:  # an answer to any follow-up call shows that the node works
             until = max(self.moved_at, self.heard_at if call.follows else -math.inf) + call.timeout
         else:
             until = min(self._received_at + call.timeout, call.until + call.more)

@@ -12,7 +12,7 @@ from paxos.errors import NodeClosed, OutcomeUnknown
 from paxos.group.tasks.completion import Completion, complete_with
 from paxos.group.tasks.loop_thread import LoopThread
 from paxos.remote.client.direct import Direct
-from paxos.remote.client.link import Call, Link
+from paxos.remote.client.link import Call, ClientLink
 
 
 async def _end_tasks() -> None:
@@ -23,9 +23,9 @@ async def _end_tasks() -> None:
 
 
 class LinkThread:
-    """Runs the link that ``connecting`` returns. Its methods may be called on any thread, also beside ``close``."""
+    """Runs the link that ``connecting`` returns. Its methods may be called on any thread, even during ``close``."""
 
-    def __init__(self, connecting: Coroutine[Any, Any, Link]) -> None:
+    def __init__(self, connecting: Coroutine[Any, Any, ClientLink]) -> None:
         self._runner = LoopThread("paxos-client")
         self.thread = self._runner.thread
         try:
@@ -45,7 +45,7 @@ class LinkThread:
         self._post(self.link.begin, (call,), call.completion)
 
     def post(self, begin: Callable[..., None], completion: Completion, *arguments: object) -> None:
-        """Is :meth:`Link.post`."""
+        """The same as :meth:`ClientLink.post`."""
         self._post(self.link.post, (begin, completion, *arguments), completion)
 
     def resume(self, call: Call, go_on: Callable[..., None], *arguments: object) -> None:

@@ -22,7 +22,7 @@ from paxos.remote.client import writes
 from paxos.remote.client.admin_calls import Watch, ask
 from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.events import subscribe
-from paxos.remote.client.link import Call, Target
+from paxos.remote.client.link import Call, TargetGroup
 from paxos.remote.rpc.replies import LARGEST
 from paxos.remote.rpc.verbs import VERBS
 from paxos.status import Leader
@@ -33,7 +33,7 @@ _VERB_OF_METHOD: Final = {verb.method: name for name, verb in VERBS.items()}
 _Value = bytes | Command[Any]
 
 
-class Connection(Protocol):
+class ClientConnection(Protocol):
     """Brings calls to a link, which runs in the event loop of the caller or on a thread of its own.
 
     The link ends when nothing refers to this object any more, and its last call has ended.
@@ -84,12 +84,12 @@ def _form(value: object) -> Callable[[Any], object]:
 
 
 def _machine(machine: int | None) -> int | str:
-    """The word for the id of a state machine."""
+    """The argument for the id of a state machine."""
     return "" if machine is None else machine_id(machine)
 
 
 def _receiver(machine: int | None, values: Sequence[object]) -> tuple[int | str, str]:
-    """The words by which the node finds and checks the state machine: its id if it is known, and the classes of the calls."""
+    """The arguments by which the node finds and checks the state machine: its id if it is known, and the classes of the calls."""
     return _machine(machine), " ".join(sorted(class_names(values)))
 
 
@@ -104,14 +104,14 @@ def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
 
 
 class _Verbs:
-    """Has a method for each row of ``VERBS``. It sends the call to the node, which runs its own method with this name."""
+    """Has a method for each entry of ``VERBS``. It sends the call to the node, which runs its own method with this name."""
 
-    def __init__(self, connection: Connection, target: Target) -> None:
+    def __init__(self, connection: ClientConnection, target: TargetGroup) -> None:
         self._connection, self._target = connection, target
 
     def __getattr__(self, method: str) -> Callable[..., None]:
         if method not in _VERB_OF_METHOD:
-            raise AttributeError(f"a client cannot call {method}(), because it has no row in VERBS")
+            raise AttributeError(f"a client cannot call {method}(), because it has no entry in VERBS")
         return partial(self._send, _VERB_OF_METHOD[method])
 
     def _send(self, name: str, done: Completion, timeout: float, /, **arguments: object) -> None:
@@ -124,7 +124,7 @@ class RemoteGroup:
 
     in_process: ClassVar[bool] = False
 
-    def __init__(self, connection: Connection, target: Target) -> None:
+    def __init__(self, connection: ClientConnection, target: TargetGroup) -> None:
         self._connection = connection
         self._target = target
         self._begin, self._post = connection.begin, connection.post
@@ -159,20 +159,20 @@ class RemoteGroup:
 
     def propose(self, done: Completion, value: _Value, timeout: float, machine: int | None) -> None:
         if type(value) is bytes and len(value) <= LARGEST:  # the fast path
-            words = _machine(machine), "", value
+            args = _machine(machine), "", value
         else:
             (data,) = _sized((_encoded(value),))
-            done, words = Then(done, _form(value)), (*_receiver(machine, [value]), data)
-        self._begin(Call(done, self._target, "PROPOSE", timeout, words, True))
+            done, args = Then(done, _form(value)), (*_receiver(machine, [value]), data)
+        self._begin(Call(done, self._target, "PROPOSE", timeout, args, True))
 
     def propose_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would use up an iterator
-        machine_word, classes = _receiver(machine, values)
+        machine_arg, classes = _receiver(machine, values)
         data = [_encoded(value) for value in values]
         if classes:
             done = ThenEach(done, [_form(value) for value in values])
-        words: tuple[Any, ...] = machine_word, classes, *_sized(data)
-        self._begin(Call(Then(done, _outcomes), self._target, "PROPOSEMANY", timeout, words, True))
+        args: tuple[Any, ...] = machine_arg, classes, *_sized(data)
+        self._begin(Call(Then(done, _outcomes), self._target, "PROPOSEMANY", timeout, args, True))
 
     # -- reads
 
@@ -189,15 +189,15 @@ class RemoteGroup:
     ) -> None:
         check_consistency(consistency, max_staleness)
         staleness = "" if max_staleness is None else float(max_staleness)
-        words: tuple[Any, ...]
+        args: tuple[Any, ...]
         fast_path = single and not with_cursor
         if fast_path and type(query := queries[0]) is Query and len(query.data) <= LARGEST:
             options = consistency, staleness, timeout, _machine(machine)
             self._post(writes.read, done, self._target, query.data, query.method.result, query.method.owner, *options)
             return
         if fast_path and type(query) is bytes and len(query) <= LARGEST:  # the fast path
-            words = _machine(machine), "", consistency, staleness, 1, query
-            self._begin(Call(done, self._target, "READ", timeout, words, False))
+            args = _machine(machine), "", consistency, staleness, 1, query
+            self._begin(Call(done, self._target, "READ", timeout, args, False))
             return
         queries = tuple(queries)  # the checks would use up an iterator
         data = _sized([_query_bytes(query) for query in queries])
@@ -212,8 +212,8 @@ class RemoteGroup:
             done = Then(done, lambda pair: (formed(pair[0][0] if single else pair[0]), pair[1].decode()))
         else:
             done = Then(done, formed)
-        words = *_receiver(machine, queries), consistency, staleness, 3 if with_cursor else int(single), *data
-        self._begin(Call(done, self._target, "READ", timeout, words, False))
+        args = *_receiver(machine, queries), consistency, staleness, 3 if with_cursor else int(single), *data
+        self._begin(Call(done, self._target, "READ", timeout, args, False))
 
     def subscribe(self, done: Completion, feed: Feed) -> None:
         self._post(subscribe, done, self._target, feed)
@@ -238,17 +238,17 @@ class RemoteGroup:
 class RemoteNode(RemoteGroup):
     """The calls of the first group, and those that concern the whole node or cluster."""
 
-    def __init__(self, connection: Connection) -> None:
-        super().__init__(connection, Target())
+    def __init__(self, connection: ClientConnection) -> None:
+        super().__init__(connection, TargetGroup())
 
     def named(self, name: str) -> RemoteGroup:
-        return RemoteGroup(self._connection, Target(checked_name("group", name)))
+        return RemoteGroup(self._connection, TargetGroup(checked_name("group", name)))
 
     def create_group(
         self, done: Completion, name: str, kind: str, voters: Sequence[int] | None, timeout: float
     ) -> None:
         def made(id_: int) -> RemoteGroup:
-            target = Target(name, self._target.moves)  # the call has noted its cluster there
+            target = TargetGroup(name, self._target.moves)  # the call has updated `_target.moves`
             target.bind(id_)
             return RemoteGroup(self._connection, target)
 
@@ -267,5 +267,5 @@ class RemoteNode(RemoteGroup):
 
     def open_backup(self, partial: bool, timeout: float) -> io.RawIOBase:
         nanoseconds(timeout)
-        words = ("BEGIN", "PARTIAL") if partial else ("BEGIN",)
-        return FetchedBackup(self._connection.post_from_threads(), self.refuse_own_thread, words, timeout)
+        args = ("BEGIN", "PARTIAL") if partial else ("BEGIN",)
+        return FetchedBackup(self._connection.post_from_threads(), self.refuse_own_thread, args, timeout)

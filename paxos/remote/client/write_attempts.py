@@ -1,7 +1,7 @@
 """The attempts of a write at a client. The node repeats the proposal, and the client repeats the call if the node is gone.
 
 All attempts that may have an effect have the same expiry (rule 39). The expiry is a steady time of the group. Each reply tells
-that time, and the client counts on from there with its own clock. So only the first write in a group needs the call LIMITS.
+that time, and the client extrapolates it with its own clock. So only the first write in a group needs the call LIMITS.
 
 A wrong clock is harmless. The group applies nothing after the expiry, and a node refuses an expiry that is too far away. After
 such a refusal, the client asks for the time.
@@ -19,7 +19,7 @@ from paxos.group.calls.caller_numbers import LONGEST, MARGIN, Ticket
 from paxos.group.tasks.completion import BatchRefused, Completion
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future
-from paxos.remote.client.link import Call, Heard, Link, Sent, Target, Word
+from paxos.remote.client.link import Arg, Call, ClientLink, Heard, Sent, TargetGroup
 from paxos.remote.rpc.replies import NAME, Limits
 
 #: Seconds for which the first attempt may make no progress. A node that hangs must leave time for the other nodes. After an
@@ -36,7 +36,9 @@ class Attempts:
     client was after that many moves. The coroutines raise the error for the caller if the write has failed.
     """
 
-    def __init__(self, link: Link, group: Target, until: float, keyed: bool, moves: int | None = None) -> None:
+    def __init__(
+        self, link: ClientLink, group: TargetGroup, until: float, keyed: bool, moves: int | None = None
+    ) -> None:
         self.link, self.group, self._keyed, self.moves = link, group, keyed, moves
         self.retry = Retry(until)
         #: None: no attempt can have an effect, and the next one needs ``choose_expiry``.
@@ -53,7 +55,7 @@ class Attempts:
         part.expiry, part._renewed = self.expiry, self._renewed
         return part
 
-    def anew(self, group: Target) -> Attempts:
+    def anew(self, group: TargetGroup) -> Attempts:
         """Returns the attempts in another group, for a write that was certainly not executed."""
         return Attempts(self.link, group, self.retry.until, self._keyed)
 
@@ -93,9 +95,7 @@ class Attempts:
             return False
         return not self._keyed or 2e9 * (link.loop.time() - heard.at) < limits.key_expiry - limits.now
 
-    async def send(
-        self, name: str, words: Sequence[Word], count: int, earlier: Container[int] = ()
-    ) -> list[Any] | None:
+    async def send(self, name: str, args: Sequence[Arg], count: int, earlier: Container[int] = ()) -> list[Any] | None:
         """Makes one attempt, and returns the outcomes of its ``count`` values. None: it is time for the next attempt.
 
         The node may answer with the outcomes of an attempt whose length is in ``earlier``. Raises BatchRefused.
@@ -104,7 +104,7 @@ class Attempts:
             await self.choose_expiry()
         assert self.expiry is not None
         try:
-            reply = await self._request(name, (self.expiry, *words), True)
+            reply = await self._request(name, (self.expiry, *args), True)
         except Exception as error:
             await self.failed(error)
             return None
@@ -115,21 +115,21 @@ class Attempts:
             raise BatchRefused(*outcomes)
         return outcomes
 
-    def _request(self, name: str, words: tuple[Word, ...], changes: bool) -> Future[list[Any]]:
+    def _request(self, name: str, args: tuple[Arg, ...], changes: bool) -> Future[list[Any]]:
         reply: Future[list[Any]] = Future()
         if self._made is None:
-            self.link.begin(self.call(reply, name, words, changes))
+            self.link.begin(self.call(reply, name, args, changes))
         else:
             (call, sent), self._made = self._made, None
             self.link.resume(replace(call, completion=reply), sent)
         return reply
 
-    def call(self, reply: Completion, name: str, words: tuple[Word, ...], changes: bool) -> Call:
+    def call(self, reply: Completion, name: str, args: tuple[Arg, ...], changes: bool) -> Call:
         """Returns the call of an attempt that begins now."""
         self._begun = self.link.loop.time()
         left = max(self.retry.until - self._begun, 0)
         timeout = min(left, self._length)
-        return Call(reply, self.group, name, timeout, words, changes, moves=self.moves, more=left - timeout)
+        return Call(reply, self.group, name, timeout, args, changes, moves=self.moves, more=left - timeout)
 
     def ends_with(self, reply: Any) -> bool:
         """Closes the write of one value, and returns True, if the reply has its result."""
@@ -143,7 +143,7 @@ class Attempts:
         return True
 
     def go_on_after(self, call: Call, sent: Sent) -> None:
-        """Lets the next ``send`` take the outcome of this attempt, and make none."""
+        """Makes the next ``send`` use the outcome of this attempt, instead of making a new attempt."""
         self._made = call, sent
 
     def _hear(self, reply: list[Any]) -> Heard:

@@ -33,7 +33,7 @@ from paxos.group.tasks.completion import (
 from paxos.group.tasks.retry import Retry, in_doubt
 from paxos.group.tasks.runner import Future, run_call
 from paxos.machine.codec.classes import type_name
-from paxos.remote.client.link import Call, Link, Target, Word
+from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
 from paxos.remote.client.write_attempts import Attempts
 
 #: The bytes that a key adds to a batch in the log.
@@ -46,7 +46,7 @@ _IS_DONE: Final = methodcaller("done")
 _Form = Callable[[Any], object] | None
 
 
-def _until(link: Link, timeout: float) -> float:
+def _until(link: ClientLink, timeout: float) -> float:
     return link.loop.time() + nanoseconds(timeout) / 1e9
 
 
@@ -59,14 +59,14 @@ class _Callers:
 
     If the calls are those of new handles, ``name`` is their name, and ``handles`` has their targets. Otherwise both are empty.
 
-    As a completion, it stands for the calls that it still has. So a coroutine returns only the results of those.
+    This object is also the completion of its remaining calls. So a coroutine returns results only for these calls.
     """
 
     __slots__ = ("completions", "forms", "group", "handles", "keys", "name", "values")
 
-    def __init__(self, group: Target, name: str) -> None:
+    def __init__(self, group: TargetGroup, name: str) -> None:
         self.group, self.name = group, name
-        self.handles: list[Target] = []
+        self.handles: list[TargetGroup] = []
         self.completions: list[Completion] = []
         self.forms: list[_Form] = []
         self.values: list[bytes] = []
@@ -145,20 +145,20 @@ class _Callers:
 
 
 def execute(
-    link: Link, completion: Completion, group: Target, value: bytes, key: bytes | None, form: _Form, owner: type | None,
-    timeout: float, machine: Word,
+    link: ClientLink, completion: Completion, group: TargetGroup, value: bytes, key: bytes | None, form: _Form,
+    owner: type | None, timeout: float, machine: Arg,
 ) -> None:  # fmt: skip
     """Begins a call of ``execute``. ``owner`` is the class of the command, or None for bytes."""
-    kind = group.word, group.moves, owner, timeout, machine, key is None
+    kind = group.wire_name, group.moves, owner, timeout, machine, key is None
     callers: _Callers | None = link.collected.get(kind)
     if callers is None:
-        if group.word and not group.bound:
-            callers = _Callers(link.known.of_name(group.word), group.word)
+        if group.wire_name and not group.bound:
+            callers = _Callers(link.known.of_name(group.wire_name), group.wire_name)
         else:
             callers = _Callers(group if group.heard else link.known.of_handle(group), "")
-        words = machine, type_name(owner) if owner else ""
+        args = machine, type_name(owner) if owner else ""
         attempts = Attempts(link, callers.group, _until(link, timeout), keyed=key is not None)
-        link.collect(kind, callers, partial(_send_batch, attempts, callers, words))
+        link.collect(kind, callers, partial(_send_batch, attempts, callers, args))
     if callers.name:
         callers.handles.append(group)
     callers.completions.append(completion)
@@ -169,23 +169,23 @@ def execute(
 
 
 def resume(
-    attempts: Attempts, completion: Completion, value: bytes, key: bytes | None, form: _Form, words: tuple[Word, ...]
+    attempts: Attempts, completion: Completion, value: bytes, key: bytes | None, form: _Form, args: tuple[Arg, ...]
 ) -> None:
     """Goes on with a call of ``execute`` whose first attempt :mod:`paxos.remote.client.direct` has made."""
     callers = _Callers(attempts.group, "")
     callers.completions, callers.forms, callers.values = [completion], [form], [value]
     callers.keys = [] if key is None else [key]
-    _send_batch(attempts, callers, words)
+    _send_batch(attempts, callers, args)
 
 
-def _send_batch(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> None:
-    """Begins calls of ``execute``. ``words`` name the state machine and the class."""
-    call = (_execute_keyed if callers.keys else _execute)(attempts, callers, words)
-    run_call(_follow_name(call, attempts, callers, words) if callers.name else call, callers)
+def _send_batch(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> None:
+    """Begins calls of ``execute``. ``args`` name the state machine and the class."""
+    call = (_execute_keyed if callers.keys else _execute)(attempts, callers, args)
+    run_call(_follow_name(call, attempts, callers, args) if callers.name else call, callers)
 
 
 async def _follow_name(
-    call: Awaitable[list[object]], attempts: Attempts, callers: _Callers, words: tuple[Word, ...]
+    call: Awaitable[list[object]], attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]
 ) -> list[object]:
     """Awaits the batch of new handles. If their group turns out to be dropped, a new one may have its name (rule 42)."""
     link = attempts.link
@@ -199,41 +199,41 @@ async def _follow_name(
         raise NotAvailable(f"the client has not found the present group {callers.name!r} in time: try again")
     callers.group = link.known.of_name(callers.name)
     for part in callers.split([len(callers.values)]):
-        _send_batch(attempts.anew(part.group), part, words)
+        _send_batch(attempts.anew(part.group), part, args)
     return []
 
 
-async def _prepare(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> None:
+async def _prepare(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> None:
     """Chooses the expiry of a batch. If the batch does not fit the group, new batches take over all its calls."""
     limits = await attempts.choose_expiry()
     if callers.handles and not callers.group.fits(callers.handles):
         for part in callers.each_alone():
-            _send_batch(attempts.anew(part.group), part, words)
+            _send_batch(attempts.anew(part.group), part, args)
     size, count = limits.size, limits.values
     if callers.keys:
         count = max(min(count, size // 2 // _EACH_KEY), 1)
         size -= count * _EACH_KEY
     for part in callers.parts(size, count):
         if part is not callers:
-            _send_batch(attempts.for_part(), part, words)
+            _send_batch(attempts.for_part(), part, args)
 
 
-async def _execute(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> list[object]:
+async def _execute(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> list[object]:
     """Sends calls without keys until their outcome is known.
 
     A node takes all values of a batch, or none. If it refuses some, the others are sent again under the same name, because an
     earlier attempt may have been applied. The attempts differ in length, so the number of results shows which one was applied.
     """
-    earlier: dict[int, list[int]] = {}  # the indexes of the calls in earlier attempts, by the length of those
+    earlier: dict[int, list[int]] = {}  # the indexes of the calls in earlier attempts, by the length of the attempt
     outcomes = None
     try:
         while outcomes is None:
             if attempts.expiry is None:
-                await _prepare(attempts, callers, words)
+                await _prepare(attempts, callers, args)
             if not (values := callers.values):
                 return []
             try:
-                outcomes = await attempts.send("BATCH", (*words, attempts.name(), *values), len(values), earlier)
+                outcomes = await attempts.send("BATCH", (*args, attempts.name(), *values), len(values), earlier)
             except BatchRefused as refusal:
                 others = callers.fail(refusal.args, attempts.retry)
                 if callers.done():
@@ -250,14 +250,14 @@ async def _execute(attempts: Attempts, callers: _Callers, words: tuple[Word, ...
     return outcomes
 
 
-async def _execute_keyed(attempts: Attempts, callers: _Callers, words: tuple[Word, ...]) -> list[object]:
+async def _execute_keyed(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> list[object]:
     """Sends calls with keys until each has its own outcome. Its key makes the next attempt safe."""
     while True:
         if attempts.expiry is None:
-            await _prepare(attempts, callers, words)
+            await _prepare(attempts, callers, args)
         if not (values := callers.values):
             return []
-        outcomes = await attempts.send("KEYED", (*words, *callers.keys, *values), len(values))
+        outcomes = await attempts.send("KEYED", (*args, *callers.keys, *values), len(values))
         if outcomes is not None:
             if not _has_errors(outcomes):
                 return outcomes
@@ -286,15 +286,20 @@ def _settle(callers: _Callers, outcomes: list[Any], retry: Retry) -> BaseExcepti
 
 
 def execute_many(
-    link: Link, completion: Completion, group: Target, values: list[bytes], timeout: float, words: tuple[Word, ...]
+    link: ClientLink,
+    completion: Completion,
+    group: TargetGroup,
+    values: list[bytes],
+    timeout: float,
+    args: tuple[Arg, ...],
 ) -> None:
-    """Begins a call of ``execute_many``. ``words`` name the state machine and the classes."""
+    """Begins a call of ``execute_many``. ``args`` name the state machine and the classes."""
     if not completion.done():
-        run_call(_execute_many(link, group, values, _until(link, timeout), words), completion)
+        run_call(_execute_many(link, group, values, _until(link, timeout), args), completion)
 
 
 async def _execute_many(
-    link: Link, group: Target, values: list[bytes], until: float, words: tuple[Word, ...]
+    link: ClientLink, group: TargetGroup, values: list[bytes], until: float, args: tuple[Arg, ...]
 ) -> list[object]:
     first = Attempts(link, group, until, keyed=False)
     limits = await first.choose_expiry()
@@ -304,7 +309,7 @@ async def _execute_many(
         attempts, outcomes = Attempts(link, group, until, keyed=False, moves=first.moves), None
         try:
             while outcomes is None:
-                outcomes = await attempts.send("BATCH", (*words, attempts.name(), *batch), len(batch))
+                outcomes = await attempts.send("BATCH", (*args, attempts.name(), *batch), len(batch))
         except BatchRefused as refusal:
             if attempts.retry.doubt:
                 error = next(filter(None, refusal.args))
@@ -322,7 +327,7 @@ async def _execute_many(
 # ---- abandon ----
 
 
-def abandon(link: Link, completion: Completion, group: Target, key: bytes, timeout: float) -> None:
+def abandon(link: ClientLink, completion: Completion, group: TargetGroup, key: bytes, timeout: float) -> None:
     """Begins a call of ``abandon``."""
     if not completion.done():
         run_call(_abandon(Attempts(link, group, _until(link, timeout), keyed=True), key), completion)
@@ -339,16 +344,16 @@ async def _abandon(attempts: Attempts, key: bytes) -> Outcome:
 
 
 def read(
-    link: Link, completion: Completion, group: Target, query: bytes, form: _Form, owner: type, consistency: str,
-    staleness: Word, timeout: float, machine: Word,
+    link: ClientLink, completion: Completion, group: TargetGroup, query: bytes, form: _Form, owner: type, consistency: str,
+    staleness: Arg, timeout: float, machine: Arg,
 ) -> None:  # fmt: skip
     """Begins the read of a query of the class ``owner``."""
-    kind = group.word, group.moves, owner, timeout, machine, consistency, staleness
+    kind = group.wire_name, group.moves, owner, timeout, machine, consistency, staleness
     callers: _Callers | None = link.collected.get(kind)
     if callers is None:
-        callers = _Callers(group, "" if group.bound else group.word)
-        words = machine, type_name(owner), consistency, staleness
-        link.collect(kind, callers, partial(_send_reads, link, callers, _until(link, timeout), words))
+        callers = _Callers(group, "" if group.bound else group.wire_name)
+        args = machine, type_name(owner), consistency, staleness
+        link.collect(kind, callers, partial(_send_reads, link, callers, _until(link, timeout), args))
     if callers.name:
         callers.handles.append(group)
     callers.completions.append(completion)
@@ -356,20 +361,20 @@ def read(
     callers.values.append(query)
 
 
-def _send_reads(link: Link, callers: _Callers, until: float, words: tuple[Word, ...]) -> None:
+def _send_reads(link: ClientLink, callers: _Callers, until: float, args: tuple[Arg, ...]) -> None:
     for part in callers.parts(MOST_BYTES, _MOST_QUERIES):
-        run_call(_read(link, part, until, words), part)
+        run_call(_read(link, part, until, args), part)
 
 
 async def _read(
-    link: Link, callers: _Callers, until: float, words: tuple[Word, ...], moves: int | None = None
+    link: ClientLink, callers: _Callers, until: float, args: tuple[Arg, ...], moves: int | None = None
 ) -> list[object]:
-    """Sends queries in one request. If one of them may have made it fail, or is for another group by now, each is asked alone."""
+    """Sends queries in one request. Sends them singly if one may have caused a failure, or now belongs to another group."""
     reply: Future[object] = Future()
     left = max(until - link.loop.time(), 0)
     if callers.name:
-        callers.group = Target(callers.name)  # a read needs no limits, so the node finds the group
-    link.begin(Call(reply, callers.group, "READ", left, (*words, 2, *callers.values), False, moves=moves))
+        callers.group = TargetGroup(callers.name)  # a read needs no limits, so the node finds the group
+    link.begin(Call(reply, callers.group, "READ", left, (*args, 2, *callers.values), False, moves=moves))
     try:
         answers = await reply
     except Exception as error:
@@ -382,5 +387,5 @@ async def _read(
         if not callers.handles or callers.group.fits(callers.handles):
             return answers
     for part in callers.each_alone():
-        run_call(_read(link, part, until, words, link.cluster_identity.moves), part)
+        run_call(_read(link, part, until, args, link.cluster_identity.moves), part)
     return []

@@ -17,7 +17,7 @@ from paxos.node.stopping import STOPS
 __all__ = ["MAX_LAG", "Health", "health_in", "require_group"]
 
 #: After its start, a node stops waiting for its groups if none of them gets ready for this number of seconds.
-PATIENCE: Final = 60.0
+STARTUP_TIMEOUT: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ class _Start:
             else:
                 self._done.add(id_)
                 self._progress_at = time.monotonic()
-        if waiting and time.monotonic() - self._progress_at < PATIENCE:
+        if waiting and time.monotonic() - self._progress_at < STARTUP_TIMEOUT:
             return f"this node has started, and is not ready in {waiting} of its groups yet"
         self.over = True
         return ""

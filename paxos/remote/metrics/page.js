@@ -2,7 +2,7 @@
 // The plots are a few lines of SVG. A library for plots would be several times as large as the whole page.
 
 const EVERY = 1000; // ms between an answer and the next question
-const PATIENCE = 5000; // ms; the node itself waits up to 2 s for a member that hangs
+const TIMEOUT = 5000; // ms; the node itself waits up to 2 s for a member that hangs
 const NONE = "–";
 const byId = (id) => document.getElementById(id);
 
@@ -148,7 +148,7 @@ function lost(reason) {
 }
 
 async function ask() {
-  const answer = await fetch("status.json", { signal: AbortSignal.timeout(PATIENCE) });
+  const answer = await fetch("status.json", { signal: AbortSignal.timeout(TIMEOUT) });
   return answer.ok ? draw(await answer.json()) : lost((await answer.text()).slice(0, 200));
 }
 

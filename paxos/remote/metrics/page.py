@@ -16,7 +16,7 @@ from paxos.node.runtime import NodeRuntime
 from paxos.node.status.overview import take_overview
 from paxos.remote.metrics.trends import EVERY, Point, Trends
 
-#: An answer is used again for this multiple of the processor time that it took. So making it takes at most 2 % of the GIL,
+#: An answer is cached for this multiple of the processor time that it took. So making answers takes at most 2 % of the GIL,
 #: however often clients ask.
 REUSE: Final = 50
 #: Seconds between two answers. So clients that ask without a pause mostly wait, and leave the GIL to the node.
@@ -38,7 +38,7 @@ _FILES: Final = {
 PATHS: Final = {*_FILES, b"/status.json"}
 
 
-class Page:
+class MetricsPage:
     """Use this object on the event loop of the port."""
 
     def __init__(self) -> None:

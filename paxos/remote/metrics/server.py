@@ -23,7 +23,7 @@ from paxos.logger import logger
 from paxos.node.runtime import RUNTIMES
 from paxos.remote.metrics.collector import Collector
 from paxos.remote.metrics.health import Health
-from paxos.remote.metrics.page import PATHS, POLICY, REUSE, Page
+from paxos.remote.metrics.page import PATHS, POLICY, REUSE, MetricsPage
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.server.listener import Listener, listen
 from paxos.remote.server.strangers import SECONDS, Stranger, takes_too_many_files
@@ -33,7 +33,7 @@ MAX_UNSENT: Final = 16
 #: Largest size of a request in bytes.
 MAX_REQUEST: Final = 16384
 
-#: These answer to any host name, because a load balancer may send that of its site. They tell only the health.
+#: These paths accept any host name, because a load balancer may send the name of its site. They reveal only the health.
 _PROBES: Final = b"/healthz", b"/readyz"
 _HOST: Final = re.compile(rb"\nhost:[ \t]*(\[[^]\s]*]|[^:\s]*)")
 _ADDRESS: Final = re.compile(r"[0-9.]*|\[.*]")
@@ -49,7 +49,7 @@ class MetricsServer:
 
     def __init__(self, address: str, node_id: int) -> None:
         self._socket = listen(parse_address(address), "the node cannot serve metrics at")
-        # Linux keeps a connection to itself until the client speaks. So silent clients take no time of the node, and no
+        # Linux hands over a connection only after its first bytes. So silent clients take no time of the node, and no
         # place in the queue of the socket.
         defer_accept(self._socket, int(SECONDS))
         self._names = ["localhost", socket.gethostname(), parse_address(address)[0]]
@@ -58,7 +58,7 @@ class MetricsServer:
         ProcessCollector(registry=self._registry)
         self._metrics = b""
         self._metrics_until = 0.0
-        self.page = Page()
+        self.page = MetricsPage()
         self.connections: set[asyncio.Transport] = set()
         self.strangers: dict[Stranger, None] = {}
         self.unsent: dict[asyncio.Transport, None] = {}  # the oldest comes first

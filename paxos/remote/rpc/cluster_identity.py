@@ -60,7 +60,7 @@ class ClusterIdentity:
         )
 
     def enter(self, node: Identity, address: str) -> None:
-        """Notes the cluster of a node that has no refusal."""
+        """Notes the cluster of a node that ``refusal`` allows."""
         if self.signature and node.signature != self.signature:
             logger.warning(
                 "a client moves from the cluster %s (epoch %d) to the cluster %s (epoch %d) at %s, which was restored or "

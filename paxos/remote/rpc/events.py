@@ -50,7 +50,7 @@ class FeedNews(msgspec.Struct, array_like=True):
     origin: str
     """Empty if the node has not accepted the feed."""
     before: int
-    """The feed had its events up to this number before these ones."""
+    """Before this change, the feed had got its events up to this number."""
     reached: int
     follows: bool
     """Whether the feed gets the next events. Otherwise the node has removed it."""

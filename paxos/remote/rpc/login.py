@@ -42,7 +42,7 @@ class Login:
         given = self.password or b""
         return given.encode("utf-8", "surrogateescape") if isinstance(given, str) else given
 
-    def words(self) -> tuple[str | bytes, ...]:
+    def args(self) -> tuple[str | bytes, ...]:
         """Returns the arguments of AUTH, or none if the client does not log in."""
         return () if self.user is None and self.password is None else (self.user or "default", self._password())
 

@@ -79,8 +79,8 @@ def encode(reply: object) -> bytes:
         return b":%d\r\n" % reply
     if isinstance(reply, list | range):
         if _only_bytes(reply):
-            words: Any = tuple(reply)
-            data: bytes = hiredis.pack_command(words)
+            args: Any = tuple(reply)
+            data: bytes = hiredis.pack_command(args)
             return data
         return b"*%d\r\n%b" % (len(reply), b"".join(map(encode, reply)))
     if isinstance(reply, BaseException):
@@ -115,7 +115,7 @@ def final(result: object) -> object:
 
 
 class Outcomes(list[object]):
-    """The outcomes of the values of one call. Unlike in a result, an exception in it is an error of the library."""
+    """The outcomes of the values of one call. An exception among them is an error of the library, never a result."""
 
     @classmethod
     def of_results(cls, results: Sequence[object]) -> Outcomes:
@@ -128,13 +128,13 @@ class Outcomes(list[object]):
         return cls(each if isinstance(each, PaxosError) else final(each) for each in error.outcomes)
 
     def encode(self, room: int, shown: Callable[[BaseException], BaseException]) -> bytes:
-        """Returns the reply. If a result cannot be sent, or needs more than the rest of ``room`` bytes, only it is lost.
+        """Returns the reply. If a result cannot be sent, or needs more than the rest of ``room`` bytes, only that result is lost.
 
         ``shown`` returns what the client may see of an error.
         """
-        words: Any = tuple(self)
-        if _only_bytes(words) and sum(map(len, words)) + 8 * len(words) <= room:
-            data: bytes = hiredis.pack_command(words)
+        args: Any = tuple(self)
+        if _only_bytes(args) and sum(map(len, args)) + 8 * len(args) <= room:
+            data: bytes = hiredis.pack_command(args)
             return data
         parts = [b"*%d\r\n" % len(self)]
         for outcome in self:
@@ -183,12 +183,12 @@ def _encode_error(error: BaseException) -> bytes:
 
 def decode_error(text: str) -> Exception:
     """Returns the error of a reply."""
-    name, _, words = text.partition(" ")
+    name, _, message = text.partition(" ")
     if name == Raised.__name__:
-        return Raised(words)
+        return Raised(message)
     if name not in _ERRORS:
         return PaxosError(text)
-    if words.startswith(_WAIT):
-        wait, _, words = words.removeprefix(_WAIT).partition(" ")
-        return Overloaded(words, float(wait))
-    return _ERRORS[name](words)
+    if message.startswith(_WAIT):
+        wait, _, message = message.removeprefix(_WAIT).partition(" ")
+        return Overloaded(message, float(wait))
+    return _ERRORS[name](message)

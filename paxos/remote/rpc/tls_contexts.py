@@ -14,7 +14,7 @@ NEEDS_TLS: Final = "ERR this port needs TLS"
 
 
 def reason_of(error: OSError) -> str:
-    """Returns the text of an error of ``ssl`` or of the system, without places in the source code."""
+    """Returns the text of an error of ``ssl`` or of the system, without locations in the source code."""
     reason = (getattr(error, "reason", None) or "").lower().replace("_", " ")
     return getattr(error, "verify_message", None) or reason or (error.strerror or str(error)).partition(" (_ssl")[0]
 

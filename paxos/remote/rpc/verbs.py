@@ -34,15 +34,15 @@ class Scope(enum.Enum):
     """A group as the node knows it. The node asks no other node for it."""
 
 
-class Effect(enum.Enum):
+class VerbEffect(enum.Enum):
     """The effect of a call. It decides where a client may send the call."""
 
     NONE = enum.auto()
-    """Nothing, so the client may repeat the call at any node."""
+    """The call changes nothing, so the client may repeat it at any node."""
     CLUSTER = enum.auto()
-    """The same at every node. The client tries the next node only after a refusal."""
+    """The call has the same effect at every node. The client tries the next node only after a refusal."""
     NODE = enum.auto()
-    """Something else at each node, so the client must not choose the node."""
+    """The effect depends on the node, so the client must not choose the node."""
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ class Verb:
     method: str
     right: bytes
     scope: Scope
-    effect: Effect = Effect.NONE
+    effect: VerbEffect = VerbEffect.NONE
     arguments: dict[str, Any] = field(default_factory=dict)
     result: Any = None
     hold: float = 0.0
@@ -83,12 +83,12 @@ class Verb:
 
 def _watch(method: str, scope: Scope, value: Any) -> Verb:
     """Returns a call that answers as soon as a value is not in the list ``known``, or after ``HOLD`` seconds."""
-    return Verb(method, ANY_USER, scope, Effect.NONE, {"known": list[value]}, value, HOLD)
+    return Verb(method, ANY_USER, scope, VerbEffect.NONE, {"known": list[value]}, value, HOLD)
 
 
-def _seeding(step: str, result: Any, hold: float = 0.0, /, **arguments: Any) -> Verb:
-    """Returns the call for a method of :class:`paxos.node.cluster.restore_group.Seeding`."""
-    return Verb(f"seeding_{step}", b"PAXOS.RESTORE", Scope.NODE, Effect.NODE, arguments, result, hold)
+def _restore_step(step: str, result: Any, hold: float = 0.0, /, **arguments: Any) -> Verb:
+    """Returns the call for a method of :class:`paxos.node.cluster.restore_group.GroupRestorer`."""
+    return Verb(f"restore_{step}", b"PAXOS.RESTORE", Scope.NODE, VerbEffect.NODE, arguments, result, hold)
 
 
 _NODE, _GROUP, _KNOWN = Scope.NODE, Scope.GROUP, Scope.KNOWN_GROUP
@@ -111,39 +111,41 @@ VERBS: Final[dict[str, Verb]] = {
     "NEXTMEMBERS": _watch("memberships", _NODE, Members),
     "NEXTGROUPS": _watch("group_changes", _NODE, int),
     "CREATEGROUP": Verb(
-        "create_group", CREATE, _NODE, Effect.CLUSTER, {"name": str, "kind": str, "voters": _VOTERS}, int
+        "create_group", CREATE, _NODE, VerbEffect.CLUSTER, {"name": str, "kind": str, "voters": _VOTERS}, int
     ),
-    "DROPGROUP": Verb("drop_group", b"PAXOS.DROP", _NODE, Effect.CLUSTER, {"name": str, "force": bool}),
-    "CHANGEMEMBERS": Verb("change_members", b"PAXOS.MEMBER", _NODE, Effect.CLUSTER, _CHANGE, Members),
+    "DROPGROUP": Verb("drop_group", b"PAXOS.DROP", _NODE, VerbEffect.CLUSTER, {"name": str, "force": bool}),
+    "CHANGEMEMBERS": Verb("change_members", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, _CHANGE, Members),
     "SETVOTERS": Verb(
-        "set_voters", b"PAXOS.MEMBER", _NODE, Effect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
+        "set_voters", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
     ),
-    "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, Effect.CLUSTER, {"kind": str | None}, int),
+    "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {"kind": str | None}, int),
     "ROLLBACK": Verb(
-        "rollback", b"PAXOS.UPGRADE", _NODE, Effect.CLUSTER, {"drop": list[str]}, dict[str, int], math.inf
+        "rollback", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {"drop": list[str]}, dict[str, int], math.inf
     ),
-    "SETEVENTLIMIT": Verb("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, Effect.CLUSTER, {"size": int}),
-    "SETQUOTA": Verb("set_quota", b"PAXOS.QUOTA", _GROUP, Effect.CLUSTER, {"size": int}),
-    "SETKEYLIMIT": Verb("set_key_limit", b"PAXOS.KEYS", _GROUP, Effect.CLUSTER, {"keys": int}),
-    "SETKEYLIFETIME": Verb("set_key_lifetime", b"PAXOS.KEYS", _GROUP, Effect.CLUSTER, {"seconds": float}),
-    "RESUME": Verb("resume", b"PAXOS.RESUME", _GROUP, Effect.CLUSTER),
-    "RESETTIME": Verb("reset_time", b"PAXOS.RESETTIME", _GROUP, Effect.CLUSTER),
-    "CHECKPOINT": Verb("checkpoint", b"PAXOS.CHECKPOINT", _GROUP, Effect.NODE, {}, int, math.inf),
-    "SKIP": Verb("skip", b"PAXOS.SKIP", _KNOWN, Effect.NODE, {"instance": int, "index": int, "checksum": str}),
-    "TRANSFER": Verb("transfer", b"PAXOS.TRANSFER", _GROUP, Effect.NODE, {"node_id": int}, Leader),
-    "TRANSFERALL": Verb("transfer_all", b"PAXOS.TRANSFER", _NODE, Effect.NODE, {"node_id": int}),
-    "SETLEASE": Verb("set_lease", b"PAXOS.LEASE", _GROUP, Effect.NODE, {"seconds": float}),
+    "SETEVENTLIMIT": Verb("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, VerbEffect.CLUSTER, {"size": int}),
+    "SETQUOTA": Verb("set_quota", b"PAXOS.QUOTA", _GROUP, VerbEffect.CLUSTER, {"size": int}),
+    "SETKEYLIMIT": Verb("set_key_limit", b"PAXOS.KEYS", _GROUP, VerbEffect.CLUSTER, {"keys": int}),
+    "SETKEYLIFETIME": Verb("set_key_lifetime", b"PAXOS.KEYS", _GROUP, VerbEffect.CLUSTER, {"seconds": float}),
+    "RESUME": Verb("resume", b"PAXOS.RESUME", _GROUP, VerbEffect.CLUSTER),
+    "RESETTIME": Verb("reset_time", b"PAXOS.RESETTIME", _GROUP, VerbEffect.CLUSTER),
+    "CHECKPOINT": Verb("checkpoint", b"PAXOS.CHECKPOINT", _GROUP, VerbEffect.NODE, {}, int, math.inf),
+    "SKIP": Verb("skip", b"PAXOS.SKIP", _KNOWN, VerbEffect.NODE, {"instance": int, "index": int, "checksum": str}),
+    "TRANSFER": Verb("transfer", b"PAXOS.TRANSFER", _GROUP, VerbEffect.NODE, {"node_id": int}, Leader),
+    "TRANSFERALL": Verb("transfer_all", b"PAXOS.TRANSFER", _NODE, VerbEffect.NODE, {"node_id": int}),
+    "SETLEASE": Verb("set_lease", b"PAXOS.LEASE", _GROUP, VerbEffect.NODE, {"seconds": float}),
     # for the command line
-    "OVERVIEW": Verb("overview", STATUS, _NODE, Effect.NONE, {"every_group": bool}, dict[str, Any]),
+    "OVERVIEW": Verb("overview", STATUS, _NODE, VerbEffect.NONE, {"every_group": bool}, dict[str, Any]),
     "WAITING": Verb("waiting", ANY_USER, _NODE, result=list[str]),
     "CATCHUP": Verb("catch_up", ANY_USER, _NODE),
-    "TRYUPGRADE": Verb("try_upgrade", b"PAXOS.UPGRADE", _NODE, Effect.NONE, {"kind": str | None}, list[str], math.inf),
-    "PLANRESTORE": _seeding("plan", msgspec.Raw, name=str, kind=str, voters=_VOTERS),
-    "BEGINRESTORE": _seeding(
+    "TRYUPGRADE": Verb(
+        "try_upgrade", b"PAXOS.UPGRADE", _NODE, VerbEffect.NONE, {"kind": str | None}, list[str], math.inf
+    ),
+    "PLANRESTORE": _restore_step("plan", msgspec.Raw, name=str, kind=str, voters=_VOTERS),
+    "BEGINRESTORE": _restore_step(
         "begin", tuple[int, int, int, str], ticket=str, name=str, kind=str, voters=_VOTERS, start=int, epoch=int
     ),
-    "SEEDMANIFEST": _seeding("offer", None, math.inf, ticket=str, data=bytes),
-    "SEEDPIECE": _seeding("put", None, math.inf, ticket=str, entry=int, piece=int, data=bytes),
-    "ENDRESTORE": _seeding("finish", bool, ticket=str, group=int),
-    "CANCELRESTORE": _seeding("cancel", bool, ticket=str, group=int),
+    "SEEDMANIFEST": _restore_step("offer", None, math.inf, ticket=str, data=bytes),
+    "SEEDPIECE": _restore_step("put", None, math.inf, ticket=str, entry=int, piece=int, data=bytes),
+    "ENDRESTORE": _restore_step("finish", bool, ticket=str, group=int),
+    "CANCELRESTORE": _restore_step("cancel", bool, ticket=str, group=int),
 }

@@ -17,7 +17,7 @@ from libc.string cimport memchr
 cdef enum:
     # A command may exceed the size limit of a value by this number of bytes, for other arguments and for headers.
     SLACK = 524_288
-    MAX_WORDS = 99_999
+    MAX_ARGS = 99_999
     MAX_INLINE = 65_536
     # Longest header: the type, 18 digits (which fit into 64 bits) and the line break.
     MAX_HEADER = 21
@@ -35,7 +35,7 @@ cdef class RequestReader:
     cdef bytearray _data
     cdef Py_ssize_t _start  # the first byte of the next command
     cdef Py_ssize_t _at  # the first byte that was not parsed yet, at the start of a header or in an inline command
-    cdef Py_ssize_t _missing  # number of words of the command that were not parsed yet; -1: also not its header
+    cdef Py_ssize_t _missing  # number of arguments of the command that were not parsed yet; -1: nor was its header
     cdef Py_ssize_t _limit
     cdef readonly bint more
 
@@ -55,12 +55,12 @@ cdef class RequestReader:
 
     def commands(self, Py_ssize_t most):
         cdef list found = []
-        cdef list words
+        cdef list args
         self.more = False
         try:
-            while (words := self._next()) is not None:
-                if words:
-                    found.append(words)
+            while (args := self._next()) is not None:
+                if args:
+                    found.append(args)
                     if len(found) == most:
                         self.more = True
                         break
@@ -77,7 +77,7 @@ cdef class RequestReader:
 
     cdef list _next(self):
         """Returns the next command, or None if its last byte has not arrived. An empty line is a command without
-        words."""
+        arguments."""
         cdef Py_ssize_t size = PyByteArray_GET_SIZE(self._data)
         cdef Py_ssize_t at, length
         if self._missing < 0:
@@ -85,7 +85,7 @@ cdef class RequestReader:
                 return None
             if PyByteArray_AS_STRING(self._data)[self._start] != c"*":
                 return self._inline(size)
-            if not self._header(c"*", MAX_WORDS, &self._missing):
+            if not self._header(c"*", MAX_ARGS, &self._missing):
                 return None
         while self._missing:
             at = self._at
@@ -98,22 +98,22 @@ cdef class RequestReader:
                 return None
             self._at += length + 2
             self._missing -= 1
-        return self._words()
+        return self._args()
 
-    cdef list _words(self):
+    cdef list _args(self):
         """Returns the command from ``_start`` on. All its bytes are there, and its headers are valid."""
-        cdef list words = []
+        cdef list args = []
         cdef Py_ssize_t count, length
         self._at = self._start
-        self._header(c"*", MAX_WORDS, &count)
+        self._header(c"*", MAX_ARGS, &count)
         while count:
             self._header(c"$", self._limit, &length)
-            words.append(PyBytes_FromStringAndSize(PyByteArray_AS_STRING(self._data) + self._at, length))
+            args.append(PyBytes_FromStringAndSize(PyByteArray_AS_STRING(self._data) + self._at, length))
             self._at += length + 2
             count -= 1
         self._start = self._at
         self._missing = -1
-        return words
+        return args
 
     cdef bint _header(self, char kind, Py_ssize_t most, Py_ssize_t* number) except -1:
         """Parses a header such as ``*3`` or ``$5`` at ``_at``, and moves behind it. Returns False if its last byte has
@@ -150,18 +150,18 @@ cdef class RequestReader:
         if end is NULL:
             return None
         line = PyBytes_FromStringAndSize(data + self._start, stop - self._start)
-        words = split(line)
+        args = split(line)
         self._start = self._at = stop + 1
-        return words
+        return args
 
 
 cdef list split(bytes line):
-    """Splits an inline command into words by the rules of Redis. Words may be in quotes, and only there a backslash
+    """Splits an inline command into arguments by the rules of Redis. Arguments may be in quotes, and only there a backslash
     has a meaning."""
     if not (b"'" in line or b'"' in line):
         return line.split()
-    cdef list words = []
-    cdef bytearray word = None
+    cdef list args = []
+    cdef bytearray arg = None
     cdef const unsigned char* data = line
     cdef Py_ssize_t size = len(line)
     cdef Py_ssize_t at = 0
@@ -171,12 +171,12 @@ cdef list split(bytes line):
         byte = data[at]
         at += 1
         if not quote and is_space(byte):
-            if word is not None:
-                words.append(bytes(word))
-                word = None
+            if arg is not None:
+                args.append(bytes(arg))
+                arg = None
             continue
-        if word is None:
-            word = bytearray()
+        if arg is None:
+            arg = bytearray()
         if not quote and (byte == c"'" or byte == c'"'):
             quote = byte
         elif quote and byte == quote:
@@ -185,18 +185,18 @@ cdef list split(bytes line):
             quote = 0
         elif quote and byte == c"\\" and at < size and (quote == c'"' or data[at] == c"'"):
             if data[at] == c"x" and _HEX.match(line, at + 1):
-                word.append(int(line[at + 1:at + 3], 16))
+                arg.append(int(line[at + 1:at + 3], 16))
                 at += 3
             else:
-                word.append(_ESCAPES.get(data[at], data[at]))
+                arg.append(_ESCAPES.get(data[at], data[at]))
                 at += 1
         else:
-            word.append(byte)
+            arg.append(byte)
     if quote:
         raise ProtocolError("Protocol error: unbalanced quotes in request")
-    if word is not None:
-        words.append(bytes(word))
-    return words
+    if arg is not None:
+        args.append(bytes(arg))
+    return args
 
 
 cdef bint is_space(unsigned char byte) noexcept nogil:

@@ -1,6 +1,6 @@
 """Reads users from an ACL file or a password file.
 
-No error quotes a word of such a file, because any word may be a part of a password. Errors name the place instead.
+No error quotes a word of such a file, because any word may be a part of a password. Errors name the position instead.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from paxos.remote.server.users import CATEGORIES, DEFAULT, Port, User, digest_of
 
 #: Largest sizes in bytes. A password must fit into the bytes that a client may send before it has authenticated.
 _MAX_FILE: Final = 1 << 20
-#: These rules of Redis concern things that no port has, as patterns of channels do.
+#: These rules of Redis concern features that no port has, such as patterns of channels.
 _NO_EFFECT: Final = (b"allchannels", b"resetchannels", b"sanitize-payload", b"skip-sanitize-payload", b"clearselectors")
 
 
@@ -68,11 +68,11 @@ def read_users(path: Path, port: Port) -> dict[bytes, User]:
         if words[1] in users:
             raise ConfigError(f"{path}, line {number}: an earlier line has the same user. Join the two lines")
         user = User(words[1])
-        for place, rule in enumerate(words[2:], 3):
+        for position, rule in enumerate(words[2:], 3):
             try:
                 user = _apply(user, rule, port)
             except ValueError as error:
-                raise ConfigError(f"{path}, line {number}, word {place}: {error}") from None
+                raise ConfigError(f"{path}, line {number}, word {position}: {error}") from None
         users[user.name] = _with_unchecked(user, port)
     if not any(user.enabled and (user.nopass or user.digests) for user in users.values()):
         raise ConfigError(f"{path}: no user can log in. Add a line such as: user admin on >PASSWORD ~* +@all")
@@ -147,5 +147,5 @@ def _commands(word: bytes, port: Port, *, gives: bool) -> frozenset[bytes]:
             raise ValueError(
                 "a right for one first argument is not supported. Allow the whole command, or remove the rule"
             )
-    # Also after a minus, where a typing error would leave the user a right.
+    # Check after a minus, too, because a typing error there would leave the user a right.
     raise ValueError(f"there is no such command or subcommand. Check its spelling; see {port.commands_page}")

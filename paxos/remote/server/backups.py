@@ -1,4 +1,4 @@
-"""The call ``BACKUP``. Its arguments are the seconds within which each group must catch up, and these words::
+"""The call ``BACKUP``. Its arguments are the seconds within which each group must catch up, and then one of these::
 
     BEGIN [PARTIAL]      begins a backup, and returns its first bytes
     STATE name end       begins an excerpt of a group instead; see paxos.node.backups.excerpt
@@ -7,7 +7,7 @@
     ALL name
     NEXT                 returns the next bytes, and none at the end
 
-While a checkpoint advances, a result is instead the bytes that it has so far, and about how many it will have. The client goes
+While a checkpoint is being written, the result is its size so far and its expected size, instead of data. The client goes
 on with ``NEXT``. So its time limit need not cover the whole checkpoint.
 
 The client asks for each part. So a slow client takes little memory of the node. A backup ends with its connection, or
@@ -27,7 +27,7 @@ from paxos.node.backups.backup_stream import BackupStream
 
 #: Bytes in one reply. Other clients wait while the event loop copies them.
 PART: Final = 1 << 18
-#: Each part costs a round trip. So the parts grow up to this size, while the client asks again after a time within FAR.
+#: Each part costs a round trip. So the parts grow up to this size, as long as the client's delay is in the range FAR.
 LARGEST_PART: Final = 1 << 22
 FAR: Final = 0.02, 4.0
 #: Seconds after a reply within which the client must ask again. A backup keeps an old checkpoint on the disk.
@@ -50,15 +50,15 @@ class BackupSender:
         self._stalled = False
         self._closed = False
 
-    async def run(self, words: Sequence[bytes], timeout: float) -> bytes | list[int]:
+    async def run(self, args: Sequence[bytes], timeout: float) -> bytes | list[int]:
         """Returns the result of one call. Raises PaxosError."""
         if self._closed:
             raise PaxosError("the connection has ended")
         if self._replying:
             raise PaxosError("wait for the reply to BACKUP before you send it again")
-        if list(words) != [b"NEXT"]:
+        if list(args) != [b"NEXT"]:
             self._end()
-            self._under_way = self._open(words, timeout), ThreadPoolExecutor(1, "paxos-backup")
+            self._under_way = self._open(args, timeout), ThreadPoolExecutor(1, "paxos-backup")
         elif self._stalled:
             raise PaxosError(
                 f"the node has ended the backup, because the client asked for no data for {IDLE:g} s. Check the disk or "
@@ -75,10 +75,10 @@ class BackupSender:
             if not self._closed:
                 self._idle = asyncio.get_running_loop().call_later(IDLE, lambda: self._end(stalled=True))
 
-    def _open(self, words: Sequence[bytes], timeout: float) -> BackupStream:
-        match words:
+    def _open(self, args: Sequence[bytes], timeout: float) -> BackupStream:
+        match args:
             case [b"BEGIN"] | [b"BEGIN", b"PARTIAL"]:
-                return self._begin(len(words) == 2, timeout)
+                return self._begin(len(args) == 2, timeout)
             case [b"STATE", name, end] if end.isdigit():
                 return self._begin(False, timeout).excerpt(name.decode(), None, int(end))
             case [b"BEFORE", name, wall] if wall.isdigit():

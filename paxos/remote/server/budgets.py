@@ -27,24 +27,24 @@ from paxos.remote.server.strangers import Stranger
 from paxos.remote.server.tls_transport import Tunnel
 from paxos.remote.server.users import NOBODY, User
 
-#: The totals of a node. Few descriptors lower the connections.
+#: The totals of a node. A low limit of open files lowers the number of connections.
 CONNECTIONS: Final = 16_000
 SUBSCRIPTIONS: Final = 1 << 17
 BYTES: Final = min(max(available_memory() // 8, 256 << 20), 1 << 30)
 #: A connection with at most this many bytes goes on while its user is tight. So a status still gets its answer.
 SMALL: Final = 1 << 16
 #: Seconds for which a user may be tight. Its largest connections then end, because their clients may have stalled.
-PATIENCE: Final = 10.0
+GRACE_PERIOD: Final = 10.0
 #: A connection that takes more commands at once must call :meth:`Budgets.begin_rounds`.
 MANY: Final = 32
-#: Seconds: the least that a command counts, the shortest time slice of a user in a round, and the longest one.
+#: In seconds: the minimum charge for a command, and the shortest and the longest time slice of a user in a round.
 _COMMAND, _SHORTEST, _LONGEST = 10e-6, 40e-6, 0.01
-#: Seconds of work: for a byte of a large request or reply, for a new subscription, and the least for a heavy step.
+#: Seconds charged for each byte of a large request or reply, and for a new subscription. A step is heavy from _HEAVY on.
 BYTE, SUBSCRIPTION, _HEAVY = 4e-9, 20e-6, 200e-6
-_REST: Final = 6  # times the work of the step
-#: Seconds for which a user counts as active, and between two looks at a tight user.
+_REST: Final = 6  # a user rests for this multiple of the work of its heavy step
+#: Seconds for which a user counts as active, and between two checks of a tight user.
 _MOMENT: Final = 0.05
-#: Seconds for which others give way after a request. So a user with a few calls a second costs them little.
+#: After a user's request, other users give way for this many seconds. So a user with a few calls a second costs them little.
 _RECENT: Final = 0.005
 
 
@@ -72,7 +72,7 @@ class Share:
         self.paused = {}
 
     def go_on(self) -> None:
-        """Ends the pause. The first connection comes last, because it has filled the last wave."""
+        """Ends the pause. The first connection goes to the back of the queue, because it filled the previous wave."""
         waiting, self.paused = list(self.paused or ()), None
         for take in waiting[1:] + waiting[:1]:
             take()
@@ -143,7 +143,7 @@ class Budgets:
         return len(self._accounts) + starting >= self.connections.total * 7 // 6
 
     def has_rival(self, share: Share, work: float = 0.0) -> bool:
-        """Whether another user waits, or has asked just before so many seconds of work, and does not pause or rest itself."""
+        """Whether another user waits, or was active just before the last ``work`` seconds. Ignores paused and resting users."""
         since = asyncio.get_running_loop().time() - work - _RECENT
         return any(
             other.for_time_slice
@@ -154,12 +154,12 @@ class Budgets:
         )
 
     def give_way(self, share: Share, seconds: float, then: Callable[[], None]) -> None:
-        """Calls ``then`` when a user has no rival any more, but at the latest after so many seconds."""
+        """Calls ``then`` when a user has no rival any more, but at the latest after the given seconds."""
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
 
         def look(had_rival: bool) -> None:
-            # One look is not enough. After a long step of the loop, a rival may only just have got its last reply.
+            # One check is not enough. After a long step of the loop, a rival may only just have got its last reply.
             if (left := end - loop.time()) > 0 and ((has_rival := self.has_rival(share)) or had_rival):
                 loop.call_later(min(left, _RECENT / 2), look, has_rival)
             else:
@@ -180,7 +180,7 @@ class Budgets:
         since = asyncio.get_running_loop().time() - _MOMENT
         self._active = {share: at for share, at in self._active.items() if at > since or share.for_time_slice}
         active, last = list(self._active), self._time_slice
-        # The most modest user sets the length of a time slice. So it waits little, and users that are all busy get large batches.
+        # The lightest user sets the length of a time slice, so that it waits little. If all users are busy, batches are large.
         least = min([last, *[share.spent for share in active]])
         self._time_slice = min(_SHORTEST + least, _LONGEST) if len(active) > 1 else _LONGEST
         for share in active:
@@ -213,7 +213,7 @@ class Budgets:
         """Lets the connections of a tight user try again. Other users may have made room, too."""
         share.watched, now = False, asyncio.get_running_loop().time()
         self._judge(share)
-        while share.tight and now - (share.tight_since or now) >= PATIENCE:
+        while share.tight and now - (share.tight_since or now) >= GRACE_PERIOD:
             self._end_largest(share)
         if share.tight:
             share.tight_since = share.tight_since or now
@@ -300,7 +300,7 @@ class Account:
     # -- bytes
 
     def hold(self, arriving: int, calls: int, unread: int, events: int = 0) -> None:
-        """Reports the bytes of the connection. Beyond the share, connections of the user that holds the most end."""
+        """Reports the bytes of the connection. If the share is exceeded, the user that holds the most loses connections."""
         budgets, share, self._events = self._budgets, self.share, events
         with budgets._lock:
             more = arriving + calls + unread + events - self.held
@@ -319,7 +319,7 @@ class Account:
         self._left = share, size
 
     def left_too_much(self, small: bool) -> Overloaded | None:
-        """Returns why a call must not begin. The node cannot free what was left behind by ending a connection."""
+        """Returns why a call must not begin. Ending a connection does not free the calls that outlast it."""
         if self.share.left_behind <= self._budgets.bytes.total // (6 if small else 8):
             return None
         return Overloaded(
@@ -348,7 +348,7 @@ class Account:
         self._budgets._judge(share)
 
     def _may_finish(self) -> bool:
-        """Halves of requests would wait for each other for ever. So one connection at a time may receive its rest."""
+        """Partly received requests could block each other for ever. So one connection at a time may finish its request."""
         share = self.share
         if share.finisher is None and self._arriving and 2 * share.arriving > self._budgets.bytes.held[share]:
             share.finisher = self
@@ -374,7 +374,7 @@ class Account:
         """Counts the time since ``time_slice``, and what the connection owes."""
         budgets, share, now = self._budgets, self.share, self._now()
         share.spent += max(commands * _COMMAND, now - self._begun)
-        if self.waits:  # it pays when it goes on, so the waiting connections do not all receive in one round
+        if self.waits:  # charge it when it resumes, so that the waiting connections do not all receive in one round
             return
         if self.heavy and budgets.has_rival(share, work := min(self._owed + now - self._begun, _MOMENT)):
             share.rests = True

@@ -69,16 +69,16 @@ class Endpoint:
     """
 
     def __init__(self, address: str, gate: Gate, insecure: bool, gid: int | None = None) -> None:
-        place = parse_endpoint(address)
+        endpoint = parse_endpoint(address)
         self.gate = gate
         self._path = ""
         self._file: tuple[int, int] | None = None
         try:
-            if isinstance(place, str):
-                self._path = os.path.abspath(place)
-                self.socket = self._bind_path(address, place, gid)
+            if isinstance(endpoint, str):
+                self._path = os.path.abspath(endpoint)
+                self.socket = self._bind_path(address, endpoint, gid)
             else:
-                found = socket.getaddrinfo(*place, type=socket.SOCK_STREAM)[0]
+                found = socket.getaddrinfo(*endpoint, type=socket.SOCK_STREAM)[0]
                 self.socket = socket.create_server(found[4][:2], family=found[0])
         except OSError as error:
             raise ConfigError(f"serve={address!r}: {_advice(error, self._path)}") from error

@@ -12,7 +12,7 @@ import msgspec
 from paxos.errors import ConfigError, EventsLost, NotAvailable, Overloaded, PaxosError
 from paxos.group.events.feeds import Entry, Feed
 from paxos.group.events.publisher import Arrival
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion, complete, complete_with
 from paxos.machine.events import LONGEST_TOPIC, names_of
@@ -21,19 +21,19 @@ from paxos.remote.server.budgets import SUBSCRIPTION, Account, Budget
 
 #: The feeds of one connection take no more events while they hold this many bytes.
 MOST_HELD: Final = 32 << 20
-#: The connection hears of these bytes in such steps. While its user is tight, one step is the limit.
+#: These bytes are reported to the connection in steps of this size. While its user is tight, one step is the limit.
 _STEP: Final = 1 << 15
-#: A refused feed stays until its client takes the answer. Beyond this many of one user, a refusal ends the whole channel.
+#: A refused feed stays until its client takes the answer. If a user has more of them, a refusal ends the whole channel.
 _MOST_REFUSED: Final = 2 * MOST_ADDED
 #: The most bytes in the argument of a call. They are enough for the longest prefixes.
 _LONGEST_REQUEST: Final = 2 * MOST_ADDED * LONGEST_TOPIC
 #: Seconds for which a node may be without a leader before its client should try another node. Checks are a second apart.
-_PATIENCE: Final = 0.5
+_LEADER_TIMEOUT: Final = 0.5
 #: Seconds for the read with which a feed begins.
 _START: Final = 2.0
 #: Each idle channel gets an answer in this many ticks. Its client then removes the feeds that were closed.
 _PHASES: Final = 20
-#: A result takes the events of no more feeds after this many bytes.
+#: Once a result has this many bytes, no further feed adds its events.
 _RESULT_BYTES: Final = 4 << 20
 #: The errors that concern only one feed. All others end its channel.
 _OF_ONE_FEED: Final = EventsLost, Overloaded, ConfigError, TypeError
@@ -61,7 +61,7 @@ class Channels:
         self._ticking = False  # whether `_tick` will be called
         self._ticks = 0
 
-    def call(self, group: Group, reply: Completion, data: bytes) -> None:
+    def call(self, group: GroupRuntime, reply: Completion, data: bytes) -> None:
         """Begins a call. Raises the errors that are certain at once."""
         if len(data) > _LONGEST_REQUEST:
             raise ConfigError(f"the argument has {len(data):,} bytes, but the limit is {_LONGEST_REQUEST:,}")
@@ -80,7 +80,7 @@ class Channels:
         else:
             self.background.soon(call)
 
-    def _take(self, group: Group, reply: Completion, request: Request, arrival: Arrival) -> None:
+    def _take(self, group: GroupRuntime, reply: Completion, request: Request, arrival: Arrival) -> None:
         channel = self.by_id.get(request.channel)
         if request.first and not self._closed:
             if channel is not None:
@@ -92,7 +92,7 @@ class Channels:
             channel.take(reply, request, arrival)
 
     def count(self, entries: Sequence[Entry], size: int) -> None:
-        """Counts events that a feed has got. If the last feed has got the same, they take only references."""
+        """Counts events that a feed has got. Events that it shares with the previous feed cost only their references."""
         before = self.held
         self.waiting += size
         self.held += 8 * len(entries) if entries == self._last else size
@@ -143,7 +143,7 @@ class _RemoteFeed(Feed):
     __slots__ = ("_changed", "_owner", "id")
 
     def __init__(self, added: Added, owner: Channels, changed: Callable[[_RemoteFeed], None]) -> None:
-        super().__init__(added.prefix, added.machine, added.after, _PATIENCE)
+        super().__init__(added.prefix, added.machine, added.after, _LEADER_TIMEOUT)
         self.id, self._owner, self._changed = added.id, owner, changed
 
     @property
@@ -167,11 +167,11 @@ class _RemoteFeed(Feed):
 class _Channel:
     """The feeds of one client in one group. Use it on the applying thread only."""
 
-    def __init__(self, owner: Channels, id_: int, group: Group) -> None:
+    def __init__(self, owner: Channels, id_: int, group: GroupRuntime) -> None:
         self._owner, self._id = owner, id_
         self.group = group
         self._share = owner.account.share
-        self._weight = self._counted = 0  # of its feeds, and what the budget has of it
+        self._weight = self._counted = 0  # the weight of the feeds, and how much of it the budget has counted
         self._feeds: dict[int, _RemoteFeed] = {}
         self._changed: OrderedDict[_RemoteFeed, None] = OrderedDict()  # in order, so that each feed gets its turn
         self._reply: Completion | None = None  # of the call that waits
@@ -299,7 +299,7 @@ class _Channel:
 
 
 def _weight(prefix: bytes) -> int:
-    """Returns how many subscriptions a feed counts. Its objects take about as much as 1 KiB of prefix."""
+    """Returns how many subscriptions a feed counts as. Its objects take about as much memory as 1 KiB of prefix."""
     return 1 + len(prefix) // 1024
 
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.tasks.completion import Completion
 from paxos.node.runtime import NodeRuntime
 
@@ -27,7 +27,7 @@ class _Attempt(Struct, gc=False):
     timeout: float
     more: float  # seconds for which it may go on after `timeout`, while it advances
     advanced_at: float
-    group: Group | None = None
+    group: GroupRuntime | None = None
 
 
 class LifeSigns:
@@ -37,7 +37,7 @@ class LifeSigns:
         self._loop, self._node, self._send = loop, node, send
         self._attempts: dict[Completion, _Attempt] = {}  # `_tick` is due while there are any
         self._next_at = math.inf  # other clients, such as redis-cli, would take a sign for a reply
-        self._received: int | None = None  # the bytes from other nodes at the last look
+        self._received: int | None = None  # the bytes from other nodes at the last check
 
     def greeted(self) -> None:
         """Call this at HELLO, which shows that the client knows signs."""
@@ -56,7 +56,7 @@ class LifeSigns:
             self._loop.call_later(EVERY, self._tick)
         self._attempts[reply] = _Attempt(number, timeout, more, self._loop.time())
 
-    def begin(self, reply: Completion, group: Group) -> float:
+    def begin(self, reply: Completion, group: GroupRuntime) -> float:
         """Notes the group of an attempt, on any thread. Returns the seconds for which it may go on after its time limit."""
         if (attempt := self._attempts.get(reply)) is None:
             return 0.0
@@ -64,21 +64,21 @@ class LifeSigns:
         return attempt.more
 
     def close(self) -> None:
-        """Call this when the connection ends. From then on, a call that is asked for ``done`` no longer counts for its user."""
+        """Call this when the connection ends. From then on, calling ``done`` would take a call off its user's budget."""
         self._attempts = {}
 
     def _tick(self) -> None:
         now = self._loop.time()
         self._attempts = {reply: attempt for reply, attempt in self._attempts.items() if not reply.done()}
         for reply, attempt in list(self._attempts.items()):
-            if now > attempt.advanced_at + attempt.timeout + EVERY:  # a refusal at the time limit comes first
+            if now > attempt.advanced_at + attempt.timeout + EVERY:  # lets a refusal at the time limit go out first
                 self._send(self._attempts.pop(reply).number)
         if self._attempts:
             self._loop.call_later(EVERY, self._tick)
             self._node.tasks.background.soon(partial(self._look, list(self._attempts.values()), now))
 
     def _look(self, attempts: list[_Attempt], now: float) -> None:
-        """Runs on the applying thread, and needs new bytes from the native one. So there is no sign if either of them hangs."""
+        """Runs on the applying thread, and needs new bytes from the native thread. So no sign is sent if either thread hangs."""
         if self._node.first.closed:
             return
         status = self._node.first.engine.status()

@@ -12,7 +12,7 @@ from paxos.group.tasks.completion import Completion, complete, complete_with
 from paxos.node.runtime import NodeRuntime
 from paxos.remote.server.budgets import Share, budgets_of
 
-#: After a new group, its user gives way for so many times the duration of the call, but at most for so many seconds.
+#: After making a group, a user gives way for _PAUSE times the call's duration, but at most _LONGEST_PAUSE seconds.
 _PAUSE, _LONGEST_PAUSE = 3, 0.1
 
 

@@ -22,16 +22,16 @@ from paxos.remote.server.users import User
 from paxos.status import NodeStatus
 
 _HIDDEN: Final = "the text may quote data that this user has no right to read: see the log of the node"
-#: Each user may ask these of the node itself. After `shown_to`, their results have no data and name no foreign group.
+#: Any user may make these calls about the node. After `shown_to`, their results have no data and name no foreign group.
 _SHARED: Final = frozenset(
     {"HELLO", "READY", "STATUS", "LEADER", "NEXTLEADER", "MEMBERS", "NEXTMEMBERS", "GROUPS", "NEXTGROUPS", "CATCHUP"}
 )
-#: These concern only the group in their argument ``name``. Any other call about the whole node needs all groups.
+#: These calls concern only the group in their argument ``name``. Any other call about the whole node needs all groups.
 _BY_ARGUMENT: Final = frozenset({"CREATEGROUP", "DROPGROUP", "SETVOTERS"})
 
 
 def lacking_group(user: User, call: str, group: str, arguments: dict[str, Any]) -> str | None:
-    """Returns what a user without ``~*`` lacks for a call, or None. Only names count, so it does not tell what exists."""
+    """Returns what a user without ``~*`` lacks for a call, or None. It checks only names, and so reveals no group."""
     if not group:
         if call in _SHARED:
             return None
@@ -61,7 +61,7 @@ def status_without_data(status: NodeStatus) -> NodeStatus:
 
 
 def error_without_data(error: BaseException) -> BaseException:
-    """Returns an error with the same outcome that quotes no exception of a state machine, which may be another group's."""
+    """Returns an equivalent error that quotes no exception of a state machine. The exception may come from another group."""
     if not isinstance(error, PaxosError | TypeError):
         return hidden(PaxosError, error)
     if isinstance(error, InvalidValue | TypeError) or type(error) is ConfigError:  # they quote the call itself

@@ -11,7 +11,7 @@ from typing import Final
 
 from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError, VersionRefused
 from paxos.group.calls.caller_numbers import LONGEST, MOST_BYTES, MOST_VALUES
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.callers import client_name
 from paxos.group.system.records import KeyedCalls
 from paxos.group.tasks.completion import FOREVER
@@ -53,21 +53,21 @@ async def batch(
     return _reply(call.group, latest, Outcomes.of_results(results))
 
 
-async def keyed(call: Proposing, user: User, expires: int, machine: int, words: Sequence[bytes]) -> Outcomes:
-    """Executes values with keys. ``words`` are all keys, and then all values."""
-    count, odd = divmod(len(words), 2)
+async def keyed(call: Proposing, user: User, expires: int, machine: int, args: Sequence[bytes]) -> Outcomes:
+    """Executes values with keys. ``args`` are all keys, and then all values."""
+    count, odd = divmod(len(args), 2)
     if odd or not 0 < count <= MOST_VALUES:
         raise PaxosError(f"a batch needs 1 to {MOST_VALUES} keys, and as many values")
     latest = await call.choose_expiry(FOREVER)
     try:
-        results = await send_keyed(call, words[:count], words[count:], machine, _allowed(expires, latest), _share(user))
+        results = await send_keyed(call, args[:count], args[count:], machine, _allowed(expires, latest), _share(user))
     except PartialOutcome as error:
         return _reply(call.group, latest, Outcomes.of_partial(error))
     return _reply(call.group, latest, Outcomes.of_results(results))
 
 
 async def abandon(call: Proposing, user: User, expires: int, key: bytes) -> Outcomes:
-    """Settles a key. The reply has whether its value was applied."""
+    """Settles a key. The reply says whether its value was applied."""
     latest = await call.choose_expiry(FOREVER)
     outcome = await send_abandon(call, key, _allowed(expires, latest), _share(user))
     return _reply(call.group, latest, Outcomes([outcome.applied]))
@@ -86,7 +86,7 @@ def _allowed(expires: int, latest: Expiry) -> Expiry:
     return Expiry(latest.lifetime_start, expires)
 
 
-def _checked(group: Group, values: list[bytes], machine: int) -> tuple[list[bytes], dict[int, PaxosError]]:
+def _checked(group: GroupRuntime, values: list[bytes], machine: int) -> tuple[list[bytes], dict[int, PaxosError]]:
     """Returns the values to propose, and the errors of the bad ones by their indexes."""
     proposals = group.proposals
     if (refusal := group.state.refusal(machine)) is not None:
@@ -107,7 +107,7 @@ def _checked(group: Group, values: list[bytes], machine: int) -> tuple[list[byte
     return accepted, refusals
 
 
-def _reply(group: Group, latest: Expiry, outcomes: Outcomes, *, refused: bool = False) -> Outcomes:
+def _reply(group: GroupRuntime, latest: Expiry, outcomes: Outcomes, *, refused: bool = False) -> Outcomes:
     """Puts the limits before the outcomes. ``latest`` is the expiry of a call with a key and without a time limit."""
     size, count = group.proposals.chunk_limits
     keys = (group.proposals.max_value - _HEAD) // KeyedCalls.EACH  # the record is a value, too

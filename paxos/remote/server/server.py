@@ -10,8 +10,8 @@ replies as soon as a result is there. So a read need not wait for a proposal tha
 come in another order than the calls.
 
 Each connection has a budget for its calls under way, and one for the replies that its client has not taken. While a budget
-is used up, the connection starts no calls. Reads that are under way then are put off, and start again later. A write cannot
-start again, so its result has a larger budget. These budgets keep one client from the share of its whole user; see
+is used up, the connection starts no calls. Reads that are already under way are put off, and start again later. A write cannot
+start again, so its result has a larger budget. These budgets keep one client from using its user's whole share; see
 :mod:`paxos.remote.server.budgets`.
 
 The first call is HELLO, and its result names the cluster. If the node has no cluster yet, it names the cluster later, in a reply
@@ -47,7 +47,7 @@ from paxos.errors import (
     ValueTooLarge,
     error_repr,
 )
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.tasks.completion import Completion, Then, nanoseconds
 from paxos.group.tasks.runner import run_call
 from paxos.logger import logger
@@ -82,7 +82,7 @@ _CALL_BYTES: Final = 64 << 20
 _REPLY_BYTES: Final = 4 << 20
 #: The most bytes in one reply, and in all waiting results of the writes of one connection.
 _RESULT_BYTES: Final = 2 * LARGEST
-#: The bytes that a call counts besides its words. They pay for its objects, and for a short reply.
+#: The bytes that a call counts besides its arguments. They pay for its objects, and for a short reply.
 _EACH_CALL: Final = 1024
 
 
@@ -171,7 +171,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self._out: list[bytes] = []
         self._sending = False  # whether `_flush` will be called soon
         self._asked = 0  # bytes of the calls under way
-        self._buffered = 0  # bytes that the transport had not sent at the last look
+        self._buffered = 0  # bytes that the transport had not sent at the last check
         self.held = 0  # bytes of replies: `_buffered`, and those in `_out`
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -247,14 +247,14 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self.server.warn(f"{self.address} was refused: {why}")
         return why
 
-    def _authorize(self, right: bytes, words: list[bytes]) -> None:
+    def _authorize(self, right: bytes, args: list[bytes]) -> None:
         """Raises AccessDenied unless the user may make this call for this group (rule 65). Logs the call of an operator."""
         if (why := self._denial(right)) is not None:
             raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
         if right == EVERYBODY:
             return
-        name, group = words[3].decode(), words[2].partition(b"\0")[0]
-        arguments = VERBS[name].parse(words[5]) if name in VERBS and words[5:] else {}
+        name, group = args[3].decode(), args[2].partition(b"\0")[0]
+        arguments = VERBS[name].parse(args[5]) if name in VERBS and args[5:] else {}
         if not self.user.keys and (what := lacking_group(self.user, name, group.decode(), arguments)):
             raise AccessDenied(self._lacks(what))
         if arguments.get("voters") is not None:  # a group on one node keeps the operator from removing that node
@@ -263,17 +263,17 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
                 raise AccessDenied(f"{why}. Only an operator chooses voters: leave out voters=")
         if "data" in arguments:  # the log must not get the state of a group
             return
-        if right not in FOR_PROGRAMS and (name, words[6:]) != ("BACKUP", [b"NEXT"]):
-            told = [msgspec.json.encode(arguments)] if name in VERBS else words[5:]  # padding must hide no argument
-            self._log(words[3], *([b"GROUP", group] if group else []), *told)
+        if right not in FOR_PROGRAMS and (name, args[6:]) != ("BACKUP", [b"NEXT"]):
+            told = [msgspec.json.encode(arguments)] if name in VERBS else args[5:]  # padding must hide no argument
+            self._log(args[3], *([b"GROUP", group] if group else []), *told)
 
     def shown(self, error: BaseException) -> BaseException:
         """Returns what the user may see of an error. May be called on any thread."""
         return error if self.user.reads_all else error_without_data(error)
 
-    def _log(self, *words: bytes) -> None:
+    def _log(self, *args: bytes) -> None:
         """Logs who has asked for the call of an operator. ``repr`` keeps a client from forging further lines."""
-        text = b" ".join(word[:1000] for word in words[:16]).decode("utf-8", "backslashreplace")
+        text = b" ".join(arg[:1000] for arg in args[:16]).decode("utf-8", "backslashreplace")
         logger.info("the user %s at %s asks for %r", self.user.name.decode(), self.address, text)
 
     async def _load_users(self) -> None:
@@ -314,7 +314,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
                     self.signs.arriving()
         except ProtocolError as error:
             self._refuse(str(error))
-        # These calls have their bytes already, so they need a time slice, but no room of the user.
+        # These calls are in memory already. They need a time slice, but no more of the user's bytes.
         count = len(todo) if most or account not in account.share.for_time_slice else 0
         light = not account.heavy  # a long pipeline is heavy from the start, and stays whole
         for _ in range(count if count < _AT_ONCE else _AT_ONCE):
@@ -340,8 +340,8 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self._take_soon()
 
     def _count(self) -> None:
-        """Reports the bytes of this connection, which may end it."""
-        waiting = sum([sum(map(len, words)) + 64 * len(words) for words in self._todo.copy()])
+        """Reports the bytes of this connection. The report may end the connection."""
+        waiting = sum([sum(map(len, args)) + 64 * len(args) for args in self._todo.copy()])
         sizes = self._reader.held, self._asked + waiting, self.held, self.channels.held
         self.account.hold(*(sizes if sum(sizes) > _FEW_BYTES else (0, 0, 0, 0)))
         if waiting and self.account.share.clogged:  # its reads would be put off again
@@ -381,14 +381,14 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self.answer(encode(PaxosError(why)), 0)
             self.end()
 
-    def _run(self, words: list[bytes]) -> None:
-        if len(words) < 5 or words[0] != b"CALL" or words[3] not in _CALLS or not words[1].isdigit():
-            self._start_command(words)
+    def _run(self, args: list[bytes]) -> None:
+        if len(args) < 5 or args[0] != b"CALL" or args[3] not in _CALLS or not args[1].isdigit():
+            self._start_command(args)
             return
-        cost = sum(map(len, words)) + 64 * len(words) + _EACH_CALL
-        call = _CALLS[words[3]]
+        cost = sum(map(len, args)) + 64 * len(args) + _EACH_CALL
+        call = _CALLS[args[3]]
         kind = _Ordinary if call.right in (WRITE, ANY_USER, CREATE) else _Reply
-        reply = _Read(self, words, cost) if words[3] == b"READ" else kind(self, words[1], cost)
+        reply = _Read(self, args, cost) if args[3] == b"READ" else kind(self, args[1], cost)
         with self._lock:
             self._asked += cost
         try:
@@ -399,56 +399,56 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             ):
                 raise full
             if self.account.share.left_behind and (full := self.account.left_too_much(self._asked <= _FEW_BYTES)):
-                prompt = words[3] in (b"AUTH", b"HELLO", b"PING", b"STATUS") and not words[2]
+                prompt = args[3] in (b"AUTH", b"HELLO", b"PING", b"STATUS") and not args[2]
                 repairs = self.user.operator and call.right not in (READ, WRITE)
                 if self._asked > _FEW_BYTES or not (repairs or prompt):
                     raise full
             if not (self.user.keys and call.right in (READ, WRITE) and call.right in self.user.unchecked):
-                self._authorize(call.right, words)
-            words[4], _, more = words[4].partition(b" ")
+                self._authorize(call.right, args)
+            args[4], _, more = args[4].partition(b" ")
             if more and call.right == WRITE:
-                self.signs.watch(reply, words[1], float(words[4]), float(more))
+                self.signs.watch(reply, args[1], float(args[4]), float(more))
             if call.right == WRITE:
                 share = self.account.share
-                # A share outlasts its connections. It must keep neither a huge name, nor a reply and thereby the node.
-                share.wave[words[2][:300]] = partial(_has_ended, ref(reply))
+                # A share outlasts its connections. It must not hold a huge name, or a reply, which keeps the node alive.
+                share.wave[args[2][:300]] = partial(_has_ended, ref(reply))
                 if len(share.wave) >= WAVE:
                     self.server.end_wave(share)
-            if words[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
-                self._call_named(reply, words)
+            if args[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
+                self._call_named(reply, args)
             else:
-                call.run(self, self.server.runtime.first, reply, float(words[4]), *words[5:])
+                call.run(self, self.server.runtime.first, reply, float(args[4]), *args[5:])
         except Exception as error:
             reply.set_exception(error)
 
-    def _call_named(self, reply: _Reply, words: list[bytes]) -> None:
+    def _call_named(self, reply: _Reply, args: list[bytes]) -> None:
         """Runs a call for a named group; see :mod:`paxos.node.cluster.lookups`."""
-        runtime, call, timeout = self.server.runtime, _CALLS[words[3]].run, float(words[4])
-        name, _, number = words[2].decode().partition("\0")
+        runtime, call, timeout = self.server.runtime, _CALLS[args[3]].run, float(args[4])
+        name, _, number = args[2].decode().partition("\0")
         id_ = int(number or 0)
-        if words[3] in _LOCAL or (words[3] == b"READ" and words[7:9] == [b"stale", b""]):
+        if args[3] in _LOCAL or (args[3] == b"READ" and args[7:9] == [b"stale", b""]):
             local = runtime.groups.get(name, id_)
             reply.tell(Reference(name, local.id))
-            call(self, local, reply, timeout, *words[5:])
+            call(self, local, reply, timeout, *args[5:])
         elif id_ and (found := runtime.lookups.find(name, id_)) is not None:
-            call(self, found, reply, timeout, *words[5:])
+            call(self, found, reply, timeout, *args[5:])
         else:
 
-            def begin(group: Group, completion: Completion, left: float) -> None:
-                call(self, group, completion, left, *words[5:])
+            def begin(group: GroupRuntime, completion: Completion, left: float) -> None:
+                call(self, group, completion, left, *args[5:])
 
             runtime.lookups.call(reply.tell(Reference(name, id_)), reply, timeout, begin)
 
-    def _start_command(self, words: list[bytes]) -> None:
+    def _start_command(self, args: list[bytes]) -> None:
         """Starts a command that is no call. The next command or call of the connection starts after its reply."""
-        name = words[0].upper()
-        if name == b"AUTH" and 2 <= len(words) <= 3:
-            known = self.log_in(words[1] if len(words) == 3 else DEFAULT, words[-1])
+        name = args[0].upper()
+        if name == b"AUTH" and 2 <= len(args) <= 3:
+            known = self.log_in(args[1] if len(args) == 3 else DEFAULT, args[-1])
             self.answer(
                 b"+OK\r\n" if known else b"-WRONGPASS invalid username-password pair or user is disabled.\r\n", 0
             )
             return
-        if name == b"ACL" and len(words) == 2 and words[1].upper() == b"LOAD":
+        if name == b"ACL" and len(args) == 2 and args[1].upper() == b"LOAD":
             name = b"ACL|LOAD"
         elif name != b"PING":
             # The connection ends, because this may be a web page that sends commands in the body of a request.
@@ -492,10 +492,10 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         else:
             self.server.loop.call_soon_threadsafe(self._flush)
 
-    def put_off(self, words: list[bytes], cost: int) -> None:
+    def put_off(self, args: list[bytes], cost: int) -> None:
         """Ends a read without a reply. It starts again when the client has taken its replies."""
         if not self.gone:
-            self._todo.append(words)
+            self._todo.append(args)
         self.answer(b"", cost)
 
     def _flush(self) -> None:
@@ -525,7 +525,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
 
 
 def _has_ended(reply: ref[_Reply]) -> bool:
-    """Is ``done`` for onlookers. The ``done`` of a subclass may end the call."""
+    """Like ``done``, but without side effects. The ``done`` of a subclass may end the call."""
     return (alive := reply()) is None or alive._ended
 
 
@@ -612,17 +612,17 @@ class _Ordinary(_Reply):
 class _Read(_Reply):
     """Stands for the future of a read. The node asks ``done`` before it runs a query, and skips a read that is done."""
 
-    __slots__ = ("_words",)
+    __slots__ = ("_args",)
 
-    def __init__(self, connection: _Connection, words: list[bytes], cost: int) -> None:
-        super().__init__(connection, words[1], cost)
-        self._words = words
+    def __init__(self, connection: _Connection, args: list[bytes], cost: int) -> None:
+        super().__init__(connection, args[1], cost)
+        self._args = args
 
     def done(self) -> bool:
         if not self._ended and (self._connection.held >= _REPLY_BYTES or self._connection.account.share.clogged):
             self._ended = True
             cost, self._cost = self._cost, 0
-            self._connection.put_off(self._words, cost)
+            self._connection.put_off(self._args, cost)
         return self._ended
 
     def _too_large(self, size: int) -> PaxosError:
@@ -649,8 +649,8 @@ def _answer_limit(most: int) -> Callable[[Sequence[object]], None]:
     return count
 
 
-def _is_write(words: list[bytes]) -> bool:
-    return len(words) > 3 and words[3] in _CALLS and _CALLS[words[3]].right == WRITE
+def _is_write(args: list[bytes]) -> bool:
+    return len(args) > 3 and args[3] in _CALLS and _CALLS[args[3]].right == WRITE
 
 
 def _identity(server: Server) -> Identity:
@@ -665,7 +665,7 @@ def _identity(server: Server) -> Identity:
 # ---- the calls ----
 
 
-def _machine(group: Group, machine: bytes, classes: bytes, values: Sequence[bytes]) -> int:
+def _machine(group: GroupRuntime, machine: bytes, classes: bytes, values: Sequence[bytes]) -> int:
     """Returns the id of the state machine for a call. Raises TypeError if it does not take the calls of these classes."""
     into = group.proposals.choice.of_client(classes.decode().split(), bool(values), int(machine) if machine else None)
     if check := getattr(group.proposals.machines.get(into), "_paxos_check_client", None):  # see KvStateMachine
@@ -674,7 +674,13 @@ def _machine(group: Group, machine: bytes, classes: bytes, values: Sequence[byte
 
 
 def _propose(
-    client: _Connection, group: Group, reply: Completion, timeout: float, machine: bytes, classes: bytes, value: bytes
+    client: _Connection,
+    group: GroupRuntime,
+    reply: Completion,
+    timeout: float,
+    machine: bytes,
+    classes: bytes,
+    value: bytes,
 ) -> None:
     into = _machine(group, machine, classes, (value,))
     group.proposals.check_commands((value,), into)  # the client may run other code
@@ -682,25 +688,31 @@ def _propose(
 
 
 def _propose_many(
-    client: _Connection, group: Group, reply: Completion, timeout: float, machine: bytes, classes: bytes, *values: bytes
+    client: _Connection,
+    group: GroupRuntime,
+    reply: Completion,
+    timeout: float,
+    machine: bytes,
+    classes: bytes,
+    *values: bytes,
 ) -> None:
     into = _machine(group, machine, classes, values)
     group.proposals.check_commands(values, into)
     group.proposals.submit_many(Then(reply, Outcomes.of_results), values, timeout, into)
 
 
-def _proposing(client: _Connection, group: Group, reply: Completion, timeout: float) -> Proposing:
+def _proposing(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float) -> Proposing:
     deadline = group.engine.now() + nanoseconds(timeout)
     return Proposing(client.server.runtime, group, deadline, 0, client.signs.begin(reply, group))
 
 
-def _limits(client: _Connection, group: Group, reply: Completion, timeout: float) -> None:
+def _limits(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float) -> None:
     run_call(repeated_writes.limits(_proposing(client, group, reply, timeout)), reply)
 
 
 def _batch(
     client: _Connection,
-    group: Group,
+    group: GroupRuntime,
     reply: Completion,
     timeout: float,
     expiry: bytes,
@@ -716,27 +728,29 @@ def _batch(
 
 def _keyed(
     client: _Connection,
-    group: Group,
+    group: GroupRuntime,
     reply: Completion,
     timeout: float,
     expiry: bytes,
     machine: bytes,
     classes: bytes,
-    *words: bytes,
+    *args: bytes,
 ) -> None:
-    into = _machine(group, machine, classes, words[len(words) // 2 :])  # the keys come first
+    into = _machine(group, machine, classes, args[len(args) // 2 :])  # the keys come first
     run_call(
-        repeated_writes.keyed(_proposing(client, group, reply, timeout), client.user, int(expiry), into, words), reply
+        repeated_writes.keyed(_proposing(client, group, reply, timeout), client.user, int(expiry), into, args), reply
     )
 
 
-def _abandon(client: _Connection, group: Group, reply: Completion, timeout: float, expiry: bytes, key: bytes) -> None:
+def _abandon(
+    client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, expiry: bytes, key: bytes
+) -> None:
     run_call(repeated_writes.abandon(_proposing(client, group, reply, timeout), client.user, int(expiry), key), reply)
 
 
 def _read(
     client: _Connection,
-    group: Group,
+    group: GroupRuntime,
     reply: Completion,
     timeout: float,
     machine: bytes,
@@ -757,14 +771,14 @@ def _read(
     )  # fmt: skip
 
 
-def _events(client: _Connection, group: Group, reply: Completion, timeout: float, request: bytes) -> None:
+def _events(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, request: bytes) -> None:
     client.channels.call(group, reply, request)
 
 
 def _verb(verb: Verb) -> _Call:
-    """Returns the call for a row of :mod:`paxos.remote.rpc.verbs`."""
+    """Returns the call for an entry of :mod:`paxos.remote.rpc.verbs`."""
 
-    def run(client: _Connection, group: Group, reply: Completion, timeout: float, arguments: bytes) -> None:
+    def run(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, arguments: bytes) -> None:
         if verb.right == CREATE and not group.id and not client.user.operator:
             share = client.account.share
             client.server.spawn(client.server.new_groups.create(reply, share, timeout, **verb.parse(arguments)))
@@ -775,21 +789,21 @@ def _verb(verb: Verb) -> _Call:
 
 
 def _backup(
-    client: _Connection, group: Group, reply: Completion, timeout: float, catch_up: bytes, *words: bytes
+    client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, catch_up: bytes, *args: bytes
 ) -> None:
     if group is not client.server.runtime.first:
         raise ConfigError("a backup has all groups, so the call must name none")
 
     async def send() -> None:
         try:
-            reply.set_result(await client.backup.run(words, float(catch_up)))
+            reply.set_result(await client.backup.run(args, float(catch_up)))
         except Exception as error:
             reply.set_exception(error)
 
     client.server.spawn(send())
 
 
-def _hello(client: _Connection, group: Group, reply: Completion, timeout: float, version: bytes) -> None:
+def _hello(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, version: bytes) -> None:
     if int(version) != VERSION:
         raise PaxosError(f"the client speaks version {int(version)}, and the node speaks version {VERSION}")
     if group.closed:
@@ -797,7 +811,9 @@ def _hello(client: _Connection, group: Group, reply: Completion, timeout: float,
     reply.set_result(client.greet())
 
 
-def _auth(client: _Connection, group: Group, reply: Completion, timeout: float, name: bytes, password: bytes) -> None:
+def _auth(
+    client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, name: bytes, password: bytes
+) -> None:
     if not client.log_in(name, password):
         raise AccessDenied("the user name or the password is wrong, or the user is disabled")
     reply.set_result(None)

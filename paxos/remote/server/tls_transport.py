@@ -49,7 +49,7 @@ class Certificates(renewal.Renewal):
         load_identity(context, found.certificate.path, found.key.path)
         if found.authorities is not None:
             load_authority(context, found.authorities.path)
-        if self._read() != found:  # ssl takes only the names of files, so it may have read others than were judged
+        if self._read() != found:  # ssl reads the files itself, and they may have changed since the check
             raise ConfigError(f"the files in {found.key.path.parent} changed while they were read. Try again")
         self.context = context
 

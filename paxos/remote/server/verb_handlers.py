@@ -109,10 +109,10 @@ def _overview(calls: LocalNode, done: Completion, every_group: bool, timeout: fl
     under_way[every_group].add_done_callback(answer)
 
 
-def _seeding(step: str, calls: LocalNode, done: Completion, timeout: float, **arguments: Any) -> None:
+def _restore_step(step: str, calls: LocalNode, done: Completion, timeout: float, **arguments: Any) -> None:
     cluster, tasks = calls.runtime.cluster, calls.runtime.tasks
     cluster.steps.expect_groups()
-    tasks.start(getattr(cluster.seeding, step)(**arguments, deadline=tasks.now() + nanoseconds(timeout)), done)
+    tasks.start(getattr(cluster.restorer, step)(**arguments, deadline=tasks.now() + nanoseconds(timeout)), done)
 
 
 #: The methods that the backend lacks, or that take other arguments there.
@@ -122,6 +122,9 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "try_upgrade": _try_upgrade,
     "waiting": _waiting,
     "overview": _overview,
-    **{f"seeding_{step}": partial(_seeding, step) for step in ("plan", "begin", "offer", "put", "finish", "cancel")},
+    **{
+        f"restore_{step}": partial(_restore_step, step)
+        for step in ("plan", "begin", "offer", "put", "finish", "cancel")
+    },
     **{method: partial(_watch, method) for method in ("leaders", "memberships", "group_changes")},
 }

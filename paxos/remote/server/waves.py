@@ -1,6 +1,6 @@
 """Keeps a user that writes to many groups at once from taking the applying thread.
 
-The writes to one group share an instance. But each further group brings its own, and the node applies them in the order of their
+The writes to one group share an instance. But each further group needs its own instance, and instances are applied in order of
 arrival. So while another user is active, such writes start in *waves*, and their user pauses after each wave.
 """
 
@@ -14,10 +14,10 @@ from typing import Final
 
 from paxos.group.tasks.completion import complete
 
-#: A wave has so many groups. No pause follows if at most ``FEW`` of them still have a write under way.
+#: A wave has this many groups. No pause follows if at most ``FEW`` of them still have a write under way.
 WAVE, FEW = 16, 4
-_PAUSE: Final = 3  # times the duration of the wave
-#: Seconds: between two looks, until a wave without work counts as ended, and the longest wave or pause.
+_PAUSE: Final = 3  # the pause is this multiple of the duration of the wave
+#: In seconds: the polling interval, the idle time that ends a wave, and the longest wave or pause.
 _LOOK, _IDLE, _LONGEST = 0.002, 0.01, 1.0
 
 

@@ -18,9 +18,9 @@ from hypothesis import strategies as st
 import paxos
 from campaign.runner import Plan, run
 from nodes import DEADLINE, Journal, cluster
-from paxos.group.calls.large_values import Budget, LargeValues
-from paxos.group.group import Group
-from paxos.group.system.answers import Answer, Verdict
+from paxos.group.calls.large_values import LargeValueBudget, LargeValues
+from paxos.group.group import GroupRuntime
+from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.parts import LIFETIME, PartTable
 from paxos.group.system.records import SYSTEM, JoinParts, KeyedCalls, ValuePart
 from paxos.group.system.skip_list import SkipList, ValueId
@@ -43,7 +43,7 @@ class Order(Script):
         self.given.append((super().submit(machine, values, deadline_ns), machine, tuple(values)))
         return self.submitted
 
-    def choose(self, g: Group, at: int = 0) -> None:
+    def choose(self, g: GroupRuntime, at: int = 0) -> None:
         """One of the waiting proposals is chosen."""
         seq, machine, values = self.given.pop(at)
         settled = [(seq, 0, 0, len(values))]
@@ -52,7 +52,7 @@ class Order(Script):
         drain(g)
 
 
-def made() -> tuple[Order, Group, Journal]:
+def made() -> tuple[Order, GroupRuntime, Journal]:
     script, journal = Order(), Journal()
     g = group(script, lambda: journal, max_value=1000)
     g.proposals.large.above, g.proposals.large.part_size = 60, 30
@@ -119,7 +119,7 @@ def test_a_refused_large_value_ends_the_values_behind_it() -> None:
 
 def test_too_many_waiting_large_values_are_refused() -> None:
     script, g, _ = made()
-    g.proposals.large.budget = Budget(250, ())
+    g.proposals.large.budget = LargeValueBudget(250, ())
     waiting = [future(), future()]
     for each in waiting:
         g.proposals.submit(each, LONG, 1.0, 0)
@@ -133,7 +133,7 @@ def test_too_many_waiting_large_values_are_refused() -> None:
 class Timers:
     """Keeps the calls that the group schedules, until the test makes them."""
 
-    def __init__(self, g: Group) -> None:
+    def __init__(self, g: GroupRuntime) -> None:
         self.calls: list[tuple[float, Any]] = []
         g.proposals.large._background = Mock(later=lambda seconds, call: self.calls.append((seconds, call)))
 
@@ -233,7 +233,7 @@ def one(table: SystemMachine, record: bytes) -> object:
 def test_parts_of_an_earlier_process_are_not_mixed_in() -> None:
     table = SystemMachine({}, {})
     one(table, ValuePart(1, 77, 0, memoryview(b"old")).encode())
-    assert one(table, JoinParts(1, 78, 1, 0, memoryview(b"new")).encode()) == Answer(Verdict.LOST)
+    assert one(table, JoinParts(1, 78, 1, 0, memoryview(b"new")).encode()) == Answer(AnswerCode.LOST)
     one(table, ValuePart(1, 78, 0, memoryview(b"er")).encode())
     one(table, ValuePart(2, 78, 1, memoryview(b"of another node")).encode())
     assert table.unwrap(1, [(SYSTEM, [JoinParts(1, 78, 1, 0, memoryview(b"new")).encode()])]).runs == [(0, [b"newer"])]
@@ -262,7 +262,7 @@ def test_a_skipped_large_value_fences_its_key() -> None:
         == KeyedCalls(1, 1, 0, 2, 3, 4, 0, b"k" * 32).encode()
     )
     assert one(SystemMachine({}, {}), fence_instead(JoinParts(1, 5, 1, 0, memoryview(LONG)).encode())) == Answer(
-        Verdict.MALFORMED
+        AnswerCode.MALFORMED
     )
 
 
@@ -308,7 +308,7 @@ def test_more_parts_travel_together_only_if_the_time_is_short(timeout: float, tr
     """A round trip of 40 ms is not slow. But one part in each would take too long for the short time limit."""
     script, g, journal = made()
     g.proposals.large.budget, count, done = (
-        Budget(1 << 20, range(2)),
+        LargeValueBudget(1 << 20, range(2)),
         0,
         future(),
     )  # with two groups, one part at a time

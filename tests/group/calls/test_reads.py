@@ -17,7 +17,7 @@ from paxos.errors import PaxosError
 from paxos.group.calls._reads import ANSWERED_AT_ONCE, MAX_WAITING
 from paxos.group.calls.reads import Reads
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers
 from paxos.native.engine.engine_events import ReadAnswer
@@ -566,7 +566,7 @@ class Seen(paxos.StateMachine):
         return query
 
 
-def group_of(engine: Told, last: int = -1) -> tuple[Group, Call]:
+def group_of(engine: Told, last: int = -1) -> tuple[GroupRuntime, Call]:
     """A group with a read that waits there."""
     group = scripted_group(engine, lambda: Seen(last))
     group.applier.applied = last  # as after the replay of the log

@@ -22,8 +22,8 @@ from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, check, ki
 from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.files import PieceFile, StreamReader
-from paxos.group.checkpoints.manifest import UNCOMPRESSED, ZSTD, Entry, Manifest, pieces_of
-from paxos.group.checkpoints.progress import Copy
+from paxos.group.checkpoints.manifest import UNCOMPRESSED, ZSTD, Manifest, ManifestEntry, pieces_of
+from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.native.log._data_dir import DataDir
 from paxos.native.protocol._codec import checksum
 
@@ -43,13 +43,13 @@ def where(store: CheckpointStore) -> Path:
     return Path(store.files.path)
 
 
-def entry_of(data: bytes, *, path: str = "", raw_size: int | None = None, codec: int = UNCOMPRESSED) -> Entry:
+def entry_of(data: bytes, *, path: str = "", raw_size: int | None = None, codec: int = UNCOMPRESSED) -> ManifestEntry:
     """The manifest entry of these stored bytes."""
     pieces = tuple(checksum(data[i : i + MIB]) for i in range(0, len(data), MIB))
-    return Entry(1, path, len(data), len(data) if raw_size is None else raw_size, codec, checksum(data), pieces)
+    return ManifestEntry(1, path, len(data), len(data) if raw_size is None else raw_size, codec, checksum(data), pieces)
 
 
-def manifest_of(*entries: Entry) -> Manifest:
+def manifest_of(*entries: ManifestEntry) -> Manifest:
     return Manifest(9, 77, SIGNATURE, MEMBERSHIP, entries)
 
 
@@ -211,7 +211,7 @@ def test_writing_keeps_its_rate_and_syncs_as_it_goes(monkeypatch: pytest.MonkeyP
         pauses: list[float] = []
         monkeypatch.setattr("time.sleep", pauses.append)
         store = CheckpointStore(disk.folder().files())
-        writer = store.begin(9, 77, SIGNATURE, MEMBERSHIP, Copy(2 * MIB))
+        writer = store.begin(9, 77, SIGNATURE, MEMBERSHIP, CopyMonitor(2 * MIB))
         stream = writer.stream(1)
         store.files.sync_directory()
         stream.write(data)
@@ -426,7 +426,7 @@ def test_unsafe_paths_are_refused(path: str) -> None:
         *[([replace(entry_of(b""), stored=size)], "does not fit") for size in (-1, 1 << 63)],
     ],
 )
-def test_inconsistent_manifests_are_refused(entries: list[Entry], why: str) -> None:
+def test_inconsistent_manifests_are_refused(entries: list[ManifestEntry], why: str) -> None:
     with pytest.raises(StorageError, match=why):
         manifest_of(*entries).encode()
 
@@ -449,7 +449,7 @@ def test_a_manifest_above_its_limits_is_refused(store: CheckpointStore) -> None:
     with pytest.raises(StorageError, match="signature does not fit"):
         store.begin(9, 77, SIGNATURE[1:], b"")
     store.begin(9, 77, SIGNATURE, bytes(16384)).abort()
-    huge = Entry(1, "", 5 << 40, 5 << 40, UNCOMPRESSED, 0, (0,) * (5 << 20))
+    huge = ManifestEntry(1, "", 5 << 40, 5 << 40, UNCOMPRESSED, 0, (0,) * (5 << 20))
     with pytest.raises(StorageError, match="would have 2097"):
         manifest_of(huge).encode()
 

@@ -26,7 +26,7 @@ from paxos.cli import main
 from paxos.errors import CheckpointFailed
 from paxos.group.checkpoints import manager, progress, retention
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.manifest import UNCOMPRESSED, Entry, Manifest
+from paxos.group.checkpoints.manifest import UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.group.checkpoints.snapshot import TABLE_FILE
 from paxos.node.cluster import dropped_files
@@ -643,7 +643,7 @@ def test_the_budget_grows_by_the_sum_of_large_states_as_far_as_the_disk_has_room
         return Schedule(Mock(id=id_, node=node), CheckpointPolicy(1000), Path(), sizes, stores)
 
     def checkpoint(size: int) -> Manifest:
-        return Manifest(1, 0, bytes(16), b"", (Entry(0, "", size, size, UNCOMPRESSED, 0, ()),))
+        return Manifest(1, 0, bytes(16), b"", (ManifestEntry(0, "", size, size, UNCOMPRESSED, 0, ()),))
 
     one, two, in_memory = group(1), group(2), group(3, False)
     node.log_room.return_value = 10**9

@@ -16,7 +16,7 @@ from nodes import DEADLINE, SMALL, Cluster, book, run, until
 from paxos.alarm import Alarms
 from paxos.errors import CheckpointFailed
 from paxos.group.checkpoints import manager
-from paxos.group.checkpoints.progress import HANGS, Failures, Progress
+from paxos.group.checkpoints.progress import HANGS, FailureAlarms, Progress
 
 
 class Unwilling(machines.Journal):
@@ -64,7 +64,7 @@ def test_a_snapshot_that_blocks_the_node_causes_an_alarm(tmp_path: Path, monkeyp
 
 def test_each_cause_raises_one_alarm_until_a_checkpoint_succeeds() -> None:
     heard: list[paxos.Alarm] = []
-    failures = Failures(Alarms(1, heard.append))
+    failures = FailureAlarms(Alarms(1, heard.append))
     failures.add("instance 5: no room")
     failures.add("instance 6: no room")
     assert len(heard) == 1

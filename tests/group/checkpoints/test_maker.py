@@ -20,7 +20,7 @@ from typing_extensions import override
 import paxos
 from paxos.group.checkpoints import maker as maker_module
 from paxos.group.checkpoints.maker import SMALL_IN_MEMORY, Maker
-from paxos.group.checkpoints.snapshot import Held
+from paxos.group.checkpoints.snapshot import HeldSnapshots
 from ports import free_ports
 from support.failing import Sum
 
@@ -106,9 +106,9 @@ def makers(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     No child process starts.
     """
     found: list[str] = []
-    take = Held.take
+    take = HeldSnapshots.take
 
-    def noted(self: Held, machines: Any) -> None:
+    def noted(self: HeldSnapshots, machines: Any) -> None:
         found.append("memory")
         take(self, machines)
 
@@ -123,7 +123,7 @@ def makers(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     monkeypatch.setattr(Maker, "_tries_memory", tries_memory)
     monkeypatch.setattr(maker_module, "LONG_LOG", 0)
     monkeypatch.setattr(maker_module, "PAUSE", math.inf)
-    monkeypatch.setattr(Held, "take", noted)
+    monkeypatch.setattr(HeldSnapshots, "take", noted)
     monkeypatch.setattr(Maker, "_make_in_mirror", mirror)
     return found
 

@@ -11,7 +11,7 @@ from calls import Call, leader_of
 from campaign.workload import Registers
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.members.member_table import Table, true_from
+from paxos.group.members.member_table import MembershipTable, true_from
 from paxos.testing.cluster import Cluster
 
 
@@ -32,12 +32,15 @@ def test_a_checkpoint_waits_until_its_membership_is_correct() -> None:
         # Node `other` knows the change, but its state machine lags behind.
         cluster.world.pause_python(other.index, True)
         assert leader.handle is not None
-        table = Table.decode(leader.handle.group(0).membership())
+        table = MembershipTable.decode(leader.handle.group(0).membership())
         rows = tuple(replace(row, address=f"elsewhere:{row.node}") for row in table.rows)
         leader.handle.group(0).change_members(replace(table, rows=rows).change())
         assert other.handle is not None
         assert cluster.run_until(
-            lambda: other.handle is not None and Table.decode(other.handle.group(0).membership()).version == 1, 5
+            lambda: (
+                other.handle is not None and MembershipTable.decode(other.handle.group(0).membership()).version == 1
+            ),
+            5,
         )
         made: list[Manifest | None] = []
         assert other.group is not None

@@ -26,7 +26,7 @@ from paxos.native.log._recovery import recover
 from paxos.native.log._scrub import SegmentScrub
 from paxos.native.log._segments import LogStore
 from paxos.testing._simdisk import SimDataDir
-from paxos.testing.cluster import Cluster, Replica
+from paxos.testing.cluster import Cluster, SimReplica
 from recycled import SIZE, Recycled
 from virtual_time import VirtualTime
 
@@ -158,10 +158,10 @@ class Life:
         assert self.cluster.run_until(self.cluster.level, 30)
         self.cluster.run(1.0)
 
-    def outcome(self, replica: Replica) -> str:
+    def outcome(self, replica: SimReplica) -> str:
         return recover(self.cluster.world.log_bytes(replica.index)).outcome
 
-    def damage(self, replica: Replica, segment: int) -> None:
+    def damage(self, replica: SimReplica, segment: int) -> None:
         """Flips bits of a segment until the next start would call the log damaged."""
         while self.outcome(replica) != "damaged":
             assert self.cluster.world.flip(replica.index, segment) is not None
@@ -182,13 +182,13 @@ def test_a_running_node_finds_a_flipped_bit_and_repairs_its_log(which: str, busy
         oldest, current, _ = hurt.handle.log_span()
         assert oldest < current or which == "current"
         life.damage(hurt, oldest if which == "sealed" else current)
-        incarnation, starts = life.cluster.world.incarnation(1), life.cluster.world.life(1)
+        incarnation, starts = life.cluster.world.incarnation(1), life.cluster.world.run_number(1)
         group = hurt.group
         assert life.cluster.run_until(
             lambda: life.cluster.replicas[group.node_id - 1].runtime.status(group).scrub_damage == 1, 30
         )
         assert life.cluster.run_until(lambda: life.outcome(hurt) != "damaged", 60)
-        assert life.cluster.world.life(1) == starts
+        assert life.cluster.world.run_number(1) == starts
         assert life.cluster.world.incarnation(1) == incarnation
         assert life.cluster.world.votes(1)
         assert [r.runtime.status(r.group).scrub_damage for r in life.cluster.replicas if r.group is not None] == [

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from msgspec.structs import replace as changed
 
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.manifest import MAX_MANIFEST, PIECE, UNCOMPRESSED, Entry, Manifest
-from paxos.group.checkpoints.transfer import Fetch, Server
+from paxos.group.checkpoints.manifest import MAX_MANIFEST, PIECE, UNCOMPRESSED, Manifest, ManifestEntry
+from paxos.group.checkpoints.transfer import CheckpointSender, Fetch
 from paxos.group.tasks.messages import (
     AskManifestPart,
     AskOffer,
@@ -40,7 +40,7 @@ class Net:
 
     def __init__(self, path: Path, checkpoints: dict[int, int], leader: int = 0) -> None:
         self.time = VirtualTime()
-        self.sources: dict[int, Server] = {}
+        self.sources: dict[int, CheckpointSender] = {}
         self.offers: dict[int, int] = checkpoints
         self.leader = leader
         self.needed = 0
@@ -57,7 +57,7 @@ class Net:
         for node, store in zip(checkpoints, stores, strict=True):
             peers = self.peers[node] = Peers(Mock(node=engine, send=partial(self._answer, node)))
             peers.on(AskOffer, partial(self._offer, node))
-            server = self.sources[node] = Server(
+            server = self.sources[node] = CheckpointSender(
                 peers, self.time, store, lambda: self.time.now, lambda instance, why: None
             )
             if checkpoints[node]:
@@ -319,7 +319,7 @@ def test_a_removed_checkpoint_is_damage_only_if_it_is_the_newest(
 ) -> None:
     store, time, carrier, on_damage = CheckpointStore(DataDir(tmp_path).files()), VirtualTime(), Mock(), Mock()
     peers = Peers(carrier)
-    server = Server(peers, time, store, lambda: time.now, on_damage)
+    server = CheckpointSender(peers, time, store, lambda: time.now, on_damage)
     for each in (60, 70):
         server.offer(make(store, each))
     store.remove(instance)
@@ -362,7 +362,8 @@ def test_a_manifest_of_several_parts_is_fetched_and_encoded_once(
     assert server.best is not None
     paths = (f"{i:032}" for i in range(35_000))
     large = replace(
-        server.best, entries=(*server.best.entries, *(Entry(0, path, 0, 0, UNCOMPRESSED, 0, ()) for path in paths))
+        server.best,
+        entries=(*server.best.entries, *(ManifestEntry(0, path, 0, 0, UNCOMPRESSED, 0, ()) for path in paths)),
     )
     server.offer(large)
     original = Manifest.encode

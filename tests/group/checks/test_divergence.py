@@ -16,7 +16,7 @@ from diverging import RIGHT, Net, wrong_from
 from nodes import Cluster as RealCluster
 from nodes import other_than, run, until
 from paxos.errors import Diverged
-from paxos.group.checks.divergence import Verdict, decide
+from paxos.group.checks.divergence import Agreement, decide
 from paxos.group.checks.voters import Voters
 from paxos.native.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
 from paxos.testing.cluster import Cluster
@@ -25,52 +25,54 @@ from virtual_time import raise_it
 
 
 @pytest.mark.parametrize(
-    ("own", "answers", "members", "verdict"),
+    ("own", "answers", "members", "agreement"),
     [
-        (1, [1, 1], 3, Verdict.EQUAL),
-        (1, [1], 3, Verdict.EQUAL),
-        (1, [1, 2], 3, Verdict.RIGHT),
-        (2, [1, 1], 3, Verdict.WRONG),
-        (2, [1], 3, Verdict.OPEN),
-        (1, [2, 3], 3, Verdict.NOBODY),
-        (1, [1, 2, 2], 4, Verdict.NOBODY),
-        (1, [1, 2], 4, Verdict.OPEN),
-        (1, [2, 2, 2], 5, Verdict.WRONG),
-        (1, [2, 2, 3], 5, Verdict.OPEN),
-        (1, [1, 2, 2, 3], 5, Verdict.NOBODY),
-        (1, [2], 2, Verdict.NOBODY),
+        (1, [1, 1], 3, Agreement.EQUAL),
+        (1, [1], 3, Agreement.EQUAL),
+        (1, [1, 2], 3, Agreement.RIGHT),
+        (2, [1, 1], 3, Agreement.WRONG),
+        (2, [1], 3, Agreement.OPEN),
+        (1, [2, 3], 3, Agreement.NOBODY),
+        (1, [1, 2, 2], 4, Agreement.NOBODY),
+        (1, [1, 2], 4, Agreement.OPEN),
+        (1, [2, 2, 2], 5, Agreement.WRONG),
+        (1, [2, 2, 3], 5, Agreement.OPEN),
+        (1, [1, 2, 2, 3], 5, Agreement.NOBODY),
+        (1, [2], 2, Agreement.NOBODY),
     ],
 )
-def test_the_majority_decides_which_node_is_wrong(own: int, answers: list[int], members: int, verdict: Verdict) -> None:
+def test_the_majority_decides_which_node_is_wrong(
+    own: int, answers: list[int], members: int, agreement: Agreement
+) -> None:
     """Rule 19."""
-    assert decide(own, dict(enumerate(answers)), Voters(members - 1, frozenset(range(members)))) is verdict
+    assert decide(own, dict(enumerate(answers)), Voters(members - 1, frozenset(range(members)))) is agreement
 
 
 @pytest.mark.parametrize(
-    ("own", "answers", "others", "votes", "verdict"),
+    ("own", "answers", "others", "votes", "agreement"),
     [
         # Three voters, and members without a vote. This node votes.
-        (1, [1, 1], [1], True, Verdict.EQUAL),
-        (1, [1, 1], [2, 2, 2, 2], True, Verdict.RIGHT),
-        (1, [], [2, 2, 2, 2], True, Verdict.RIGHT),
-        (1, [2], [1, 1, 1], True, Verdict.OPEN),
-        (1, [2, 2], [1, 1, 1], True, Verdict.WRONG),
+        (1, [1, 1], [1], True, Agreement.EQUAL),
+        (1, [1, 1], [2, 2, 2, 2], True, Agreement.RIGHT),
+        (1, [], [2, 2, 2, 2], True, Agreement.RIGHT),
+        (1, [2], [1, 1, 1], True, Agreement.OPEN),
+        (1, [2, 2], [1, 1, 1], True, Agreement.WRONG),
         # This node has no vote.
-        (1, [1, 1, 1], [], False, Verdict.EQUAL),
-        (1, [1], [1], False, Verdict.EQUAL),
-        (1, [1, 1], [2], False, Verdict.RIGHT),
-        (1, [], [2, 2], False, Verdict.UNHEARD),
-        (1, [2], [1, 1], False, Verdict.OPEN),
-        (1, [2, 2], [1, 1], False, Verdict.WRONG),
-        (1, [1, 1, 2], [], False, Verdict.RIGHT),
-        (1, [2, 3, 4], [1, 1], False, Verdict.NOBODY),
+        (1, [1, 1, 1], [], False, Agreement.EQUAL),
+        (1, [1], [1], False, Agreement.EQUAL),
+        (1, [1, 1], [2], False, Agreement.RIGHT),
+        (1, [], [2, 2], False, Agreement.UNHEARD),
+        (1, [2], [1, 1], False, Agreement.OPEN),
+        (1, [2, 2], [1, 1], False, Agreement.WRONG),
+        (1, [1, 1, 2], [], False, Agreement.RIGHT),
+        (1, [2, 3, 4], [1, 1], False, Agreement.NOBODY),
     ],
 )
 def test_members_without_a_vote_do_not_decide(
-    own: int, answers: list[int], others: list[int], votes: bool, verdict: Verdict
+    own: int, answers: list[int], others: list[int], votes: bool, agreement: Agreement
 ) -> None:
     said = {**dict(enumerate(answers)), **dict(enumerate(others, 10))}
-    assert decide(own, said, Voters(2 if votes else 3, frozenset(range(3)))) is verdict
+    assert decide(own, said, Voters(2 if votes else 3, frozenset(range(3)))) is agreement
 
 
 # ---- the comparison, between nodes that do nothing else ----

@@ -10,7 +10,7 @@ import pytest
 import paxos
 from campaign.callback import Callback
 from marks import proofs
-from paxos.testing.cluster import Cluster, Replica
+from paxos.testing.cluster import Cluster, SimReplica
 
 POISON = b"poison"
 
@@ -63,15 +63,15 @@ class Operator:
         )
         self.acknowledged: list[bytes] = []
         self.proposed = 0
-        self.refused: set[Replica] = set()
+        self.refused: set[SimReplica] = set()
 
-    def propose(self, replica: Replica) -> None:
+    def propose(self, replica: SimReplica) -> None:
         self.proposed += 1
         value = (POISON if self.dice.random() < 0.1 else b"") + b"%d" % self.proposed
         with contextlib.suppress(paxos.PaxosError):  # this node may take no proposals now
             replica.submit(Callback(self.acknowledged.append), value, timeout=2)
 
-    def skip(self, replica: Replica) -> None:
+    def skip(self, replica: SimReplica) -> None:
         assert replica.group is not None
         if (value := replica.group.applier.machines.failed) is not None:
 
@@ -81,13 +81,13 @@ class Operator:
 
             replica.group.skip_vote.begin(Callback(failed=failed), value, self.dice.choice([0.5, 5]))
 
-    def restart(self, replica: Replica) -> None:
+    def restart(self, replica: SimReplica) -> None:
         if replica.up:
             self.cluster.crash(replica, power=self.dice.random() < 0.5)
         else:
             replica.start()
 
-    def checkpoint(self, replica: Replica) -> None:
+    def checkpoint(self, replica: SimReplica) -> None:
         assert replica.group is not None
         replica.group.checkpoint(Callback())
 

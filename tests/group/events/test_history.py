@@ -1,4 +1,4 @@
-"""All nodes have the same events (rule 48), and a cursor means one place (rule 49): after restarts, upgrades and repairs."""
+"""All nodes have the same events (rule 48), and a cursor means one position (rule 49): after restarts, upgrades and repairs."""
 
 from __future__ import annotations
 

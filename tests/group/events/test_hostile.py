@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 import paxos
 from emitting import Board, cursor_of, numbers, simulated
 from nodes import until
-from paxos.remote.client.link import Call, Target
+from paxos.remote.client.link import Call, TargetGroup
 from paxos.remote.rpc.events import Added, Request, read_news
 from paxos.remote.server import budgets
 from paxos.remote.server import events as publishing
@@ -23,7 +23,7 @@ from paxos.testing import SimCluster
 def send(client: paxos.Client, request: Request | bytes, group: str = "") -> asyncio.Future[bytes]:
     done = asyncio.get_running_loop().create_future()
     data = request if isinstance(request, bytes) else msgspec.msgpack.encode(request)
-    client._link.begin(Call(done, Target(group), "EVENTS", 5.0, (data,), False))
+    client._link.begin(Call(done, TargetGroup(group), "EVENTS", 5.0, (data,), False))
     return done
 
 

@@ -8,26 +8,28 @@ from typing import Any
 from unittest.mock import Mock
 
 from paxos.group.life_cycle.last_resort import LastResort
-from paxos.group.life_cycle.state import Change, GroupState
+from paxos.group.life_cycle.state import GroupState, StateChange
 
-FAILURES = Change.FAIL, Change.DIVERGE
-WAYS_BACK = Change.RETRY, Change.RESUME
+FAILURES = StateChange.FAIL, StateChange.DIVERGE
+WAYS_BACK = StateChange.RETRY, StateChange.RESUME
 
 
 def test_no_order_of_changes_lets_a_stopped_group_go_on_by_accident() -> None:
     """Rules 17, 19 and 41. A restore or a comparison may end at any time, also after the group has stopped."""
-    for changes in product((*FAILURES, *WAYS_BACK, Change.LOSE_STATE, Change.RECOVER, Change.DROP), repeat=4):
+    for changes in product(
+        (*FAILURES, *WAYS_BACK, StateChange.LOSE_STATE, StateChange.RECOVER, StateChange.DROP), repeat=4
+    ):
         may_lead = [True]
         engine: Any = SimpleNamespace(allow_leading=may_lead.append)
         state, errors = GroupState(engine, 1, "", [0]), []
         for count, change in enumerate(changes, 1):
-            diverged, dropped = Change.DIVERGE in changes[:count], Change.DROP in changes[:count]
+            diverged, dropped = StateChange.DIVERGE in changes[:count], StateChange.DROP in changes[:count]
             if change in FAILURES:
                 errors.append(ValueError())
-                state.fail(errors[-1], "", count, differs=change is Change.DIVERGE)
+                state.fail(errors[-1], "", count, differs=change is StateChange.DIVERGE)
             else:
                 state.change(change)
-            if change in WAYS_BACK and not diverged and not (dropped and change is Change.RETRY):
+            if change in WAYS_BACK and not diverged and not (dropped and change is StateChange.RETRY):
                 errors.clear()
             assert state.error is (errors[0] if errors else None), changes
             assert (state.differs, state.tombstoned) == (diverged, dropped), changes

@@ -6,18 +6,18 @@ import pytest
 
 from paxos.config import MAX_MEMBERS
 from paxos.group.members.group_members import next_members, observers, staying_voters, wanted_hosts, wanted_voters
-from paxos.group.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, Row, Table
+from paxos.group.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, MembershipTable, Row
 
 
-def table(**roles: int) -> Table:
+def table(**roles: int) -> MembershipTable:
     """A table such as table(n1=VOTER, n2=LEARNER). Node n has the incarnation n."""
-    return Table(1, 0, tuple(Row(int(name[1:]), role, inc_lo=int(name[1:])) for name, role in roles.items()))
+    return MembershipTable(1, 0, tuple(Row(int(name[1:]), role, inc_lo=int(name[1:])) for name, role in roles.items()))
 
 
 THREE = table(n1=VOTER, n2=VOTER, n3=VOTER)
 
 
-def steps(group: Table, cluster: Table, wanted: set[int]) -> list[dict[int, int]]:
+def steps(group: MembershipTable, cluster: MembershipTable, wanted: set[int]) -> list[dict[int, int]]:
     """All steps until the group fits. Learners become voters, and voters that leave are gone before the next step."""
     seen = []
     while (after := next_members(group, cluster, wanted)) is not None:
@@ -27,7 +27,7 @@ def steps(group: Table, cluster: Table, wanted: set[int]) -> list[dict[int, int]
                 after = after.put(Row(row.node, VOTER, inc_lo=row.inc_lo))
                 if row.instead:
                     after = after.without(row.instead)
-        group = Table(1, 0, tuple(Row() if row.role == LEAVING else row for row in after.rows))
+        group = MembershipTable(1, 0, tuple(Row() if row.role == LEAVING else row for row in after.rows))
         assert len(seen) < 10
     return seen
 
@@ -56,7 +56,7 @@ def test_a_group_waits_until_its_learner_votes() -> None:
 
 def test_a_group_gets_the_observers_of_the_cluster() -> None:
     cluster = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=OBSERVER)
-    joining = Table(1, 0, (*THREE.rows, Row(4, OBSERVER)))
+    joining = MembershipTable(1, 0, (*THREE.rows, Row(4, OBSERVER)))
     assert (observers(cluster), observers(joining)) == ({4}, frozenset())
     after = next_members(THREE, cluster, {1, 2, 3}, {4})
     assert after == cluster
@@ -91,7 +91,7 @@ def test_a_full_group_loses_a_member_before_it_gets_another(old: int, new: int) 
 
 
 def test_a_node_that_has_not_joined_the_cluster_joins_no_group() -> None:
-    cluster = Table(1, 0, (*THREE.rows, Row(4, VOTER)))
+    cluster = MembershipTable(1, 0, (*THREE.rows, Row(4, VOTER)))
     assert next_members(THREE, cluster, {1, 2, 3, 4}) is None
 
 
@@ -110,7 +110,7 @@ def test_a_replaced_node_votes_until_the_new_one_does() -> None:
 
 def test_a_voter_stays_while_the_group_needs_it_for_one_that_lost_its_log() -> None:
     """Node 3 has a new incarnation, which the group has not taken in yet. Without node 1, node 2 would be no majority."""
-    cluster = Table(1, 0, (*table(n1=VOTER, n2=VOTER).rows, Row(3, VOTER, inc_lo=33)))
+    cluster = MembershipTable(1, 0, (*table(n1=VOTER, n2=VOTER).rows, Row(3, VOTER, inc_lo=33)))
     assert next_members(THREE, cluster, {2, 3}) is None
     after = next_members(THREE, table(n1=VOTER, n2=VOTER, n3=VOTER), {2, 3})
     assert after is not None

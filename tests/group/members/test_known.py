@@ -5,15 +5,15 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 from paxos.group.members.current_members import KnownMembers
-from paxos.group.members.member_table import LEARNER, LEAVING, VOTER, Row, Table
+from paxos.group.members.member_table import LEARNER, LEAVING, VOTER, MembershipTable, Row
 
 
 def test_each_step_of_a_member_is_logged() -> None:
     lines: list[str] = []
-    table = Table()
+    table = MembershipTable()
 
     class Scripted(KnownMembers):
-        def read(self) -> tuple[Table, int]:
+        def read(self) -> tuple[MembershipTable, int]:
             return table, 0
 
     known = Scripted(Mock(), Mock(), Mock(log=lambda _, text, *values: lines.append(text % values)), (1, ""))
@@ -24,7 +24,7 @@ def test_each_step_of_a_member_is_logged() -> None:
         [],
     ]
     for version, rows in enumerate(steps):
-        table = Table(version=version, rows=(Row(1, VOTER, 1), *rows))
+        table = MembershipTable(version=version, rows=(Row(1, VOTER, 1), *rows))
         known.mark_changed()
         known.refresh()
     assert lines == [

@@ -11,8 +11,8 @@ from paxos.group.members.member_table import (
     ClusterView,
     Member,
     MembershipChange,
+    MembershipTable,
     Row,
-    Table,
     judge,
     member_address,
 )
@@ -25,18 +25,18 @@ ROWS = (
     Row(4, 2, 4, 4, 0, 0, "h:4"),
     Row(5, 3, 5, 5, 7, 0, "h:5"),
 )
-TABLE = Table(9, 100, ROWS)
+TABLE = MembershipTable(9, 100, ROWS)
 HERE = ClusterView({1: "c:1", 4: "c:4"}, {1, 2, 5})
 
 
-def encoded(table: Table) -> bytes:
+def encoded(table: MembershipTable) -> bytes:
     change = table.change()
     head = table.version.to_bytes(4, "little") + len(table.rows).to_bytes(4, "little")
     return head + bytes(24) + table.in_force.to_bytes(8, "little") + bytes(16) + change[8:]
 
 
 def test_a_membership_table_decodes_to_members_with_roles() -> None:
-    assert Table.decode(encoded(TABLE)) == TABLE
+    assert MembershipTable.decode(encoded(TABLE)) == TABLE
     members = TABLE.members(101)
     assert (members.version, members.pending) == (9, False)
     assert TABLE.members(100).pending, "the change is pending until instance e itself is chosen"
@@ -45,10 +45,10 @@ def test_a_membership_table_decodes_to_members_with_roles() -> None:
     assert members.get(3) == Member(3, "learner", "h:3", "", 2)
     assert members.get(1) == Member(1, "voter", "h:1", "0000000000000001" * 2, None)
     assert members.get(9) is None
-    assert not Table.decode(encoded(Table())).members(0).pending
+    assert not MembershipTable.decode(encoded(MembershipTable())).members(0).pending
     for cut in range(len(encoded(TABLE))):
         with pytest.raises(ValueError, match="not a table of members"):
-            Table.decode(encoded(TABLE)[:cut])
+            MembershipTable.decode(encoded(TABLE)[:cut])
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,7 @@ def test_each_operation_gives_the_expected_next_table(change: MembershipChange, 
 def test_impossible_operations_are_refused_with_a_reason(change: MembershipChange, why: str) -> None:
     table, here = TABLE, HERE
     if change.kind is ChangeKind.REMOVE:
-        table = Table(9, 100, (*ROWS, Row(9, 0, 9, 9, 0, 0, "h:99")))
+        table = MembershipTable(9, 100, (*ROWS, Row(9, 0, 9, 9, 0, 0, "h:99")))
     with pytest.raises(paxos.ChangeRefused, match=why):
         judge(table, change, here)
 
@@ -139,12 +139,12 @@ def test_a_repeated_removal_succeeds_after_the_member_is_gone() -> None:
 
 
 def test_a_cluster_has_at_most_31_members() -> None:
-    full = Table(1, 0, tuple(Row(i, 0, i, i, address=f"h:{i}") for i in range(1, 32)))
+    full = MembershipTable(1, 0, tuple(Row(i, 0, i, i, address=f"h:{i}") for i in range(1, 32)))
     with pytest.raises(paxos.ChangeRefused, match="31 members"):
         judge(full, MembershipChange(ChangeKind.ADD, 40, address="h:40"), HERE)
     with pytest.raises(paxos.ChangeRefused, match="31 members"):
         judge(full, MembershipChange(ChangeKind.REPLACE, 40, 1, "h:40"), HERE)
-    place = Table(1, 0, (*full.rows[:5], Row(), *full.rows[6:]))
+    place = MembershipTable(1, 0, (*full.rows[:5], Row(), *full.rows[6:]))
     found = judge(place, MembershipChange(ChangeKind.ADD, 40, address="h:40"), HERE)
     assert found is not None
     assert found.rows[5].node == 40
@@ -152,7 +152,7 @@ def test_a_cluster_has_at_most_31_members() -> None:
 
 def test_a_change_stores_only_the_address_that_it_names() -> None:
     """The leader's own cluster= may be wrong, so its addresses must not become those of the whole cluster."""
-    table = Table(0, 0, (Row(1), Row(2), Row()))
+    table = MembershipTable(0, 0, (Row(1), Row(2), Row()))
     here = ClusterView({1: "0.0.0.0:1", 2: "c:2", 3: "c:3"}, {1, 2})
     found = judge(table, MembershipChange(ChangeKind.ADD, 6, address="h:6"), here)
     assert found is not None
@@ -166,7 +166,7 @@ def test_a_change_stores_only_the_address_that_it_names() -> None:
 
 @pytest.mark.parametrize("address", ["127.0.0.1:7", "[::1]:7", "localhost:7", "127.1:7", "[::ffff:127.0.0.1]:7"])
 def test_a_loopback_address_is_refused_if_members_have_other_machines(address: str) -> None:
-    table = Table(0, 0, (Row(1), Row(2)))
+    table = MembershipTable(0, 0, (Row(1), Row(2)))
     add = MembershipChange.checked(ChangeKind.ADD, 6, 0, address)
     with pytest.raises(paxos.ChangeRefused, match=r"leads each machine to itself, and node 2 is at 10\.0\.0\.2:7"):
         judge(table, add, ClusterView({1: "0.0.0.0:7", 2: "10.0.0.2:7"}, {1, 2}))

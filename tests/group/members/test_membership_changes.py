@@ -10,7 +10,7 @@ import pytest
 
 import paxos
 from nodes import table
-from paxos.group.checkpoints.manifest import ZSTD, Entry, Manifest
+from paxos.group.checkpoints.manifest import ZSTD, Manifest, ManifestEntry
 from paxos.group.members import change_requests
 from paxos.group.members.change_requests import MOST
 from paxos.group.members.known_leader import lease_not_chosen
@@ -100,7 +100,7 @@ def test_no_text_of_another_node_has_control_characters(caplog: pytest.LogCaptur
     assert len(caplog.messages) == 2
     assert not future.done()
     answered(g, engine, ChangeDenied, evil.encode())
-    entry = Entry(1, evil, 1, 1 << 40, ZSTD, 0, (0,))
+    entry = ManifestEntry(1, evil, 1, 1 << 40, ZSTD, 0, (0,))
     said = [*caplog.messages, str(future.exception(0)), str(Manifest(1, 1, bytes(16), b"", (entry,)).inflated())]
     assert all(text.isprintable() for text in said), said
 

@@ -15,7 +15,7 @@ import paxos
 from banks import Bank
 from nodes import DEADLINE, book
 from paxos.group.system import callers
-from paxos.group.system.answers import FULL, Answer, Verdict
+from paxos.group.system.answers import FULL, Answer, AnswerCode
 from paxos.group.system.callers import NODES, CallerTable, client_name
 from paxos.remote.client.write_attempts import Attempts
 from paxos.remote.rpc.replies import NAME
@@ -51,7 +51,7 @@ def test_a_full_table_refuses_only_new_callers_of_the_greedy_user() -> None:
         assert answers == [APPLIED] * places + [FULL] * (100 - places)
         assert send(table, "a", 0, at + 1, at + 1) == APPLIED
         if user != "node":
-            assert send(table, user, 1) == Answer(Verdict.DONE, [b""]), "the same client, as another user"
+            assert send(table, user, 1) == Answer(AnswerCode.DONE, [b""]), "the same client, as another user"
     assert [send(table, "a", 999, time=51) for _ in range(12)].count(APPLIED) == 1
     assert len(table) == 1
 
@@ -74,7 +74,7 @@ def test_many_small_callers_do_not_displace_the_results_of_another_user() -> Non
         send(table, "a", id_, result=bytes(500))
     assert table.size <= callers.BUDGET
     kept = [send(table, "b", 100), send(table, "a", 101, 1, 1), send(table, "a", 49), send(table, "a", 0)]
-    assert [each.verdict for each in kept] == [Verdict.DONE] * 3 + [Verdict.NOT_KEPT]
+    assert [each.code for each in kept] == [AnswerCode.DONE] * 3 + [AnswerCode.NOT_KEPT]
 
 
 def test_a_restored_table_forgets_the_same_callers() -> None:

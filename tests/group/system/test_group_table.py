@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from paxos.errors import ConfigError
-from paxos.group.members.member_table import MAX_NAME, Table
+from paxos.group.members.member_table import MAX_NAME, MembershipTable
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import (
@@ -87,7 +87,7 @@ def test_only_a_newer_report_changes_the_voters() -> None:
 def test_the_first_members_are_voters_with_their_incarnations() -> None:
     row = table_with("ledger").change(10, CreateGroup("orders", "ledger", MEMBERS, True)).group
     assert row is not None
-    table = Table.decode(row.first_members())
+    table = MembershipTable.decode(row.first_members())
     assert table.version == 1
     assert [(r.node, r.inc_lo) for r in table.rows] == [(1, 1), (2, 2), (3, 3)]
     assert table.voters == {1, 2, 3}

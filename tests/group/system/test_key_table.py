@@ -12,7 +12,7 @@ import pytest
 
 from paxos.group.system import keys
 from paxos.group.system._keystore import KeyStore
-from paxos.group.system.answers import Step, Verdict
+from paxos.group.system.answers import AnswerCode, Step
 from paxos.group.system.callers import LEFT_OUT
 from paxos.group.system.keys import KeyTable
 from paxos.group.system.records import AbandonKey, KeyedCalls
@@ -182,8 +182,8 @@ def applied(table: KeyTable, time: int, records: list[Batch | AbandonKey]) -> tu
     ])  # fmt: skip
     answers: Any = step.wrap([list(map(result_of, values)) for _, values in step.runs], {})[0]
     for answer in answers:
-        assert (answer.verdict is Verdict.DONE) == (Verdict not in map(type, answer.result or [answer.verdict]))
-    outcomes = [each for answer in answers for each in answer.result or [answer.verdict]]
+        assert (answer.code is AnswerCode.DONE) == (AnswerCode not in map(type, answer.result or [answer.code]))
+    outcomes = [each for answer in answers for each in answer.result or [answer.code]]
     return outcomes, [value for _, values in step.runs for value in values]
 
 
@@ -197,7 +197,7 @@ class Model:
     def begin(self, time: int) -> None:
         self.values = []
         self.keys = {
-            key: (until, request, Verdict.NOT_KEPT if type(outcome) is tuple else outcome)
+            key: (until, request, AnswerCode.NOT_KEPT if type(outcome) is tuple else outcome)
             for key, (until, request, outcome) in self.keys.items()
             if until >= time
         }
@@ -208,17 +208,17 @@ class Model:
         if key in self.keys:
             until, first, outcome = self.keys[key]
             self.keys[key] = max(until, batch.expiry if request else end), first, outcome
-            return Verdict.OTHER_VALUE if first and request not in (None, first) else outcome
+            return AnswerCode.OTHER_VALUE if first and request not in (None, first) else outcome
         if time > batch.expiry:
-            return Verdict.EXPIRED
+            return AnswerCode.EXPIRED
         if batch.version == 2 or (batch.version and value is not LEFT_OUT and not value):
-            return Verdict.OTHER_VERSION
+            return AnswerCode.OTHER_VERSION
         if len(self.keys) >= 12:
-            return Verdict.FULL
-        outcome = Verdict.FENCED if value is LEFT_OUT else result_of(value) if request else Verdict.ABANDONED
-        if type(outcome) is not Verdict:
+            return AnswerCode.FULL
+        outcome = AnswerCode.FENCED if value is LEFT_OUT else result_of(value) if request else AnswerCode.ABANDONED
+        if type(outcome) is not AnswerCode:
             self.values.append(value)
-            outcome = outcome if batch.known else Verdict.NOT_KEPT
+            outcome = outcome if batch.known else AnswerCode.NOT_KEPT
         self.keys[key] = max(end, batch.expiry) if request else end, request, outcome
         return outcome
 
@@ -251,12 +251,12 @@ def test_the_table_follows_its_model(monkeypatch: pytest.MonkeyPatch, budget: in
         outcomes, got = applied(table, time, records)
         assert (got, len(table)) == (model.values, len(model.keys))
         for outcome, right in zip(outcomes, wanted, strict=True):
-            assert outcome == right or (outcome, budget, right) == (Verdict.NOT_KEPT, 0, b"long" * 9)
-            seen.add(outcome if type(outcome) is Verdict else type(outcome))
+            assert outcome == right or (outcome, budget, right) == (AnswerCode.NOT_KEPT, 0, b"long" * 9)
+            seen.add(outcome if type(outcome) is AnswerCode else type(outcome))
         if dice.random() < 0.1:
             table.snapshot((out := io.BytesIO()).write)
             table = KeyTable.restored(io.BytesIO(out.getvalue()).read)
-    assert len(seen) == 10, "seven verdicts, and three types of results"
+    assert len(seen) == 10, "seven answer codes, and three types of results"
 
 
 def test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime() -> None:
@@ -266,8 +266,8 @@ def test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime() -> None:
     table.snapshot((out := io.BytesIO()).write)
     table = KeyTable.restored(io.BytesIO(out.getvalue()).read)
     applied(table, 6, [AbandonKey(6, 16, 0, key)])
-    assert applied(table, late.expiry, [late]) == ([Verdict.ABANDONED], [])
-    assert applied(table, late.expiry + 1, [late]) == ([Verdict.EXPIRED], [])
+    assert applied(table, late.expiry, [late]) == ([AnswerCode.ABANDONED], [])
+    assert applied(table, late.expiry + 1, [late]) == ([AnswerCode.EXPIRED], [])
 
 
 def test_an_instance_forgets_few_keys_and_an_old_key_counts_as_new(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -288,7 +288,7 @@ def test_each_user_leaves_keys_to_the_others(way: str) -> None:
         records: list[Batch | AbandonKey] = [Batch(calls, time, user=user)]
         if way == "abandoned":
             records = [AbandonKey(1, time, user, key) for key in wanted]
-        return len(wanted) - applied(table, time, records)[0].count(Verdict.FULL)
+        return len(wanted) - applied(table, time, records)[0].count(AnswerCode.FULL)
 
     table = KeyTable()
     table.lifetime, table.limit = 10, 640

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 import paxos
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines
-from paxos.group.system.answers import Answer, Verdict
+from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.records import SYSTEM, AbandonKey, Calls, KeyedCalls, KeyLimit
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import RESERVED, make_machines
@@ -101,7 +101,7 @@ def test_a_repeated_key_is_applied_once_and_answered_equally() -> None:
     group = Group()
     record = keyed(0, b"a")
     first = group.one(record)
-    assert (first.verdict, first.result) == (Verdict.DONE, [b"0 a"])
+    assert (first.code, first.result) == (AnswerCode.DONE, [b"0 a"])
     # The same within one instance: the second copy waits for the result of the first.
     other = keyed(1, b"b")
     answers = group.apply([(SYSTEM, [other, record, other])])[0]
@@ -171,7 +171,7 @@ def test_any_record_gets_the_same_answer_on_every_node(records: list[bytes]) -> 
             return
         assert answers[0] == answers[1]
         assert state(groups[0].table) == state(groups[1].table)
-        if answers[0].verdict is Verdict.MALFORMED:
+        if answers[0].code is AnswerCode.MALFORMED:
             assert state(groups[0].table) == before
             assert [len(machine.values) for machine in groups[0].machines.values()] == given_
 
@@ -187,7 +187,7 @@ def test_any_record_gets_the_same_answer_on_every_node(records: list[bytes]) -> 
 def test_malformed_records_are_refused(record: bytes) -> None:
     group = Group()
     before = state(group.table)
-    assert group.one(record).verdict is Verdict.MALFORMED
+    assert group.one(record).code is AnswerCode.MALFORMED
     assert state(group.table) == before
 
 
@@ -210,10 +210,10 @@ def test_each_key_is_settled_once_across_checkpoints(steps: list[tuple[str, int]
             assert state(group.table) == before
             continue
         if key not in outcomes and kind == "value":
-            outcomes[key] = Answer(Verdict.DONE, [b"%d %d" % (len(applied), key)])
+            outcomes[key] = Answer(AnswerCode.DONE, [b"%d %d" % (len(applied), key)])
             applied.append(b"%d" % key)
         answer = group.one(keyed(key, b"%d" % key) if kind == "value" else abandon(key))
-        assert answer == outcomes.setdefault(key, Answer(Verdict.NOT_KEPT, [Verdict.ABANDONED]))
+        assert answer == outcomes.setdefault(key, Answer(AnswerCode.NOT_KEPT, [AnswerCode.ABANDONED]))
         assert group.values == applied
 
 
@@ -230,7 +230,7 @@ def test_decisions_do_not_depend_on_results(records: list[tuple[bytes, bool]]) -
     replays.machines = {0: Silent(), 1: Silent()}
     for record, checkpoint in records:
         a, b = knows.one(record), replays.one(record)
-        assert a.verdict == b.verdict or (a.verdict, b.verdict) == (Verdict.DONE, Verdict.NOT_KEPT)
+        assert a.code == b.code or (a.code, b.code) == (AnswerCode.DONE, AnswerCode.NOT_KEPT)
         if checkpoint:
             replays.table = copy(replays.table)
         assert knows.table.callers.decided() == replays.table.callers.decided()

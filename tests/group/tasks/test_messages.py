@@ -15,7 +15,7 @@ import pytest
 from paxos.group.tasks import messages
 from paxos.group.tasks.messages import (
     ALL,
-    Answer,
+    AnswerMessage,
     AskChain,
     AskPiece,
     Message,
@@ -42,7 +42,7 @@ EXAMPLES = (
 def test_all_messages_are_listed_and_documented_with_their_fields() -> None:
     """Names and the order of fields are the wire format. So a rename must not pass unnoticed."""
     classes = {kind for kind in vars(messages).values() if isinstance(kind, type) and issubclass(kind, Message)}
-    assert classes - {Message, Answer} == set(ALL)
+    assert classes - {Message, AnswerMessage} == set(ALL)
     page = (TOP / "docs/internals/wire-format.md").read_text().partition("## Messages inside PEER_MESSAGE")[2]
     documented: dict[str, list[str]] = {}
     fields: list[str] = []

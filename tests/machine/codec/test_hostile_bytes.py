@@ -18,7 +18,7 @@ import pytest
 
 import paxos
 from drawn_values import STYLES, Drawn, Values, restored, rounds, snapshot_of
-from paxos.machine.codec.errors import Unavailable
+from paxos.machine.codec.errors import MissingResource
 from paxos.machine.declarations import rules_of
 
 INT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, CLASS, SHARED, AGAIN = (
@@ -293,7 +293,7 @@ def attack(seed: int, inputs: int) -> None:
             (propose, mutated(dice, calls, dice.choice([0, 15, 15, 15])), ()),
             (method.result, mutated(dice, results, 0), outcomes[:2]),
             (failing.method.result, mutated(dice, raised, 6), outcomes),
-            (restore, mutated(dice, states, 0), (ValueError, Unavailable)),
+            (restore, mutated(dice, states, 0), (ValueError, MissingResource)),
         ):
             try:
                 use(data)

@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from paxos.machine.codec._checksum import Walk
+from paxos.machine.codec._checksum import ChecksumWalk
 from paxos.machine.deploy.conversion import check_conversion, convert, new_like
-from paxos.machine.deploy.schema import _places
+from paxos.machine.deploy.schema import _entries
 from paxos.machine.deploy.steps import Steps
 from paxos.machine.state import state_of
 
@@ -34,7 +34,7 @@ NUMBERS = itertools.count()
 
 
 def checksum(state: object) -> int:
-    return Walk(state, sys.maxsize, exact=True).whole(state)
+    return ChecksumWalk(state, sys.maxsize, exact=True).whole(state)
 
 
 class Deployment:
@@ -47,7 +47,7 @@ class Deployment:
         if hook:
             exec(f"def upgrade_from(self, old):\n{textwrap.indent(hook, ' ')}\nM.upgrade_from = upgrade_from", self.new)
         self.serving = self.old["m"] = self.old["M"]()
-        self.schema = dict(_places(self.before))
+        self.schema = dict(_entries(self.before))
         exec(fill, self.old)
 
     @staticmethod

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from engines import Engines
-from paxos.native.engine.engine_events import LogLine
+from paxos.native.engine.engine_events import LogMessage
 from process_cluster import MakeCluster, Node, wait_until
 from raw_peer import connect, frame, hello, incarnation, signature
 
@@ -65,7 +65,7 @@ def test_the_survivors_tell_of_the_election_in_order(make_cluster: MakeCluster) 
 
 
 def told(c: Engines, node: int) -> list[str]:
-    return [event.text for event in c.events[node] if isinstance(event, LogLine) and event.level == logging.DEBUG]
+    return [event.text for event in c.events[node] if isinstance(event, LogMessage) and event.level == logging.DEBUG]
 
 
 def test_the_level_may_change_while_the_node_runs(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -14,8 +14,8 @@ import paxos
 from engines import HOUR, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
-from paxos.group.group import Group
-from paxos.group.system.answers import Answer, Verdict
+from paxos.group.group import GroupRuntime
+from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import CALLS, SKIPS, SYSTEM, Calls
 from paxos.native.engine.engine_events import Chosen, LeaderChanged
@@ -37,12 +37,12 @@ class Machine(Journal):
         return value
 
 
-def group_of(engine: Any, id_: int, alarms: Alarms | None = None) -> Group:
+def group_of(engine: Any, id_: int, alarms: Alarms | None = None) -> GroupRuntime:
     """Returns the Python side of a group that already runs in the engine."""
     runtime = node(engine, Machine, alarms, {"machine": Machine}, tuning=paxos.Tuning(batch_values=20))
     row = GroupRow(id_, str(id_), "machine", 0, (), True, (), ())
     # The group may have chosen an instance already. That looks like a restart, after which the fast path is off for a while.
-    with patch("paxos.group.system.results.MARKED", 0):
+    with patch("paxos.group.system.results.NEAR_RESTART", 0):
         return runtime.groups._builder.named(row) if id_ else runtime.first
 
 
@@ -150,7 +150,7 @@ def in_one_instance(s: Sides, id_: int, *chunks: Chunk) -> list[Mock]:
 
 def test_batches_have_the_same_effect_on_both_paths(make_engines: MakeEngines) -> None:
     s = Sides(make_engines)
-    a, bc, e = (Answer(Verdict.DONE, results) for results in ([1], [2, 3], [5]))
+    a, bc, e = (Answer(AnswerCode.DONE, results) for results in ([1], [2, 3], [5]))
     one, two = batch(0, 0, b"a"), batch(1, 0, b"b", b"c")
     for id_, side in s.groups.items():
         answers = []
@@ -169,7 +169,7 @@ def test_batches_have_the_same_effect_on_both_paths(make_engines: MakeEngines) -
                     if caller.set_results.called
                     else caller.set_result.call_args[0][0]
                 )
-        assert answers == [a, bc, a, 4, bc, bc, e, Answer(Verdict.ACKNOWLEDGED), Answer(Verdict.MALFORMED), 6]
+        assert answers == [a, bc, a, 4, bc, bc, e, Answer(AnswerCode.ACKNOWLEDGED), Answer(AnswerCode.MALFORMED), 6]
         assert side.applier.machines.system.callers.decided() == [(bytes(16), HOUR, 1, [1, 2])]
 
 

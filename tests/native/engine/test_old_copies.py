@@ -22,7 +22,7 @@ from paxos.alarm import Alarm
 from paxos.config import parse_address
 from paxos.group.members.member_table import ChangeKind, MembershipChange
 from paxos.native.log._segments import LogStore
-from paxos.testing.cluster import MS, Cluster, Replica
+from paxos.testing.cluster import MS, Cluster, SimReplica
 from sources import TOP
 from virtual_time import raise_it
 
@@ -46,11 +46,11 @@ def cluster(request: pytest.FixtureRequest, alarms: list[Alarm]) -> Iterator[Clu
         yield cluster
 
 
-def follower(cluster: Cluster) -> Replica:
+def follower(cluster: Cluster) -> SimReplica:
     return next(replica for replica in cluster.replicas if replica is not cluster.leader())
 
 
-def put_back(cluster: Cluster, old: Replica) -> None:
+def put_back(cluster: Cluster, old: SimReplica) -> None:
     snapshot = cluster.world.snapshot(old.index)
     write(cluster, b"second")
     cluster.run(0.3)
@@ -271,7 +271,7 @@ def test_a_learner_that_is_removed_restarted_and_added_again_is_not_ignored(seed
         change(cluster, ChangeKind.REMOVE, 4)
         assert learner.start()
         finish(cluster, ask(cluster, ChangeKind.ADD, 4))
-        assert cluster.run_until(lambda: learner.runtime.cluster.place.removed, 15)
+        assert cluster.run_until(lambda: learner.runtime.cluster.own_membership.removed, 15)
         cluster.crash(learner)
         cluster.world.wipe(learner.index)
         assert learner.start()
@@ -338,7 +338,7 @@ def test_members_that_copies_have_chosen_are_not_believed(cut_off: bool) -> None
     cluster = Cluster(lambda node, before: Registers(), nodes=6, first=5, seed=7)
     one, two, *others = cluster.replicas
 
-    def change(replicas: Iterable[Replica], kind: ChangeKind, node: int) -> None:
+    def change(replicas: Iterable[SimReplica], kind: ChangeKind, node: int) -> None:
         done = Callback(failed=raise_it)
         assert cluster.run_until(lambda: any(r.up and r.status().role == "leader" for r in replicas), 20)
         leader = next(r for r in replicas if r.up and r.status().role == "leader")
@@ -416,7 +416,7 @@ def test_a_former_only_voter_does_not_lead_from_an_old_copy(alarms: list[Alarm])
     cluster = Cluster(lambda node, before: Registers(), nodes=3, first=1, seed=7, on_alarm=alarms.append)
     one, two, _ = cluster.replicas
 
-    def votes(replica: Replica) -> None:
+    def votes(replica: SimReplica) -> None:
         assert cluster.run_until(lambda: cluster.world.votes(replica.index), 20)
 
     try:
@@ -452,7 +452,7 @@ def test_an_only_voter_starts_although_a_removed_node_knows_its_newest_change() 
     cluster = Cluster(lambda node, before: Registers(), nodes=3, first=1, seed=2)
     one, two, _ = cluster.replicas
 
-    def version(replica: Replica) -> int:
+    def version(replica: SimReplica) -> int:
         return int(replica.status().membership_version)
 
     def change(kind: ChangeKind, node: int) -> Callback:
@@ -484,7 +484,7 @@ def test_a_node_without_a_vote_does_not_call_itself_the_only_voter() -> None:
     cluster = Cluster(lambda node, before: Registers(), nodes=3, first=1, seed=1)
     one, two, three = cluster.replicas
 
-    def votes(replica: Replica) -> None:
+    def votes(replica: SimReplica) -> None:
         assert cluster.run_until(lambda: cluster.world.votes(replica.index), 20)
 
     try:

@@ -18,7 +18,7 @@ from marks import proofs
 from paxos import Tuning
 from paxos.errors import NotAvailable
 from paxos.testing import SimCluster
-from paxos.testing.cluster import MS, SECOND, Cluster, Replica
+from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica
 from paxos.testing.simlinks import Link
 
 MAX_WAIT = 200 * MS
@@ -31,7 +31,7 @@ class Load:
         self.cluster = cluster
         leader = cluster.leader()
         assert leader is not None
-        self.leader: Replica = leader
+        self.leader: SimReplica = leader
         self.number = 0
         self.waits: list[int] = []
         self.refused: list[float] = []

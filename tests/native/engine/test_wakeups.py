@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 import uvloop
 
-from paxos.group.tasks.completion import Many, Part, Then, complete
+from paxos.group.tasks.completion import ChunkCompletion, Many, Then, complete
 from paxos.native.engine._receiver import Callers
 
 Answer = Callable[[Sequence[Any]], None]
@@ -77,7 +77,7 @@ def test_tasks_wake_in_order_and_in_their_contexts(loop: asyncio.AbstractEventLo
     t = Tasks(loop, 7)
     t.futures[1].add_done_callback(lambda _: t.seen.append("second callback"))
     callers: list[Any] = t.futures.copy()
-    callers[3] = Part(Many(t.futures[3], 1), 0, 1)
+    callers[3] = ChunkCompletion(Many(t.futures[3], 1), 0, 1)
     callers[5] = Then(t.futures[5], str)
     loop.call_soon(t.seen.append, "before")
     answer(callers)

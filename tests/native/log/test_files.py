@@ -18,7 +18,7 @@ import pytest
 from proof._memory_disk import MemoryDisk
 
 from paxos.native.log._data_dir import DataDir
-from paxos.native.log._python_files import File, Files
+from paxos.native.log._python_files import Files, OpenFile
 from paxos.native.log._segments import LogStore
 from paxos.testing._sim import World
 
@@ -162,7 +162,7 @@ def test_errors_carry_errno_and_file_name(folder: DataDir) -> None:
     with pytest.raises(TypeError):
         files.open("a").append("text")  # type: ignore[arg-type]
     refused(errno.EBADF, "", Files().names)  # objects without a directory are closed
-    refused(errno.EBADF, "None", File().sync)
+    refused(errno.EBADF, "None", OpenFile().sync)
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a/b", "a\0b", "n" * 48, "ä", *SEG_LIKE])

@@ -14,7 +14,7 @@ from campaign.workload import Registers
 from paxos.errors import DiskFull, OutcomeUnknown, StorageError
 from paxos.group.tasks.completion import Completion
 from paxos.native.log._segments import LogStore
-from paxos.testing.cluster import SECOND, Cluster, Replica
+from paxos.testing.cluster import SECOND, Cluster, SimReplica
 from simulated_disk import ACCEPT, fill, work
 
 SIZE = 65536
@@ -229,7 +229,7 @@ def make() -> Iterator[MakeCluster]:
         each.close()
 
 
-def is_silent(cluster: Cluster, replica: Replica) -> bool:
+def is_silent(cluster: Cluster, replica: SimReplica) -> bool:
     """Whether the node logs nothing any more, although the others do."""
     others = [each for each in cluster.replicas if each is not replica and each.up]
     return replica.status().chosen + 5 < max(each.status().chosen for each in others)

@@ -220,15 +220,15 @@ def test_a_reader_starts_near_its_first_instance(log: Log) -> None:
     log.run(3000, each=20)
     log.seal()
     with log.reader(2900) as reader:
-        first = reader.place[0]
+        first = reader.location[0]
         assert read(reader) == log.expected(2900)
         assert reader.done
     with log.reader() as reader:
-        assert reader.place[0] == 1
+        assert reader.location[0] == 1
         assert len(read(reader)) == 3000
     assert first > 8
     with log.reader(900) as reader:
-        assert reader.place[0] == 1
+        assert reader.location[0] == 1
         assert read(reader) == log.expected(900)
 
 

@@ -14,7 +14,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from log_layout import Layout
-from paxos.native.log._recovery import Recovered, recover
+from paxos.native.log._recovery import RecoveredLog, recover
 
 BLOCK = 4096
 SIZE = 65536
@@ -91,15 +91,15 @@ class Writer:
         return [entry for op in self.ops[:count] for entry in op.records]
 
 
-def judge(files: Files) -> Recovered:
+def judge(files: Files) -> RecoveredLog:
     return recover(list(files.items()))
 
 
-def entries(found: Recovered) -> list[Entry]:
+def entries(found: RecoveredLog) -> list[Entry]:
     return [record[1:] for record in found.records]
 
 
-def repair(files: Files, found: Recovered) -> tuple[Files, Writer]:
+def repair(files: Files, found: RecoveredLog) -> tuple[Files, Writer]:
     """Repairs the log as a start does: drops, erases, writes again, and continues under the next restart count."""
     for number in found.drop:
         files = {n: data for n, data in files.items() if n != number}

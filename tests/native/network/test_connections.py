@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from descriptors import no_free_descriptors
 from engines import PATIENCE, Engines
-from paxos.native.engine.engine_events import LogLine
+from paxos.native.engine.engine_events import LogMessage
 from paxos.native.protocol._codec import checksum
 from proof._bare_core import check_frame
 from raw_peer import (
@@ -230,7 +230,7 @@ def test_refusals_are_logged_at_a_limited_rate(cluster: Engines) -> None:
             until_closed(s)
     cluster.until(lambda: refused(cluster, "magic") == before + 50)
     seconds = time.monotonic() - started
-    lines = [e for e in cluster.events[1][seen:] if isinstance(e, LogLine) and "bad magic" in e.text]
+    lines = [e for e in cluster.events[1][seen:] if isinstance(e, LogMessage) and "bad magic" in e.text]
     assert len(lines) <= seconds + 2
 
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from engines import HOUR, Engines, MakeEngines
 from nodes import flip
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable
-from paxos.group.members.member_table import LEAVING, Table
+from paxos.group.members.member_table import LEAVING, MembershipTable
 from paxos.native.engine.engine_events import PeerMessage
 from paxos.offline.stopped_node import StoppedNode
 
@@ -336,10 +336,10 @@ def test_the_end_of_a_group_is_proven_durable(make_engines: MakeEngines) -> None
 def remove(c: Engines, node: int, group: int) -> None:
     """Removes a voter from one group."""
     leader = c.running[c.wait_leader(group=group)].group(group)
-    table = Table.decode(leader.membership())
+    table = MembershipTable.decode(leader.membership())
     rows = tuple(replace(row, role=LEAVING) if row.node == node else row for row in table.rows)
     leader.change_members(replace(table, rows=rows).change())
-    c.until(lambda: Table.decode(leader.membership()).find(node) is None)
+    c.until(lambda: MembershipTable.decode(leader.membership()).find(node) is None)
 
 
 def test_a_change_of_voters_concerns_only_its_group(make_engines: MakeEngines) -> None:

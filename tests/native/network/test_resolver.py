@@ -21,7 +21,7 @@ from engines import PATIENCE, SMALL, Engines
 from frames import MEMBERS, membership, row
 from nodes import Journal, until
 from paxos.errors import ConfigError
-from paxos.native.engine.engine_events import LogLine
+from paxos.native.engine.engine_events import LogMessage
 from paxos.native.network._engine import Engine
 from ports import free_ports
 from proof._names import use_python
@@ -366,7 +366,7 @@ def test_differences_between_cluster_option_and_membership_are_logged(c: Engines
         c.start(1)
         words = f"the members are the nodes [1, 2, 3]. cluster= names {list(told)}, but is used for"
         c.until(lambda words=words: words in c.logs(1))  # type: ignore[misc]
-        assert [e.level for e in c.events[1] if isinstance(e, LogLine) and words in e.text] == [level]
+        assert [e.level for e in c.events[1] if isinstance(e, LogMessage) and words in e.text] == [level]
 
 
 # ---- refused nodes ----

@@ -18,8 +18,8 @@ from campaign.leases import DRIFT
 from campaign.workload import Registers
 from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over, set_lease
-from paxos.group.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, Row, Table
-from paxos.testing.cluster import MS, SECOND, Cluster, Replica
+from paxos.group.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, MembershipTable, Row
+from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica
 
 LEASE = 2.0
 HEARTBEAT = 24  # the leader asks for a lease with this frame
@@ -71,7 +71,7 @@ class Reign:
 
     # -- changes
 
-    def hands(self, to: Replica) -> None:
+    def hands(self, to: SimReplica) -> None:
         granted = self.granted
         for _ in range(20):
             # A leader hands over only to a node that has answered a heartbeat.
@@ -89,11 +89,11 @@ class Reign:
         """Asks for another table of members, and waits until the change is complete."""
         handle = leader_of(self.cluster).handle
         assert handle is not None
-        table = Table.decode(handle.group(0).membership())
+        table = MembershipTable.decode(handle.group(0).membership())
         rows = list(table.rows)
         alter(rows)
         wanted = replace(table, rows=tuple(rows)).change()
-        while Table.decode(handle.group(0).membership()).version == table.version:
+        while MembershipTable.decode(handle.group(0).membership()).version == table.version:
             handle.group(0).change_members(wanted)  # a leader that has just been elected ignores this
             self.cluster.run(0.02)
         self.until(self.complete)
@@ -101,16 +101,16 @@ class Reign:
     def complete(self) -> bool:
         """Whether the leader and another node know that the last change is in force."""
         handles = [replica.handle for replica in self.cluster.replicas if replica.handle is not None]
-        in_force = max(Table.decode(handle.group(0).membership()).in_force for handle in handles)
+        in_force = max(MembershipTable.decode(handle.group(0).membership()).in_force for handle in handles)
         return sum(handle.group(0).status().chosen > in_force for handle in handles) > 1
 
-    def role(self, replica: Replica, role: int) -> None:
+    def role(self, replica: SimReplica, role: int) -> None:
         def alter(rows: list[Row]) -> None:
             rows[replica.index] = replace(rows[replica.index], role=role)
 
         self.changes(alter)
 
-    def votes(self, replica: Replica) -> None:
+    def votes(self, replica: SimReplica) -> None:
         """Waits until a node has a vote."""
         self.until(lambda: self.cluster.world.votes(replica.index))
         self.until(self.complete)

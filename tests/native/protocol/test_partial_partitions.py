@@ -17,16 +17,16 @@ import pytest
 from campaign.workload import Registers
 from marks import proofs
 from paxos.errors import PaxosError
-from paxos.testing.cluster import MS, SECOND, Cluster, Replica
+from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica
 
 ELECTION_TIMEOUT = 300 * MS  # the default
-Cut = Callable[[Cluster, Replica, list[Replica]], None]
+Cut = Callable[[Cluster, SimReplica, list[SimReplica]], None]
 
 
 class Call:
     """One proposal."""
 
-    def __init__(self, run: Run, replica: Replica) -> None:
+    def __init__(self, run: Run, replica: SimReplica) -> None:
         self.run = run
         self.replica = replica
         self.settled = False
@@ -74,46 +74,46 @@ class Run:
         return sum(int(replica.status().elections) for replica in self.cluster.replicas)
 
 
-def quorum_loss(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+def quorum_loss(cluster: Cluster, leader: SimReplica, others: list[SimReplica]) -> None:
     """All nodes reach one node, and no other."""
     everybody = [leader, *others[1:]]
     cluster.cut(everybody, everybody)
 
 
-def constrained(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+def constrained(cluster: Cluster, leader: SimReplica, others: list[SimReplica]) -> None:
     """As in quorum_loss, and the leader reaches no node at all."""
     quorum_loss(cluster, leader, others)
     cluster.cut([leader], others)
 
 
-def chained(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+def chained(cluster: Cluster, leader: SimReplica, others: list[SimReplica]) -> None:
     """Each node reaches only its neighbours in a row, and the leader stands at one end."""
     row = [leader, *others]
     for i, replica in enumerate(row):
         cluster.cut([replica], row[i + 2 :])
 
 
-def leader_is_not_heard(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+def leader_is_not_heard(cluster: Cluster, leader: SimReplica, others: list[SimReplica]) -> None:
     """The links to a majority work in one direction: the leader hears these nodes, but they do not hear it."""
     cluster.cut([leader], others[: 1 + len(others) // 2], both=False)
 
 
-def leader_does_not_hear(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+def leader_does_not_hear(cluster: Cluster, leader: SimReplica, others: list[SimReplica]) -> None:
     """The links to a majority work in one direction: these nodes hear the leader, but it does not hear them."""
     cluster.cut(others[: 1 + len(others) // 2], [leader], both=False)
 
 
-def one_link_out(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+def one_link_out(cluster: Cluster, leader: SimReplica, others: list[SimReplica]) -> None:
     """One node does not hear the leader."""
     cluster.cut([leader], [others[0]], both=False)
 
 
-def one_link_in(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+def one_link_in(cluster: Cluster, leader: SimReplica, others: list[SimReplica]) -> None:
     """The leader does not hear one node."""
     cluster.cut([others[0]], [leader], both=False)
 
 
-def one_link(cluster: Cluster, leader: Replica, others: list[Replica]) -> None:
+def one_link(cluster: Cluster, leader: SimReplica, others: list[SimReplica]) -> None:
     """The leader and one node do not hear each other. All other links work."""
     cluster.cut([leader], [others[0]])
 

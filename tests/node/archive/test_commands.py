@@ -17,7 +17,7 @@ from commands import shows
 from paxos.cli import backup_list, main, target
 from paxos.errors import group_title
 from paxos.native.protocol.signatures import age_of, id_of
-from paxos.node.archive.stores import Folder
+from paxos.node.archive.stores import FolderStore
 from paxos.offline import list_archive
 from ports import free_port
 from process_cluster import wait_until
@@ -157,7 +157,7 @@ def test_verify_fails_while_the_archive_lacks_chosen_writes(
         tool("inspect verify archive")
         assert "has all that the node knew" in tool.err
         with monkeypatch.context() as outage:
-            outage.setattr(Folder, "put", refuse)
+            outage.setattr(FolderStore, "put", refuse)
             outage.setattr(backup_list, "ARRIVES_WITHIN", 3)
             writer.execute(Notes.add(2))
             tool("inspect verify --trial", 1)
@@ -178,7 +178,7 @@ def test_verify_needs_the_id_to_look_for_its_node(tool: Tool) -> None:
 
 
 def test_verify_fails_beside_a_node_that_hangs(tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(target, "PATIENCE", 0.02)
+    monkeypatch.setattr(target, "STEP_TIMEOUT", 0.02)
     with socket.create_server("node.sock", family=socket.AF_UNIX):
         tool("inspect verify archive", 1)
     assert "cannot say what is chosen" in tool.err

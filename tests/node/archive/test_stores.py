@@ -21,7 +21,7 @@ from paxos.group.backups.backup_format import Framer
 from paxos.node.archive import archive_format
 from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive, Date, Index, Notice, Run, Volume
 from paxos.node.archive.pruning import prune
-from paxos.node.archive.stores import Folder
+from paxos.node.archive.stores import FolderStore
 from paxos.offline import list_archive, restore
 
 ID = "0123456789abcdef"
@@ -75,7 +75,7 @@ def test_a_missing_package_names_the_extra(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_a_folder_is_private_and_never_overwrites(tmp_path: Path) -> None:
-    store, mask = Folder(tmp_path / "archive"), os.umask(0)
+    store, mask = FolderStore(tmp_path / "archive"), os.umask(0)
     try:
         store.put("a/b/c", b"first")
         store.put("a/b/c", b"second")
@@ -90,14 +90,14 @@ def test_a_folder_is_private_and_never_overwrites(tmp_path: Path) -> None:
 
 def test_a_folder_does_not_make_its_parent_which_may_be_a_missing_volume(tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="volume/archive: No such file"):
-        Folder(tmp_path / "volume/archive").put("a", b"")
+        FolderStore(tmp_path / "volume/archive").put("a", b"")
 
 
 def test_a_folder_leaves_room_and_no_half_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def no_room(handle: int) -> None:
         raise OSError(errno.ENOSPC, "No space left")
 
-    store = Folder(tmp_path)
+    store = FolderStore(tmp_path)
     volume = SimpleNamespace(f_frsize=2, f_blocks=200, f_bavail=55, f_files=0, f_favail=0)
     monkeypatch.setattr(os, "statvfs", lambda path: volume)
     store.put("fits", bytes(10))

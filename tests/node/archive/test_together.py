@@ -180,7 +180,7 @@ def test_an_archive_that_is_ahead_of_its_cluster_raises_the_alarm() -> None:
         await sim.start(1)
         await sim.add(77, pause=150)
         assert len(sim.archive.clusters()) == 1
-        assert "name a new place" in str(sim.alarms)
+        assert "name a new location" in str(sim.alarms)
 
     with Archiving(nodes=1) as sim:
         sim.run(main(), limit=1000)

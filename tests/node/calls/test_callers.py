@@ -22,7 +22,7 @@ from nodes import Cluster, Journal, book, run, until
 from paxos.errors import ValueTooLarge
 from paxos.group.calls.caller_numbers import Numbers
 from paxos.group.system import callers
-from paxos.group.system.answers import Answer, Verdict
+from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import CALLS, SYSTEM, Calls, Stamp
 from paxos.group.system.skip_list import SkipList
@@ -62,7 +62,7 @@ class Table:
 
 
 def done(*results: object) -> Answer:
-    return Answer(Verdict.DONE, list(results))
+    return Answer(AnswerCode.DONE, list(results))
 
 
 def test_copies_of_a_batch_get_the_first_results() -> None:
@@ -74,7 +74,7 @@ def test_copies_of_a_batch_get_the_first_results() -> None:
 def test_an_acknowledged_batch_is_never_applied_again() -> None:
     table, first = Table(), batch(0, 0, 50, b"x")
     assert table.take(0, first + batch(1, 1, 50, b"y")) == [done(0), done(1)]
-    assert table.take(1, first) == [Answer(Verdict.ACKNOWLEDGED)]
+    assert table.take(1, first) == [Answer(AnswerCode.ACKNOWLEDGED)]
     table.take(2, batch(9000, 9000, 50, b"z"))
     assert [row[2:] for row in table.callers.decided()] == [(9000, [9000])]
 
@@ -83,7 +83,7 @@ def test_a_late_copy_does_not_look_like_a_new_caller() -> None:
     table, long = Table(), batch(0, 0, 100, b"x")
     table.take(0, batch(1, 0, 10, b"y") + long + batch(2, 0, 10, b"z"))
     assert table.take(50, long) == [done(1)], "the shorter calls of the same caller have expired"
-    assert table.take(102, long) == [Answer(Verdict.EXPIRED)]
+    assert table.take(102, long) == [Answer(AnswerCode.EXPIRED)]
     assert (len(table.journal.values), len(table.callers), table.callers.size) == (3, 0, 0)
 
 
@@ -103,14 +103,14 @@ def test_values_in_a_batch_are_never_taken_for_records() -> None:
     table, values = Table(), [Stamp(version=9).encode(), batch(7, 7, 50, b"x")[0], b""]
     assert table.take(0, batch(0, 0, 50, *values)) == [done(0, 1, 2)]
     for bad in (batch(1, 2, 50, b"x"), batch(callers.WINDOW, 0, 50, b"x"), batch(1, 0, 50, b"x")[:1], [b"x"]):
-        assert table.take(0, bad) == [Answer(Verdict.MALFORMED)]
+        assert table.take(0, bad) == [Answer(AnswerCode.MALFORMED)]
     assert len(table.journal.values) == 3
 
 
 def test_a_state_machine_that_has_stored_the_effect_invents_no_result() -> None:
     table = Table(stored=0)
     table.take(0, batch(0, 0, 50, b"x"))
-    assert table.take(1, batch(0, 0, 50, b"x")) == [Answer(Verdict.NOT_KEPT, [Verdict.NOT_KEPT])]
+    assert table.take(1, batch(0, 0, 50, b"x")) == [Answer(AnswerCode.NOT_KEPT, [AnswerCode.NOT_KEPT])]
 
 
 class Echo(paxos.StateMachine):
@@ -132,8 +132,8 @@ def test_kept_results_are_copies_and_have_a_budget(monkeypatch: pytest.MonkeyPat
     seen = table.journal.values.copy()
     large = [batch(number, 0, 50, bytes(1000), caller=b"b") for number in range(3)]
     assert [table.take(0, each) for each in large] == [[done(bytes(1000))]] * 3
-    assert table.take(0, large[0])[0].result == [Verdict.NOT_KEPT]
-    assert table.take(0, odd)[0].result == [Verdict.NOT_KEPT, Verdict.NOT_KEPT, None, True, seen]
+    assert table.take(0, large[0])[0].result == [AnswerCode.NOT_KEPT]
+    assert table.take(0, odd)[0].result == [AnswerCode.NOT_KEPT, AnswerCode.NOT_KEPT, None, True, seen]
     assert len(table.journal.values) == 8
 
 
@@ -286,7 +286,7 @@ def test_a_skip_leaves_out_only_its_value_of_a_batch() -> None:
             assert table.applier.failed.index == place
             skips.add(table.applier.failed, 1)
     table.instance = 0
-    expected = Answer(Verdict.NOT_KEPT, [b"b", Verdict.FENCED, b"c", Verdict.FENCED])
+    expected = Answer(AnswerCode.NOT_KEPT, [b"b", AnswerCode.FENCED, b"c", AnswerCode.FENCED])
     assert [answers[1][2], table.take(0, run)[1]] == [expected, expected]
     assert table.journal.values == [b"first", b"a", b"b", b"c"]
 

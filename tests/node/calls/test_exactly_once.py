@@ -13,7 +13,7 @@ import mirror_machines
 import paxos
 from nodes import DEADLINE, book, cluster, leader_of, until
 from paxos.errors import ValueTooLarge
-from paxos.group.system.answers import Verdict
+from paxos.group.system.answers import AnswerCode
 from paxos.group.system.records import SYSTEM, KeyLimit
 from paxos.machine.statemachine import RESERVED
 from paxos.node.calls.keyed import HEAD
@@ -173,7 +173,7 @@ def test_malformed_system_records_are_refused_on_all_nodes(tmp_path: Path, machi
                 bytes(60),
                 KeyLimit(1).encode() + b"x",
             ):
-                assert (await record(nodes[1], data)).verdict is Verdict.MALFORMED
+                assert (await record(nodes[1], data)).code is AnswerCode.MALFORMED
             assert await nodes[3].execute(b"a", key="k", timeout=DEADLINE) == b"0 a"
             await level(nodes)
             assert [(await node.status()).state_machine_error for node in nodes.values()] == [None] * 3

@@ -16,7 +16,7 @@ from banks import Bank, FeeBank
 from marks import first_seeds
 from nodes import book
 from paxos.errors import ValueTooLarge
-from paxos.group.system.answers import Verdict
+from paxos.group.system.answers import AnswerCode
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import CALLS, KeyedCalls
 from paxos.group.system.skip_list import SkipList
@@ -219,4 +219,4 @@ def test_a_skip_fences_only_its_key_of_a_batch() -> None:
     machines = Machines({0: Journal()}, {0: -1}, skips)
     for instance in (0, 1):
         answer: Any = machines.apply(instance, [(CALLS, run)])[0][0]
-        assert answer.result == [1, 2, 1, Verdict.FENCED, 2, 3]
+        assert answer.result == [1, 2, 1, AnswerCode.FENCED, 2, 3]

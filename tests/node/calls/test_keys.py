@@ -14,7 +14,7 @@ import paxos
 from banks import Bank
 from marks import first_seeds
 from nodes import DEADLINE, Cluster, Journal, book, run, until
-from paxos.group.system.answers import Verdict
+from paxos.group.system.answers import AnswerCode
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import SYSTEM, KeyedCalls, Stamp
 from paxos.group.system.skip_list import SkipList
@@ -187,22 +187,22 @@ def test_a_late_copy_does_not_look_like_a_new_key() -> None:
     assert table.take(10, b"a", 50) == 0
     assert table.take(110, b"a", 200) == 0, "a second call, just in time"
     assert table.take(200, b"a", 200) == 0, "its next attempt"
-    assert table.take(201, b"a", 200) is Verdict.EXPIRED
+    assert table.take(201, b"a", 200) is AnswerCode.EXPIRED
     assert (len(table.journal.values), len(table.applier.agreed.keys)) == (1, 0)
 
 
 def test_a_full_table_refuses_new_keys_and_forgets_none() -> None:
     table = Table()
     table.applier.agreed.keys.set_limit(2)
-    assert [table.take(10, key, 50) for key in (b"a", b"b", b"c", b"a")] == [0, 1, Verdict.FULL, 0]
-    assert table.take(10, b"c", 50) is Verdict.FULL
+    assert [table.take(10, key, 50) for key in (b"a", b"b", b"c", b"a")] == [0, 1, AnswerCode.FULL, 0]
+    assert table.take(10, b"c", 50) is AnswerCode.FULL
     assert table.take(111, b"c", 150) == 2
 
 
 def test_a_state_machine_that_has_stored_the_effect_invents_no_result() -> None:
     table = Table(stored=0)
     table.take(10, b"a", 50)
-    assert table.take(11, b"a", 50) is Verdict.NOT_KEPT
+    assert table.take(11, b"a", 50) is AnswerCode.NOT_KEPT
 
 
 class Sizes(paxos.StateMachine):

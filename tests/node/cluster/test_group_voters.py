@@ -448,7 +448,7 @@ async def test_a_dead_learner_does_not_keep_another_from_its_vote(sim: Sim) -> N
     """With typed code, the engine promotes only one learner at a time. The first one has reported its code, and has died."""
     await sim.node(1).admin.add(4, "node4:7101", observer=True)
     await sim.start(4)
-    await sim.until(lambda: 4 in sim.cluster.replicas[0].groups.first.agreed.versions.rows)
+    await sim.until(lambda: 4 in sim.cluster.replicas[0].groups.first.agreed.versions.entries)
     await sim.crash(4)
     await asyncio.sleep(3)
     await sim.node(1).admin.promote(4)

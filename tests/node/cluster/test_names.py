@@ -14,7 +14,7 @@ import pytest
 import paxos
 from handles import leads
 from marks import proofs
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import BeginDrop, CreateGroup, DropGroup, KnownKinds
 from paxos.group.tasks.completion import Completion
@@ -242,7 +242,7 @@ def test_calls_that_wait_at_a_lagging_node_keep_their_order_and_their_groups(mon
             number = len(calls)
             calls.append(asyncio.get_running_loop().create_future())
 
-            def begin(group: Group, completion: Completion, left: float) -> None:
+            def begin(group: GroupRuntime, completion: Completion, left: float) -> None:
                 begun.append((number, group.id))
                 completion.set_result(None)
 

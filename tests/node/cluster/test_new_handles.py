@@ -12,7 +12,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, book
-from paxos.group.life_cycle.state import Change
+from paxos.group.life_cycle.state import StateChange
 from paxos.remote.client import link
 from paxos.testing import SimCluster
 
@@ -50,8 +50,8 @@ def fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
 def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The names of the requests that clients have begun."""
     names: list[str] = []
-    begin = link.Link.begin
-    monkeypatch.setattr(link.Link, "begin", lambda self, call: (names.append(call.name), begin(self, call)))
+    begin = link.ClientLink.begin
+    monkeypatch.setattr(link.ClientLink, "begin", lambda self, call: (names.append(call.name), begin(self, call)))
     monkeypatch.setattr(
         "paxos.remote.client.write_attempts.FIRST", DEADLINE
     )  # so a slow machine causes no further attempts
@@ -161,7 +161,7 @@ def test_a_call_leaves_the_fast_path_if_its_group_ends_before_it_is_sent(call: s
         handle = sim.node(3).group("a")
         result = asyncio.ensure_future(CALLS[call](handle))
         await asyncio.sleep(0)
-        group.state.change(Change.DROP)
+        group.state.change(StateChange.DROP)
         sim.heal()
         assert await result == (await handle.status()).epoch == await CALLS[call](handle) == new
 

@@ -16,7 +16,7 @@ from paxos.alarm import Alarms
 from paxos.errors import ConfigError, NotAvailable
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.policy import CheckpointPolicy, StoredSizes
-from paxos.group.members.member_table import Table
+from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.keys import KeyTable
 from paxos.group.system.records import CreateGroup, DropGroup, KnownKinds, SetHosts
@@ -63,7 +63,7 @@ def mock_group(row: GroupRow) -> Any:
     side.members.now.members = ()
     side.agreed.keys = KeyTable()
     side.agreed.times.time = side.agreed.times.wall = 0
-    side.members.read.return_value = (Table.decode(table((1, 0))), 5)
+    side.members.read.return_value = (MembershipTable.decode(table((1, 0))), 5)
     return side
 
 
@@ -329,7 +329,7 @@ def test_a_lost_request_for_another_host_is_repeated() -> None:
     follow(engine)
     (side,) = named(runtime).values()
     side.leads.return_value = True
-    side.members.read.return_value = (Table.decode(table((1, 0), (2, 0))), 5)
+    side.members.read.return_value = (MembershipTable.decode(table((1, 0), (2, 0))), 5)
     submitted = engine.submitted
     engine.now = lambda: at  # type: ignore[method-assign]
     runtime.cluster.steps.follow_cluster({})

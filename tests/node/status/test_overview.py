@@ -300,8 +300,8 @@ def test_a_member_that_has_not_reported_its_code_is_no_upgrade() -> None:
         await sim.sleep(3)
         agreed = runtime(sim, 2).first.agreed
         assert agreed.in_force == 2
-        with patch.dict(agreed.versions.rows):
-            del agreed.versions.rows[3]  # as for a new member
+        with patch.dict(agreed.versions.entries):
+            del agreed.versions.entries[3]  # as for a new member
             assert list(runtime(sim, 2).cluster.versions.waits_for([])) == []
 
     with SimCluster(knowing(1, 2), seed=1) as sim:

@@ -116,8 +116,8 @@ def test_a_node_that_has_missed_the_seed_gives_no_empty_group(tmp_path: Path, mo
         if what == "sending the checkpoint" and done == 1:
             groups = nodes[2]._calls.runtime.groups.running  # type: ignore[attr-defined]
             with monkeypatch.context() as patch:
-                allow = GroupState.await_seed
-                patch.setattr(GroupState, "await_seed", lambda state, _: allow(state, False))
+                allow = GroupState.await_initial_checkpoint
+                patch.setattr(GroupState, "await_initial_checkpoint", lambda state, _: allow(state, False))
                 wait_until(lambda: 3 in groups and groups[3].applied >= 0, "node 3 has an instance of the empty group")
             groups[3].fetcher._may_fetch = lambda: False
 

@@ -199,7 +199,7 @@ def test_a_late_node_never_shows_the_empty_state(world: World, late: int) -> Non
 
 def test_a_node_that_loses_its_disk_joins_after_the_seed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        GroupState, "await_seed", lambda *_: None
+        GroupState, "await_initial_checkpoint", lambda *_: None
     )  # else the empty group has a leader only for a second
 
     async def lose_disk() -> None:
@@ -220,7 +220,7 @@ def test_a_node_that_loses_its_disk_joins_after_the_seed(world: World, monkeypat
 
 def test_a_removal_waits_for_the_restore(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        GroupState, "await_seed", lambda *_: None
+        GroupState, "await_initial_checkpoint", lambda *_: None
     )  # else the empty group has a leader only for a second
 
     async def remove() -> None:

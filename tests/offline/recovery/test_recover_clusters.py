@@ -197,7 +197,7 @@ def test_values_before_the_damage_are_recovered(tmp_path: Path) -> None:
     async def story() -> None:
         await live(tmp_path / "old")
         with StoppedNode(tmp_path / "old" / "2") as node:
-            place = next(node.place(r.position) for r in node.records() if r.type == "accept" and r.instance == 30)
+            place = next(node.locate(r.position) for r in node.records() if r.type == "accept" and r.instance == 30)
         flip(tmp_path / "old" / "2" / "log" / f"{place[0]:016x}.seg", place[1] + 50)
         with Recovery([tmp_path / "old" / "2"]) as recovery:
             certain = recovery.report.certain

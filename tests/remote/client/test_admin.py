@@ -293,7 +293,7 @@ async def test_a_backup_ends_with_its_connection_its_task_and_its_client(tmp_pat
 def test_the_page_on_the_protocol_has_each_verb() -> None:
     page = (TOP / "docs/internals/client-protocol.md").read_text().replace("`", "")
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in page.splitlines() if line.startswith("|")][2:]
-    where = {verbs.Effect.NONE: "again", verbs.Effect.CLUSTER: "any", verbs.Effect.NODE: "one"}
+    where = {verbs.VerbEffect.NONE: "again", verbs.VerbEffect.CLUSTER: "any", verbs.VerbEffect.NODE: "one"}
     assert [(name, fields, right.upper().encode() or ANY_USER, node) for name, fields, _, right, node in rows] == [
         (name, ", ".join(verb.arguments), verb.right, where[verb.effect]) for name, verb in verbs.VERBS.items()
     ]

@@ -116,7 +116,7 @@ def with_node(path: Path, machine: Any, body: Callable[[Any, Any], Awaitable[Non
 @asynccontextmanager
 async def faked(path: Path, answer: Callable[[list[bytes]], bytes | None]) -> AsyncIterator[tuple[Any, Fake]]:
     """Yields a client and its node, which answers LIMITS by itself."""
-    node = Fake(path / "s", lambda words: told() if words[3] == b"LIMITS" else answer(words))
+    node = Fake(path / "s", lambda args: told() if args[3] == b"LIMITS" else answer(args))
     async with node, paxos.connect(node.address) as client, asyncio.timeout(DEADLINE):
         yield client, node
 
@@ -208,7 +208,7 @@ def test_a_cancelled_call_or_another_timeout_leaves_the_others_alone(
     keys: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def body() -> None:
-        async with faked(tmp_path, lambda words: requests.append(words)) as (client, node):
+        async with faked(tmp_path, lambda args: requests.append(args)) as (client, node):
             first, never, last = begun(client, [b"first", b"never", b"last"], keys)
             hasty = asyncio.ensure_future(client.execute(b"hasty", key="k" if keys else None, timeout=0.01))
             await asyncio.sleep(0)  # the calls have begun, but are not sent yet
@@ -217,13 +217,13 @@ def test_a_cancelled_call_or_another_timeout_leaves_the_others_alone(
                 await client.execute(b"x", timeout="1")
             with pytest.raises((paxos.OutcomeUnknown, paxos.NotAvailable)):
                 await hasty
-            await until(lambda: any(words[-2:] == [b"first", b"last"] for words in requests), "the batch")
+            await until(lambda: any(args[-2:] == [b"first", b"last"] for args in requests), "the batch")
             first.cancel()
-            node.answer = lambda words: told(*[each for each in words if each in (b"first", b"last")])
+            node.answer = lambda args: told(*[each for each in args if each in (b"first", b"last")])
             for transport in node.transports:
                 transport.abort()
             assert await last == b"last"
-            assert not any(b"never" in words for words in requests)
+            assert not any(b"never" in args for args in requests)
 
     requests: list[list[bytes]] = []
     monkeypatch.setattr(link, "GRACE", 0.05)
@@ -233,7 +233,7 @@ def test_a_cancelled_call_or_another_timeout_leaves_the_others_alone(
 @KEYS
 @story
 async def test_a_call_that_is_not_sent_yet_ends_when_the_client_closes(keys: bool, tmp_path: Path) -> None:
-    async with faked(tmp_path, lambda words: told(b"a")) as (client, node):
+    async with faked(tmp_path, lambda args: told(b"a")) as (client, node):
         assert await outcomes(begun(client, [b"a"], keys)) == [b"a"]
         calls = begun(client, [b"b", b"c"], keys)
         await asyncio.sleep(0)
@@ -251,9 +251,9 @@ def test_a_cancelled_batch_frees_the_watermark(tmp_path: Path) -> None:
             assert calls[0].cancelled()
             assert seen[-1] == (2, 2)
 
-    def answer(words: list[bytes]) -> bytes:
+    def answer(args: list[bytes]) -> bytes:
         calls[0].cancel()
-        seen.append(NAME.unpack(words[8])[1:])
+        seen.append(NAME.unpack(args[8])[1:])
         return told(b"ok")
 
     calls: list[Any] = []
@@ -275,10 +275,10 @@ def test_all_attempts_have_one_name_and_one_expiry(keys: bool, tmp_path: Path) -
             assert await outcomes(calls) == [b"a", b"b"]
             assert attempts[0] == attempts[1]
 
-    def answer(words: list[bytes]) -> bytes | None:
-        if words[-1] == b"other":
+    def answer(args: list[bytes]) -> bytes | None:
+        if args[-1] == b"other":
             return told(b"other", now=10**14)
-        attempts.append(words[5:])
+        attempts.append(args[5:])
         return told(b"a", b"b") if len(attempts) > 1 else None
 
     attempts: list[list[bytes]] = []
@@ -290,7 +290,7 @@ def test_all_attempts_have_one_name_and_one_expiry(keys: bool, tmp_path: Path) -
 async def test_a_call_that_has_certainly_expired_begins_again(keys: bool, tmp_path: Path) -> None:
     expired = paxos.NotAvailable("the call has expired")
     replies = [told(expired) if keys else encode(expired), told(b"a")]
-    async with faked(tmp_path, lambda words: replies.pop(0)) as (client, node):
+    async with faked(tmp_path, lambda args: replies.pop(0)) as (client, node):
         assert await outcomes(begun(client, [b"a"], keys)) == [b"a"]
         assert node.calls.count(b"LIMITS") == 2
 
@@ -298,7 +298,7 @@ async def test_a_call_that_has_certainly_expired_begins_again(keys: bool, tmp_pa
 @story
 async def test_a_call_in_doubt_gets_no_new_expiry(tmp_path: Path) -> None:
     replies = [b"", encode(paxos.NotAvailable("the call has expired")), told(b"twice")]
-    async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
+    async with faked(tmp_path, lambda args: replies.pop(0)) as (client, _):
         with pytest.raises(paxos.OutcomeUnknown, match="the call has expired"):
             await client.execute(b"a")
 
@@ -308,7 +308,7 @@ def test_a_write_between_two_attempts_keeps_its_client_busy_and_its_doubt(
     keys: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def body() -> None:
-        async with faked(tmp_path, lambda words: encode(paxos.OutcomeUnknown())) as (client, _):
+        async with faked(tmp_path, lambda args: encode(paxos.OutcomeUnknown())) as (client, _):
             call = asyncio.ensure_future(client.execute(b"a", key="k" if keys else None, timeout=math.inf))
             with pytest.raises(paxos.OutcomeUnknown):  # a call without time for the pause does not end the other one
                 await client.execute(b"b", timeout=DEADLINE)
@@ -328,18 +328,18 @@ def test_a_write_between_two_attempts_keeps_its_client_busy_and_its_doubt(
 async def test_a_key_without_an_outcome_is_sent_again(tmp_path: Path) -> None:
     unknown, full = paxos.OutcomeUnknown(), paxos.Overloaded()
     replies = [told(b"a", unknown, full, unknown), told(b"b", full)]
-    async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
+    async with faked(tmp_path, lambda args: replies.pop(0)) as (client, _):
         found = await outcomes(begun(client, [b"a", b"b", b"c", b"d"], True))
         assert found == [b"a", b"b", paxos.Overloaded, paxos.OutcomeUnknown]
 
 
 @story
 async def test_a_call_with_a_key_expires_within_the_lifetime(tmp_path: Path, sent: list[link.Call]) -> None:
-    async with faked(tmp_path, lambda words: told(b"a", key_expiry=10**12 + 1)) as (client, node):
+    async with faked(tmp_path, lambda args: told(b"a", key_expiry=10**12 + 1)) as (client, node):
         await client.execute(b"a")
-        node.answer = lambda words: told(*[b"a"] * (words[3] != b"LIMITS"), key_expiry=10**12 + 5)
+        node.answer = lambda args: told(*[b"a"] * (args[3] != b"LIMITS"), key_expiry=10**12 + 5)
         await client.execute(b"a", key="k")
-        assert sent[-1].words[0] == 10**12 + 5
+        assert sent[-1].args[0] == 10**12 + 5
         assert names(sent) == ["LIMITS", "BATCH", "LIMITS", "KEYED"], "the first limit has passed"
 
 
@@ -359,12 +359,12 @@ def test_a_value_that_the_next_node_refuses_does_not_shift_the_results(bad: list
 
 
 @pytest.mark.parametrize(
-    "words", [("BATCH", 0, "", NAME.pack(bytes(16), 0, 0), b"a"), ("KEYED", 0, "", b"k", b"a"), ("ABANDON", b"k")]
+    "args", [("BATCH", 0, "", NAME.pack(bytes(16), 0, 0), b"a"), ("KEYED", 0, "", b"k", b"a"), ("ABANDON", b"k")]
 )
-def test_a_node_refuses_an_expiry_that_is_far_away(words: tuple[Any, ...], tmp_path: Path) -> None:
+def test_a_node_refuses_an_expiry_that_is_far_away(args: tuple[Any, ...], tmp_path: Path) -> None:
     async def body(client: Any, node: Any) -> None:
         reply = asyncio.get_running_loop().create_future()
-        client._link.begin(link.Call(reply, link.Target(), words[0], DEADLINE, (3 * HOUR, *words[1:]), True))
+        client._link.begin(link.Call(reply, link.TargetGroup(), args[0], DEADLINE, (3 * HOUR, *args[1:]), True))
         with pytest.raises(paxos.NotAvailable, match="must expire within 7200 s"):
             await reply
         assert not machine.values
@@ -396,7 +396,7 @@ def test_a_client_with_a_wrong_time_asks_again(keys: bool, error: int, tmp_path:
 
 @story
 async def test_the_limits_of_a_cluster_are_not_used_in_a_restored_one(tmp_path: Path) -> None:
-    async with faked(tmp_path, lambda words: told(b"a")) as (client, node):
+    async with faked(tmp_path, lambda args: told(b"a")) as (client, node):
         for epoch, signature, ancestor, first in ((1, "b", "a", client.execute), (2, "c", "b", client.read)):
             await client.execute(b"a")
             node.cluster = msgspec.json.encode(Identity(signature, epoch, (ancestor,)))
@@ -412,8 +412,8 @@ async def test_the_limits_of_a_cluster_are_not_used_in_a_restored_one(tmp_path: 
 def test_the_next_attempt_leaves_a_silent_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def body() -> None:
         async with (
-            Fake(tmp_path / "1", lambda words: told() if words[3] == b"LIMITS" else None) as silent,
-            Fake(tmp_path / "2", lambda words: told() if words[3] == b"LIMITS" else told(b"a")) as other,
+            Fake(tmp_path / "1", lambda args: told() if args[3] == b"LIMITS" else None) as silent,
+            Fake(tmp_path / "2", lambda args: told() if args[3] == b"LIMITS" else told(b"a")) as other,
             paxos.connect([silent.address, other.address]) as client,
         ):
             assert await client.execute(b"a", timeout=DEADLINE) == b"a"
@@ -461,7 +461,7 @@ def test_execute_many_tells_which_values_were_executed_before_a_bad_one(tmp_path
 @story
 async def test_execute_many_stays_in_doubt_if_the_next_node_refuses_a_value(tmp_path: Path) -> None:
     replies = [b"", told(None, paxos.InvalidValue(), refused=True)]
-    async with faked(tmp_path, lambda words: replies.pop(0)) as (client, _):
+    async with faked(tmp_path, lambda args: replies.pop(0)) as (client, _):
         with pytest.raises(paxos.OutcomeUnknown):
             await client.execute_many([b"a", b"b"])
 
@@ -474,7 +474,7 @@ def test_typed_reads_share_a_request_and_fail_alone(
         assert await outcomes(client.read(Till.share(parts)) for parts in range(4)) == [ZeroDivisionError, 12, 6, 4]
         assert names(sent) == ["READ"]
         await outcomes(client.read(Till.share(1), consistency=each) for each in ("stale", "linearizable", "stale"))
-        assert sorted((call.words[2], len(call.words[5:])) for call in sent) == [("linearizable", 1), ("stale", 2)]
+        assert sorted((call.args[2], len(call.args[5:])) for call in sent) == [("linearizable", 1), ("stale", 2)]
         for bad, error in ((broken(Till.share(1)), TypeError), (Till.filler(20_000), ValueTooLarge)):
             assert await outcomes(map(client.read, (Till.share(1), bad, Till.share(2)))) == [12, error, 6]
         sent.clear()
@@ -489,8 +489,8 @@ def test_typed_reads_share_a_request_and_fail_alone(
 def test_a_write_goes_on_however_often_the_call_for_its_limits_is_cut_off(tmp_path: Path) -> None:
     broken = iter(range(5))
 
-    def cut_off(words: list[bytes]) -> bytes | None:
-        if words[3] != b"LIMITS":
+    def cut_off(args: list[bytes]) -> bytes | None:
+        if args[3] != b"LIMITS":
             return told(b"a")
         return told() if next(broken, None) is None else b""
 
@@ -521,12 +521,12 @@ def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: s
         before, target = replies(), handle._calls._target
         head = target.heard.limits.now + HOUR, "", ""
         for number in range(30):
-            words: dict[str, Any] = {
+            args: dict[str, Any] = {
                 "BATCH": (*head, NAME.pack(bytes(16), number, 0), b"x"),
                 "KEYED": (*head, number, b"x"),
             }
-            words["READ"] = "", "", "linearizable", "", 1, b"x"
-            call = link.Call(ThreadFuture(), target, name, math.inf, words.get(name, (b"{}",)), True)
+            args["READ"] = "", "", "linearizable", "", 1, b"x"
+            call = link.Call(ThreadFuture(), target, name, math.inf, args.get(name, (b"{}",)), True)
             client._calls._connection.begin(call)
         await sim.sleep(1)
         assert replies() == before + 30

@@ -100,7 +100,7 @@ def test_usual_calls_need_no_other_thread(tmp_path: Path, secure: bool) -> None:
             assert client.read(Counter.total("a").data)
         node._server.budgets.connections.resize(8)
         with pytest.raises(paxos.PaxosError, match="crowded=True"):
-            direct._Line(line._link, line.wire).connect()
+            direct._DirectConnection(line._link, line.wire).connect()
 
 
 @pytest.mark.parametrize("fault", [b"", None, b"$9\r\nhalf", b"?\r\n", CLOSED])
@@ -145,7 +145,7 @@ def test_no_call_is_repeated_in_a_restored_cluster(pair: Pair, method: str, erro
 def test_a_line_leads_only_to_the_node_of_the_link(pair: Pair, other: bytes) -> None:
     pair.nodes[0].cluster = other
     with pytest.raises(paxos.PaxosError, match="another node"):
-        direct._Line(pair.link, pair.link.wire).connect()
+        direct._DirectConnection(pair.link, pair.link.wire).connect()
 
 
 def test_signs_of_life_keep_an_attempt_until_it_has_stalled(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:

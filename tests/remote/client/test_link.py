@@ -15,16 +15,16 @@ import paxos
 from paxos.errors import AccessDenied, Applied, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.tasks.callbacks import ENDED
 from paxos.remote.client.backups import FetchedBackup
-from paxos.remote.client.link import Call, Link, Target
+from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.remote import RemoteNode
 from paxos.remote.rpc.cluster_identity import Identity
 from scripted_nodes import DOWN, FIRST, RESTORED, Net, outcome
 
 
-def begin(link: Link, timeout: Any = 9.0, *, changes: bool = False, **more: Any) -> Future[Any]:
+def begin(link: ClientLink, timeout: Any = 9.0, *, changes: bool = False, **more: Any) -> Future[Any]:
     link.begin(
-        Call(done := Future(), more.pop("group", Target()), "X", timeout, more.pop("words", ()), changes, **more)
+        Call(done := Future(), more.pop("group", TargetGroup()), "X", timeout, more.pop("args", ()), changes, **more)
     )
     return done
 
@@ -56,10 +56,10 @@ def test_each_step_of_a_login_gets_a_second_at_each_connection(net: Net) -> None
     silent = net.request()
     for node in "ba":
         ping = net.request(1 if node == "b" else 0)
-        assert (ping.name, ping.words, ping.socket.node, net.requests(0.9)) == ("PING", [], node, [])
+        assert (ping.name, ping.args, ping.socket.node, net.requests(0.9)) == ("PING", [], node, [])
         ping.answer(None)
         login = net.request()
-        assert login.words == [b"ada", b"secret"]
+        assert login.args == [b"ada", b"secret"]
         net.advance(0.9)
         login.answer(None)
         assert ("a:1: no answer" in link.all_reasons(), silent.socket.open) == (node == "b", False)
@@ -120,20 +120,20 @@ def test_a_late_greeting_does_not_undo_the_name_of_the_cluster(net: Net) -> None
     assert (net.request().name, net.link.cluster_identity.signature) == ("X", "first")
 
 
-@pytest.mark.parametrize(("patience", "step", "after_silence"), [(0, 1, 2), (3, 3, 3)])
+@pytest.mark.parametrize(("step_timeout", "step", "after_silence"), [(0, 1, 2), (3, 3, 3)])
 def test_a_link_with_patience_waits_longer_but_tries_each_address_once(
-    net: Net, patience: int, step: int, after_silence: int
+    net: Net, step_timeout: int, step: int, after_silence: int
 ) -> None:
-    link = net.connect("abc", patience)
+    link = net.connect("abc", step_timeout)
     net.nodes, net.handshake = {"a": FIRST, "b": None, "c": DOWN}, 60
     done = begin(net.inside(link.apart))
     net.advance()
     net.handshake = 0
     net.requests(step + after_silence + 0.01)
     assert net.dialled == [("a", 0), ("b", 1000 * step), ("c", 1000 * (step + after_silence))]
-    assert outcome(done) == (NotAvailable if patience else "waits")
+    assert outcome(done) == (NotAvailable if step_timeout else "waits")
     done = begin(link, 0.99)
-    for seconds, expected in ((patience + 1.48, "waits"), (0.03, NotAvailable)):
+    for seconds, expected in ((step_timeout + 1.48, "waits"), (0.03, NotAvailable)):
         net.advance(seconds)
         assert outcome(done) == expected
 
@@ -196,7 +196,7 @@ def test_calls_with_other_limits_outlive_the_one_that_leaves_a_silent_node(net: 
 @pytest.mark.parametrize("end", ["silence", "refusal", "break"])
 def test_calls_that_follow_another_stay_on_its_connection_and_speak_for_each_other(net: Net, end: str) -> None:
     link = net.connect("ab")
-    link.begin(first := Call(Future(), Target(), "X", 1, (), False, watches=True))
+    link.begin(first := Call(Future(), TargetGroup(), "X", 1, (), False, watches=True))
     net.request().answer(b"")
     quiet, plain = begin(link, 0.99, follows=first, hold=1), begin(link, 2.5)
     sent, other = net.requests(2)
@@ -229,7 +229,7 @@ def test_nothing_counts_after_a_reply_that_belongs_to_no_call(net: Net, reply: o
 
 def test_a_call_that_cannot_be_sent_fails_alone(net: Net) -> None:
     link = net.connect()
-    calls = [begin(link, "1"), begin(link, words=(None,)), Future(), Future()]
+    calls = [begin(link, "1"), begin(link, args=(None,)), Future(), Future()]
     link.post(Mock(side_effect=TypeError), calls[2])
     link.collect("bad", calls[3], Mock(side_effect=TypeError))
     link.collect("good", Future(), lambda: begin(link))
@@ -238,7 +238,7 @@ def test_a_call_that_cannot_be_sent_fails_alone(net: Net) -> None:
 
 
 def test_a_handle_keeps_the_first_group_that_has_answered_it(net: Net) -> None:
-    link, group, later = net.connect(), Target("g"), Target("g")
+    link, group, later = net.connect(), TargetGroup("g"), TargetGroup("g")
     for id_, word in ((0, b"g"), (7, b"g"), (8, b"g\x007"), (7, b"g\x007")):
         begin(link, group=group)
         sent = net.request()
@@ -255,9 +255,9 @@ def test_a_handle_keeps_the_first_group_that_has_answered_it(net: Net) -> None:
     ]
     net.request().answer(None, 9)
     assert [*map(outcome, calls)] == [paxos.UnknownGroup, NotAvailable, OutcomeUnknown, None]
-    for each, expected in ((group, ("g\x007", 0)), (Target("g"), ("g\x009", 1))):
+    for each, expected in ((group, ("g\x007", 0)), (TargetGroup("g"), ("g\x009", 1))):
         later.pass_on([each])
-        assert (each.word, each.moves) == expected
+        assert (each.wire_name, each.moves) == expected
 
 
 # -- the end
@@ -361,8 +361,8 @@ def test_a_callback_hears_each_change_once_through_faults_and_a_restore(
         sent = net.request(pause)
         assert sent.timeout == 1
         sent.answer(answer)
-        pause = 0.25 * (isinstance(answer, Exception) and b"null" in sent.words[0])  # a failure without news
-        assert isinstance(answer, Exception) or net.sent[0].words == [b'{"known":[%b]}' % answer]
+        pause = 0.25 * (isinstance(answer, Exception) and b"null" in sent.args[0])  # a failure without news
+        assert isinstance(answer, Exception) or net.sent[0].args == [b'{"known":[%b]}' % answer]
     net.nodes["a"] = RESTORED
     net.request().socket.abort()
     net.request().answer(leader(2))
@@ -414,7 +414,7 @@ def test_only_the_first_call_of_a_backup_goes_to_another_node(net: Net, end: obj
     def post(*arguments: Any) -> None:
         net.inside(link.post, *arguments)
         while sent := net.requests():
-            asked.append(b" ".join([sent[0].socket.node.encode(), *sent[0].words[1:]]))
+            asked.append(b" ".join([sent[0].socket.node.encode(), *sent[0].args[1:]]))
             sent[0].socket.abort() if (answer := answers.pop(0)) == "break" else sent[0].answer(answer)
 
     link, asked, answers = net.connect("ab"), [], [NotAvailable("refused"), b"abc", b"defg", end]
@@ -452,4 +452,4 @@ def test_an_excerpt_tells_its_progress_and_ends_without_any(net: Net, progress: 
 
 def test_only_a_partial_backup_says_so() -> None:
     node = RemoteNode(Mock())
-    assert [node.open_backup(partial, 1)._words for partial in (False, True)] == [("BEGIN",), ("BEGIN", "PARTIAL")]
+    assert [node.open_backup(partial, 1)._args for partial in (False, True)] == [("BEGIN",), ("BEGIN", "PARTIAL")]

@@ -14,7 +14,7 @@ from paxos.errors import NodeClosed, NotAvailable
 from paxos.group.events.cursors import cursor_text, origin_of
 from paxos.group.events.feeds import ROOM, Feed
 from paxos.remote.client import events as subscribing
-from paxos.remote.client.link import Target
+from paxos.remote.client.link import TargetGroup
 from paxos.remote.rpc.events import Added, FeedNews, News, Request, read_request
 from scripted_nodes import RESTORED, Net, Sent
 
@@ -22,14 +22,14 @@ ORIGIN = origin_of("g", 1)
 
 
 def subscribe(
-    net: Net, target: Target | None = None, prefix: bytes = b"", machine: Any = None, timeout: float = 9
+    net: Net, target: TargetGroup | None = None, prefix: bytes = b"", machine: Any = None, timeout: float = 9
 ) -> Feed:
     (feed := Feed(prefix, machine, None, timeout)).attach(net.group(target).subscribe)
     return feed
 
 
 def asked(sent: Sent) -> Request:
-    return read_request(sent.words[0])
+    return read_request(sent.args[0])
 
 
 def changes(sent: Sent) -> tuple[bool, list[int], list[int]]:
@@ -45,7 +45,14 @@ def news(*ids: int, number: int = 5, value: bytes = b"", **more: Any) -> bytes:
 
 def test_feeds_share_calls_but_only_within_one_group(net: Net) -> None:
     net.connect()
-    targets = [Target("g"), Target("g", 1), Target("h"), Target("g\x001"), Target("g\x002"), Target("g\x001", 1)]
+    targets = [
+        TargetGroup("g"),
+        TargetGroup("g", 1),
+        TargetGroup("h"),
+        TargetGroup("g\x001"),
+        TargetGroup("g\x002"),
+        TargetGroup("g\x001", 1),
+    ]
     feeds = [subscribe(net, target) for target in targets]
     sent = net.requests()
     assert [len(asked(each).added) for each in sent] == [2, 1, 1, 1]
@@ -136,9 +143,9 @@ def test_the_node_hears_once_of_each_feed_that_it_must_remove(net: Net) -> None:
 @pytest.mark.parametrize("fault", ["drop", "restore", "denial"])
 def test_only_a_new_handle_goes_on_to_the_next_group_with_its_name(net: Net, fault: str) -> None:
     net.connect()
-    old = subscribe(net, Target("g"))
+    old = subscribe(net, TargetGroup("g"))
     net.request().answer(news(0), 7)
-    sent, new = net.request(), subscribe(net, Target("g"))
+    sent, new = net.request(), subscribe(net, TargetGroup("g"))
     net.request()
     error = paxos.AccessDenied if fault == "denial" else paxos.UnknownGroup
     net.nodes["a"] = RESTORED

@@ -13,7 +13,7 @@ import paxos
 from paxos.api.waiting import ThreadWaiter
 from paxos.errors import Applied, InvalidValue, NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge
 from paxos.remote.client import remote, writes
-from paxos.remote.client.link import Target
+from paxos.remote.client.link import TargetGroup
 from paxos.remote.client.remote import RemoteGroup, RemoteNode
 from paxos.remote.rpc.replies import NAME, Limits, Raised
 from scripted_nodes import RESTORED, Net, Sent, outcome
@@ -50,9 +50,9 @@ def tell_limits(net: Net, *given: int) -> None:
 
 def values_in(sent: Sent) -> list[bytes]:
     if sent.name == "BATCH":
-        return sent.words[4:]
-    values = sent.words[(len(sent.words) + 3) // 2 :]
-    assert sent.words[3 : -len(values)] == [b"key " + value for value in values]
+        return sent.args[4:]
+    values = sent.args[(len(sent.args) + 3) // 2 :]
+    assert sent.args[3 : -len(values)] == [b"key " + value for value in values]
     return values
 
 
@@ -67,8 +67,8 @@ def group(net: Net) -> RemoteGroup:
 
 
 def test_each_difference_keeps_calls_apart(net: Net) -> None:
-    link, usual = net.connect(), {"group": Target("g"), "form": None, "owner": Echo, "timeout": 1.0, "machine": ""}
-    others = [{"group": Target(word)} for word in ("h", "g\x001", "g\x002")]
+    link, usual = net.connect(), {"group": TargetGroup("g"), "form": None, "owner": Echo, "timeout": 1.0, "machine": ""}
+    others = [{"group": TargetGroup(word)} for word in ("h", "g\x001", "g\x002")]
     others += [{"owner": paxos.Replicated}, {"timeout": 1.5}, {"machine": 0}]
     for begin, own, more in (
         (writes.execute, {"value": b"v", "key": None}, [{"key": b"k"}, {"owner": None}]),
@@ -82,7 +82,7 @@ def test_each_difference_keeps_calls_apart(net: Net) -> None:
             begin(link, Future(), **usual | own | difference)
         for sent in net.requests() if begin is writes.execute else ():
             sent.answer([limits()])
-        assert [sent.words.count(b"v") for sent in net.requests()] == [2] * 9
+        assert [sent.args.count(b"v") for sent in net.requests()] == [2] * 9
 
 
 @pytest.mark.parametrize(
@@ -106,10 +106,10 @@ def test_each_part_of_a_divided_batch_meets_a_broken_connection(
     tell_limits(net, size, count)
     first = net.requests()
     assert [len(values_in(sent)) for sent in first] == lengths
-    assert len({sent.words[3] for sent in first}) == len(lengths)
+    assert len({sent.args[3] for sent in first}) == len(lengths)
     first[0].socket.abort()
     again = net.requests(0.01)
-    assert sorted(sent.words for sent in again) == sorted(sent.words for sent in first)
+    assert sorted(sent.args for sent in again) == sorted(sent.args for sent in first)
     for sent in again[::-1]:
         echo(sent)
     assert [*map(outcome, calls)] == values
@@ -136,7 +136,7 @@ def test_a_patient_call_outlives_a_hasty_one_in_the_same_fault(
     long.answer(fault("late"))
     for pause, timeout, takes in ((0.005, 4, 1.9), (0.01, 4, 2.1), (0.02, 6.964, 0)):
         sent = net.request(pause)
-        assert (sent.timeout, sent.words[0]) == (timeout, long.words[0])
+        assert (sent.timeout, sent.args[0]) == (timeout, long.args[0])
         net.advance(takes)
         sent.answer(OutcomeUnknown("late")) if takes else echo(sent)
     assert (outcome(hasty), outcome(patient)) == (fault, b"b")
@@ -172,7 +172,7 @@ def test_the_expiry_counts_on_from_the_last_reply(
         else:
             group.execute(done, b"a", b"k" if call == "keyed" else None, timeout, None)
     sent = net.request()
-    assert sent.words[:1] == ([] if expiry is None else [b"%d" % (expiry * SECOND)])
+    assert sent.args[:1] == ([] if expiry is None else [b"%d" % (expiry * SECOND)])
     assert sent.timeout == min(max(timeout, 0), 2)
 
 
@@ -212,9 +212,9 @@ def test_a_write_that_cannot_succeed_ends_and_frees_its_number(
     for answer in answers:
         net.requests(0.01)[0].answer(answer)
     assert (outcome(done), net.requests(1)) == (error, [])
-    execute(net.group(Target("other")), b"next")
+    execute(net.group(TargetGroup("other")), b"next")
     tell_limits(net)
-    _, number, watermark = NAME.unpack(net.request().words[3])
+    _, number, watermark = NAME.unpack(net.request().args[3])
     assert watermark == number
 
 
@@ -270,7 +270,7 @@ def test_the_later_batches_of_execute_many_do_not_follow_a_move(net: Net, group:
     ids=["too large", "one query", "all queries", "too few", "no list"],
 )
 def test_queries_are_asked_alone_only_if_one_of_them_may_be_the_cause(net: Net, answer: object, alone: bool) -> None:
-    link, target, calls = net.connect(), Target(), [Future() for _ in range(257)]
+    link, target, calls = net.connect(), TargetGroup(), [Future() for _ in range(257)]
     for number, done in enumerate(calls):
         writes.read(link, done, target, b"%d" % number, None, Echo, "stale", "", 1.0, "")
     full, rest = net.requests(0.4)
@@ -278,19 +278,19 @@ def test_queries_are_asked_alone_only_if_one_of_them_may_be_the_cause(net: Net, 
         done.cancel()
     full.answer(answer)
     again = net.requests()
-    assert [(sent.timeout, sent.words[5:]) for sent in again] == [(0.6, [b"0"]), (0.6, [b"1"])] * alone
+    assert [(sent.timeout, sent.args[5:]) for sent in again] == [(0.6, [b"0"]), (0.6, [b"1"])] * alone
     rest.socket.abort()
     for sent in net.requests():
-        sent.answer(sent.words[5:])
+        sent.answer(sent.args[5:])
     assert [*map(outcome, calls[:2]), outcome(calls[256])] == [*([b"0", b"1"] if alone else [NotAvailable] * 2), b"256"]
 
 
 def test_new_handles_look_for_the_next_group_within_their_own_time(net: Net) -> None:
     net.connect()
-    execute(net.group(Target("g")), b"first")
+    execute(net.group(TargetGroup("g")), b"first")
     net.request().answer([limits()], 1)
     echo(net.request())
-    handles = [Target("g") for _ in range(4)]
+    handles = [TargetGroup("g") for _ in range(4)]
     calls = [execute(net.group(each), b"a", timeout=time)[0] for each, time in zip(handles, (1, 8, 8, 9), strict=True)]
     calls.pop(1).cancel()
     hasty, patient, last = net.requests(1)
@@ -301,8 +301,8 @@ def test_new_handles_look_for_the_next_group_within_their_own_time(net: Net) -> 
     last.answer(paxos.UnknownGroup("dropped"))  # the client keeps what it has learned meanwhile
     echo(net.request())
     assert [*map(outcome, calls)] == [NotAvailable, b"a", b"a"]
-    assert [each.word for each in handles] == ["g", "g", "g\x002", "g\x002"]
-    for each in (Target("g\x002"), Target("g\x001"), handles[3]):
+    assert [each.wire_name for each in handles] == ["g", "g", "g\x002", "g\x002"]
+    for each in (TargetGroup("g\x002"), TargetGroup("g\x001"), handles[3]):
         execute(net.group(each), b"a")
     assert [(sent.group, sent.name) for sent in net.requests()] == [(b"g\x002", "BATCH"), (b"g\x001", "LIMITS")]
     execute(net.group(handles[3]), b"a")
@@ -311,12 +311,12 @@ def test_new_handles_look_for_the_next_group_within_their_own_time(net: Net) -> 
 
 @pytest.mark.parametrize("meanwhile", [False, True])
 def test_the_exception_of_a_query_counts_only_for_the_group_of_its_handle(net: Net, meanwhile: bool) -> None:
-    writes.read(net.connect(), done := Future(), handle := Target("g"), b"q", None, Echo, "stale", "", 0.1, "")
+    writes.read(net.connect(), done := Future(), handle := TargetGroup("g"), b"q", None, Echo, "stale", "", 0.1, "")
     sent = net.request()
     net.advance(0.2)
     handle.bind(int(meanwhile))
     sent.answer(Raised.of(KeyError()), 2)
-    assert (outcome(done), handle.word) == (("waits", "g\x001") if meanwhile else (KeyError, "g\x002"))
+    assert (outcome(done), handle.wire_name) == (("waits", "g\x001") if meanwhile else (KeyError, "g\x002"))
     assert [(each.group, each.timeout) for each in net.requests()] == [(b"g\x001", 0)] * meanwhile
 
 
@@ -348,7 +348,7 @@ def test_each_call_checks_its_size_and_knows_whether_it_may_be_repeated(
     if "execute" in call:
         tell_limits(net)
     sent = net.request()
-    assert (b"Echo" in sent.words, b"2.0" in sent.words) == (typed, "read" in call)
+    assert (b"Echo" in sent.args, b"2.0" in sent.args) == (typed, "read" in call)
     sent.socket.abort()
     assert (len(net.requests(0.01)), outcome(done)) == ((0, OutcomeUnknown) if "propose" in call else (1, "waits"))
 

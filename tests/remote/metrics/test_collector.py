@@ -231,7 +231,7 @@ async def test_a_node_waits_once_for_its_groups(
         if recovers:
             await lead(True)
         else:
-            monkeypatch.setattr("paxos.remote.metrics.health.PATIENCE", 0)
+            monkeypatch.setattr("paxos.remote.metrics.health.STARTUP_TIMEOUT", 0)
         await until(lambda: Health.of(node).ready, "the node is ready")
         await lead(False)
         assert Health.of(node).ready

@@ -106,7 +106,7 @@ def test_the_page_draws_the_facts_of_paxos_status() -> None:
 
 def test_answers_are_paced() -> None:
     async def main() -> float:
-        served, begun = page.Page(), asyncio.get_running_loop().time()
+        served, begun = page.MetricsPage(), asyncio.get_running_loop().time()
         await asyncio.gather(*[served.answer(b"/") for _ in range(5)])
         return asyncio.get_running_loop().time() - begun
 

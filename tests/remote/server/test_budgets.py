@@ -193,7 +193,7 @@ def test_connections_leave_room_for_others_and_for_operators(tmp_path: Path, mon
 @pytest.mark.parametrize("stalls", [False, True])
 def test_halves_of_requests_wait(port: str, stalls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(budgets, "BYTES", 16 << 20)
-    monkeypatch.setattr(budgets, "PATIENCE", DEADLINE)
+    monkeypatch.setattr(budgets, "GRACE_PERIOD", DEADLINE)
 
     async def body(ports: Ports) -> None:
         wires = [await ports.bare(port, "a") for _ in range(8)]
@@ -203,7 +203,7 @@ def test_halves_of_requests_wait(port: str, stalls: bool, tmp_path: Path, monkey
         assert await (await ports.client("b")).read(bytes(300_000)) == bytes(300_000)
         assert (await (await ports.client("a")).status()).node_id == 1
         if stalls:
-            monkeypatch.setattr(budgets, "PATIENCE", 0.01)
+            monkeypatch.setattr(budgets, "GRACE_PERIOD", 0.01)
             await until(lambda: ports.budgets.connections.used < 10)
             return
         for _, writer in wires:
@@ -216,7 +216,7 @@ def test_halves_of_requests_wait(port: str, stalls: bool, tmp_path: Path, monkey
 
 def test_unread_replies_put_off_the_reads_of_only_their_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(budgets, "BYTES", 3 << 20)
-    monkeypatch.setattr(budgets, "PATIENCE", DEADLINE)
+    monkeypatch.setattr(budgets, "GRACE_PERIOD", DEADLINE)
 
     async def body(ports: Ports) -> None:
         await ports.bare("serve", "a")

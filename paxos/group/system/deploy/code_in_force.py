@@ -17,10 +17,10 @@ from paxos.group.system.deploy.schemas import (
     GUIDE,
     NO_SCHEMAS,
     ROLL_BACK,
-    Code,
+    LiveCode,
     NodeCode,
     Schemas,
-    Stop,
+    StoppedVersion,
     Version,
 )
 from paxos.group.system.deploy.version_table import VersionTable
@@ -64,7 +64,7 @@ class CodeInForce:
     def __init__(
         self,
         machines: Mapping[int, StateMachine],
-        code: Code,
+        code: LiveCode,
         applies: Callable[[int], bool],
         table: VersionTable | None,
     ) -> None:
@@ -138,17 +138,17 @@ class CodeInForce:
             schemas = schemas.with_texts({live.code: self._code.schema}, [live.code]).with_next(self.kind, live)
         self._of_node = lambda: schemas
         if self._table is not None:
-            self._table.restore(self._table.rows, self._table.kinds, schemas)
+            self._table.restore(self._table.entries, self._table.kinds, schemas)
         return schemas.newest(self.kind)
 
     def renumber(self, kind: str, schemas: Schemas) -> None:
-        """For a seed: goes on in another kind or cluster."""
+        """For a restored group: goes on in another kind or cluster."""
         self.kind, self._of_node, self._table = kind, lambda: schemas, None
 
     # -- the classes
 
-    def _stop(self) -> Stop | None:
-        """Returns the stop of this group from which on the operator has allowed newer code."""
+    def _stop(self) -> StoppedVersion | None:
+        """Returns the :class:`Stop` at which the operator has allowed newer code to take over this group, or None."""
         accepted = self.schemas().accepted.get(self.kind)
         return None if accepted is None else accepted.stops.get(self._group)
 
@@ -274,7 +274,10 @@ class CodeInForce:
         self._layouts[id_] = layout
 
     def _layout_on_disk(self, version: int, id_: int, choice: _Choice) -> Schema:
-        """Files outlast a replay. So code that stands in brings its own conversions only in place of one that has failed."""
+        """Returns the schema for a state on disk.
+
+        Files outlast a replay. So stand-in code runs its own conversions only to replace a conversion that has failed.
+        """
         layout, stop = self.schemas().schema(self.kind, version).get(id_, {}), self._stop()
         if choice.stands_in and choice.kind and stop and stop.converting and version >= stop.version:
             return layout | {CONVERSIONS: source_of(choice.kind).conversion}

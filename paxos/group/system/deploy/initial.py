@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from paxos.errors import listed
 from paxos.group.system.records import Initial
-from paxos.machine.codec._checksum import Walk
+from paxos.machine.codec._checksum import ChecksumWalk
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import FIELDS_SET
@@ -28,13 +28,13 @@ def _takes_arguments(kind: type[object]) -> bool:
 
 def initial_checksums(id_: int, root: StateMachine, old: Schema, new: Schema) -> Iterator[tuple[str, int]]:
     """Yields the attributes that are new, or have a new type. ``old`` is empty in a group that has just begun."""
-    changed = [place.partition(" ") for place in new if new[place] != old.get(place)]
+    changed = [key.partition(" ") for key in new if new[key] != old.get(key)]
     names = sorted(name for noun, _, name in changed if noun == "attribute" and name != FIELDS_SET)
     # The class decides, and not the given arguments: another node may give one that this node leaves at its default.
     if names and _takes_arguments(kind := type(serving(root))):
         machine = new_object(root, kind) if old else serving(root)  # a converted state may be large
         for name in names:
-            walk = Walk(machine, sys.maxsize, exact=False)
+            walk = ChecksumWalk(machine, sys.maxsize, exact=False)
             walk.enter(machine)  # a reference to the state machine must not bring in the other attributes
             total = walk.whole((attributes(machine) | checksums_in(machine)).get(name))
             yield f"self.{name}" + (f" of state machine {id_}" if id_ else ""), total & 0xFFFF_FFFF

@@ -34,7 +34,7 @@ from paxos.machine.deploy.schema import (
 )
 from paxos.machine.deploy.steps import Conversions
 from paxos.machine.replicated import new_object, state_in
-from paxos.machine.state import State
+from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
@@ -65,11 +65,11 @@ class SchemaPending(Exception):
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Code:
+class LiveCode:
     """The live code of the typed state machines of a group. All groups with the same classes share one object."""
 
     #: By the id of the state machine.
-    states: Mapping[int, State] = field(default_factory=dict)
+    states: Mapping[int, StateSpec] = field(default_factory=dict)
     schema: GroupSchema = field(default_factory=dict)
     #: The checksum by which the cluster knows this code. It is empty if all state machines take bytes.
     name: str = ""
@@ -102,7 +102,7 @@ class Code:
             if self.class_for(id_, schema, machines[id_]) is None and not self.lacks(stored):
                 raise SchemaDiffers(
                     f"the frozen copy of {self.title} does not have the schema that the cluster has stored. Give the class the "
-                    f"arguments and the installed libraries that it had before: {listed(_places(stored, self.schema), '; ')}"
+                    f"arguments and the installed libraries that it had before: {listed(_differences(stored, self.schema), '; ')}"
                 )
 
     def class_for(self, id_: int, stored: Schema, root: StateMachine) -> type | None:
@@ -120,7 +120,7 @@ class Code:
                 raise ConfigError(f"the frozen copy in {kind.__module__} cannot be used: {error}") from error
         return None
 
-    def frozen(self, stored: GroupSchema, machines: Mapping[int, StateMachine]) -> Code:
+    def frozen(self, stored: GroupSchema, machines: Mapping[int, StateMachine]) -> LiveCode:
         """Returns the code of the copies that have a stored schema. Raises ConfigError if one cannot be used."""
         self.check_copies(stored, machines)
         classes = {id_: self.class_for(id_, schema, machines[id_]) for id_, schema in stored.items()}
@@ -129,11 +129,11 @@ class Code:
         return code_of({id_: new_object(machines[id_], kind) for id_, kind in classes.items() if kind})
 
 
-BYTES: Final = Code()
-_codes: dict[object, Code] = {}
+BYTES: Final = LiveCode()
+_codes: dict[object, LiveCode] = {}
 
 
-def code_of(machines: Mapping[int, StateMachine]) -> Code:
+def code_of(machines: Mapping[int, StateMachine]) -> LiveCode:
     """Returns the code of new state machines."""
     states = {id_: state_in(machines[id_]) for id_ in sorted(machines) if machines[id_].commands_of is not None}
     if not states:
@@ -141,11 +141,11 @@ def code_of(machines: Mapping[int, StateMachine]) -> Code:
     if (code := _codes.get(key := tuple(states.items()))) is None:
         schema = {id_: dict(schema_of(state)) for id_, state in states.items()}
         text = msgspec.json.encode([(id_, identity(each)) for id_, each in schema.items()])
-        code = _codes.setdefault(key, Code(states, schema, hashlib.blake2b(text, digest_size=16).hexdigest()))
+        code = _codes.setdefault(key, LiveCode(states, schema, hashlib.blake2b(text, digest_size=16).hexdigest()))
     return code
 
 
-def _places(stored: GroupSchema, own: GroupSchema) -> list[str]:
+def _differences(stored: GroupSchema, own: GroupSchema) -> list[str]:
     """Returns each difference between code and a stored schema."""
     found = []
     for id_ in sorted({*stored, *own}):
@@ -162,7 +162,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     """One version of a typed kind."""
 
     code: str
-    """The name of its :class:`Code`."""
+    """The name of its :class:`LiveCode`."""
     number: int = 1
     """``self.paxos.version``, for the classes that number their own rules: state machines of bytes, and those of the library."""
 
@@ -177,7 +177,7 @@ class Release(msgspec.Struct, frozen=True):
     rolled_back: bool = False
 
 
-class Stop(msgspec.Struct, frozen=True):
+class StoppedVersion(msgspec.Struct, frozen=True):
     """The code of this version has stopped a group."""
 
     version: int
@@ -189,13 +189,13 @@ class Stop(msgspec.Struct, frozen=True):
     """Whether a later build can reach this instance without a new checkpoint: by a frozen copy, or by a state on disk."""
 
 
-class Accepted(msgspec.Struct, frozen=True):
-    """The operator's leave to replay values with newer code: see ``paxos admin accept-code``."""
+class AcceptedCode(msgspec.Struct, frozen=True):
+    """The operator's permission to replay values with newer code: see ``paxos admin accept-code``."""
 
     version: int
     """The code that follows this version stands in for missing code, up to this version."""
-    stops: dict[int, Stop]
-    """By the id of the group. With stops, the code after each stands in only for its version, and from its instance on."""
+    stops: dict[int, StoppedVersion]
+    """By group id. If there are stops, newer code stands in only for the version of a stop, from the instance of that stop on."""
     alone: bool
     """Whether the cluster has only this node. The results are not compared then."""
 
@@ -205,7 +205,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
 
     #: By kind and number. A kind whose state machines take bytes has no entry.
     bound: dict[str, dict[int, Version]] = {}
-    #: By the name of the code: the bound schemas, and those in the rows of the members.
+    #: By the name of the code: the bound schemas, and those in the version entries of the members.
     texts: dict[str, GroupSchema] = {}
     #: By kind and version: the attributes and fields that the conversion to this version leaves out.
     drops: dict[str, dict[int, tuple[str, ...]]] = {}
@@ -214,8 +214,8 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
     #: For each kind whose newest version is a rollback: the code that it has taken back.
     withdrawn: dict[str, str] = {}
     #: These two are facts about one node, by kind. Only its file has them.
-    stopped: dict[str, dict[int, Stop]] = {}
-    accepted: dict[str, Accepted] = {}
+    stopped: dict[str, dict[int, StoppedVersion]] = {}
+    accepted: dict[str, AcceptedCode] = {}
 
     def newest(self, kind: str) -> int:
         """Returns the highest version of a typed kind, or 0."""
@@ -239,12 +239,12 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         before = self.release.before if self.release and not self.release.rolled_back else {}
         return {kind: Version(self.bound[kind][each].code, self.in_force(kind).number) for kind, each in before.items()}
 
-    def accepted_stops(self, kind: str) -> list[Stop]:
+    def accepted_stops(self, kind: str) -> list[StoppedVersion]:
         """Returns the stops for which the operator has allowed other code in place of the code in force."""
         stops = self.accepted[kind].stops.values() if kind in self.accepted else ()
         return [each for each in stops if each.version == self.newest(kind)]
 
-    def earlier(self, kind: str, code: Code) -> int:
+    def earlier(self, kind: str, code: LiveCode) -> int:
         """Returns the last version of a kind that had this code, or 0. Code that a rollback has withdrawn is not earlier."""
         found = [number for number, each in self.bound.get(kind, {}).items() if each.code == code.name]
         return 0 if code.name == self.withdrawn.get(kind) else max(found, default=0)
@@ -272,16 +272,16 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         withdrawn = {each: code for each, code in self.withdrawn.items() if each != kind}
         return replace(self, bound=self.bound | {kind: kept | {number: version}}, drops=drops, withdrawn=withdrawn)
 
-    def places(self, stored: str, own: str) -> list[str]:
+    def differences(self, stored: str, own: str) -> list[str]:
         """Returns the differences between the codes with these names. The empty name stands for bytes."""
-        return [] if stored == own else _places(self.texts.get(stored, {}), self.texts.get(own, {}))
+        return [] if stored == own else _differences(self.texts.get(stored, {}), self.texts.get(own, {}))
 
-    def changes(self, kind: str, version: int, code: Code) -> str:
+    def changes(self, kind: str, version: int, code: LiveCode) -> str:
         """Describes how code differs from that of a version."""
         stored = self.schema(kind, version)
-        return listed(_places(stored, code.schema), "; ") if stored else "the cluster has forgotten this version"
+        return listed(_differences(stored, code.schema), "; ") if stored else "the cluster has forgotten this version"
 
-    def refusal(self, kind: str, code: Code, *, used: bool = False) -> SchemaDiffers | None:
+    def refusal(self, kind: str, code: LiveCode, *, used: bool = False) -> SchemaDiffers | None:
         """Returns the error for code that has other state machines than a kind, or None.
 
         ``used``: the kind has a state. If it has no schema all the same, its state machines take bytes.
@@ -292,13 +292,13 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         names = f" ({code.title})" if code.name else ""
         return SchemaDiffers(
             f"the state machines of {kind_title(kind) if kind else 'this node'}{names} are not those of the cluster: "
-            f"{listed(_places(stored, code.schema), '; ')}. No version can add or remove a state machine, or change it between "
-            f"bytes and typed commands. Check the setting {'kinds' if kind else 'state_machine'}=. If the code has changed, "
-            f"restore the old code, and give the new state machine a new kind in kinds=. {_NEW_DIRECTORY}"
+            f"{listed(_differences(stored, code.schema), '; ')}. No version can add or remove a state machine, or change it "
+            f"between bytes and typed commands. Check the setting {'kinds' if kind else 'state_machine'}=. If the code has "
+            f"changed, restore the old code, and give the new state machine a new kind in kinds=. {_NEW_DIRECTORY}"
         )
 
-    def check_upgrade(self, kind: str, code: Code, *, may_drop: bool = False) -> tuple[str, ...]:
-        """Is :meth:`check_change` for the live code, but raises SchemaDiffers."""
+    def check_upgrade(self, kind: str, code: LiveCode, *, may_drop: bool = False) -> tuple[str, ...]:
+        """Like :meth:`check_change` for the live code, but raises SchemaDiffers."""
         try:
             return self.check_change(kind, code, code, may_drop=may_drop)
         except TypeError as error:
@@ -309,7 +309,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
                 f"(see {GUIDE}): {error}" + f"\n\n{ROLL_BACK}" * bool(earlier)
             ) from None
 
-    def check_change(self, kind: str, code: Code, live: Code, *, may_drop: bool) -> tuple[str, ...]:
+    def check_change(self, kind: str, code: LiveCode, live: LiveCode, *, may_drop: bool) -> tuple[str, ...]:
         """Raises TypeError if the state of a kind could not be converted for ``code``. Returns what that must drop.
 
         In a rollback, ``code`` is frozen, and the ``live`` code has the reverses. No upgrade runs a reverse.
@@ -336,7 +336,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
                 check_conversion(stored, code.states[id_], steps, before)
         return drop
 
-    def _check_unfrozen(self, kind: str, id_: int, code: Code) -> None:
+    def _check_unfrozen(self, kind: str, id_: int, code: LiveCode) -> None:
         """Raises TypeError if code that ``paxos freeze`` has not seen passes over a conversion of the last frozen release."""
         copies, own = copies_of(code.states[id_].rules.owner), code.schema[id_]
         seen = {own[CODE], *(self.schema(kind, version)[id_][CODE] for version in self.bound[kind])}
@@ -392,6 +392,6 @@ def _check_storage(stored: Schema, own: Schema) -> None:
         )
 
 
-def with_leave(schemas: Schemas, files: Files, signature: str) -> Schemas:
+def with_accepted_code(schemas: Schemas, files: Files, signature: str) -> Schemas:
     """Adds what ``paxos admin accept-code`` has allowed at a node. A replay must choose the same code as that node."""
     return replace(schemas, accepted=Schemas.read(files, signature).accepted)

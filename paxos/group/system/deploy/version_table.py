@@ -1,4 +1,5 @@
-"""The version of each kind of groups, and a *row* for each member, which names its code (rule 38). The first group keeps them.
+"""The version of each kind of groups, and a *version entry* that names the code of each member (rule 38).
+The first group keeps them.
 
 A state machine of bytes numbers its versions itself. The cluster numbers those of a typed kind: each upgrade adds one.
 """
@@ -19,20 +20,20 @@ from paxos.machine.inspection import UNVERSIONED, Span
 class VersionTable:
     """``of_first()`` returns the version that is in force in the first group. Other threads may read the attributes."""
 
-    __slots__ = ("_of_first", "kinds", "rows", "schemas")
+    __slots__ = ("_of_first", "entries", "kinds", "schemas")
 
     def __init__(self, of_first: Callable[[], int]) -> None:
         self._of_first = of_first
         self.restore({}, {}, NO_SCHEMAS)
 
-    def restore(self, rows: dict[int, Knows], kinds: dict[str, int], schemas: Schemas) -> None:
-        """Takes the rows by node, the versions of the named kinds, and the schemas."""
-        self.rows, self.kinds, self.schemas = rows, kinds, schemas
+    def restore(self, entries: dict[int, Knows], kinds: dict[str, int], schemas: Schemas) -> None:
+        """Takes the entries by node, the versions of the named kinds, and the schemas."""
+        self.entries, self.kinds, self.schemas = entries, kinds, schemas
 
-    def add_row(self, row: Knows) -> None:
-        """Replaces the row of a member."""
-        self.rows = {**self.rows, row.node: replace(row, texts={})}
-        self._keep_texts(row.texts)
+    def add_entry(self, entry: Knows) -> None:
+        """Replaces the entry of a member."""
+        self.entries = {**self.entries, entry.node: replace(entry, texts={})}
+        self._keep_texts(entry.texts)
 
     def version_of(self, kind: str) -> int:
         """Returns the version that all groups of a kind must get."""
@@ -46,26 +47,26 @@ class VersionTable:
         """Returns the versions of a kind that each member knows. Leaves out members that do not have this kind."""
         found = {}
         for node, incarnation in members:
-            row = self.rows.get(node)
-            if row is None or row.incarnation != incarnation:
+            entry = self.entries.get(node)
+            if entry is None or entry.incarnation != incarnation:
                 found[node] = UNVERSIONED
-            elif kind in row.spans:
-                found[node] = row.spans[kind]
+            elif kind in entry.spans:
+                found[node] = entry.spans[kind]
         return found
 
     def offers(self, kind: str, members: Iterable[Incarnation]) -> dict[int, str]:
         """Returns the name of the live code of each member that has a kind. It is empty for bytes.
 
-        A member needs no row as long as it runs the code in force.
+        A member needs no entry as long as it runs the code in force.
         """
         found, in_force = {}, self.rules_of(kind).code
         for node, incarnation in members:
-            row = self.rows.get(node)
-            if row is None or row.incarnation != incarnation or row.codes.get(kind) == "":
+            entry = self.entries.get(node)
+            if entry is None or entry.incarnation != incarnation or entry.codes.get(kind) == "":
                 if in_force:
                     found[node] = in_force
-            elif kind in row.spans:
-                found[node] = row.codes.get(kind, "")
+            elif kind in entry.spans:
+                found[node] = entry.codes.get(kind, "")
         return found
 
     def possible(
@@ -77,7 +78,7 @@ class VersionTable:
         only if ``overrules`` has the version of that rollback.
         """
         found = {}
-        for kind in sorted({kind for row in self.rows.values() for kind in row.spans if only in (None, kind)}):
+        for kind in sorted({kind for entry in self.entries.values() for kind in entry.spans if only in (None, kind)}):
             now, codes = self.rules_of(kind), set(self.offers(kind, members).values())
             number = min((high for _, high in self.spans(kind, members).values()), default=1)
             code = codes.pop() if now.code and len(codes) == 1 and self._same_machines(now.code, *codes) else now.code
@@ -95,7 +96,9 @@ class VersionTable:
         raised, release = self.possible(record.members, record.kind, record.overrules), self.schemas.release
         for kind, version in raised.items():
             self._note_release(kind, version.code)
-        if raised and self.schemas.release is release:  # numbered rules cannot go back, so no earlier release can
+        if (
+            raised and self.schemas.release is release
+        ):  # numbered rules cannot be rolled back, nor can a release before them
             self.schemas = replace(self.schemas, release=None)
         return {kind: self.raise_to(kind, version, drop=record.drop) for kind, version in raised.items()}
 
@@ -105,7 +108,7 @@ class VersionTable:
             return
         last = self.schemas.release
         if last is None or last.rolled_back or last.codes.get(kind) != code or kind in last.before:
-            last = Release(next(row.codes for row in self.rows.values() if row.codes.get(kind) == code), {})
+            last = Release(next(entry.codes for entry in self.entries.values() if entry.codes.get(kind) == code), {})
         self.schemas = replace(self.schemas, release=replace(last, before=last.before | {kind: self.version_of(kind)}))
 
     def roll_back(self, record: Rollback) -> dict[str, int]:
@@ -121,11 +124,11 @@ class VersionTable:
     def raise_to(
         self, kind: str, version: Version, schema: GroupSchema | None = None, drop: tuple[str, ...] = ()
     ) -> int:
-        """Adds the next version of a kind, and returns its number. ``schema`` is that of code that no row has."""
+        """Adds the next version of a kind, and returns its number. ``schema`` is that of code that no entry has."""
         if schema is not None:
             self.schemas = replace(self.schemas, texts=self.schemas.texts | {version.code: schema})
         if version.code:
-            copies = {copy for row in self.rows.values() for copy in row.copies}
+            copies = {copy for entry in self.entries.values() for copy in entry.copies}
             self.schemas = self.schemas.with_next(kind, version, copies, drop)
             self._keep_texts({})
         number = self.schemas.newest(kind) or version.number
@@ -135,19 +138,21 @@ class VersionTable:
 
     def _founders(self, voters: Sequence[Incarnation], others: Iterable[int], creator: int) -> list[Incarnation]:
         """Returns the nodes that decide with which version and schema a kind begins. ``creator`` comes first."""
-        members = {node: row.incarnation if (row := self.rows.get(node)) else "" for node in others} | dict(voters)
+        members = {node: entry.incarnation if (entry := self.entries.get(node)) else "" for node in others} | dict(
+            voters
+        )
         return sorted(members.items(), key=lambda member: member[0] != creator)
 
     def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int], creator: int = 0) -> None:
         """Call this before a kind without groups gets one. ``others`` are all nodes that know the kind.
 
         Such a kind has no old state. So it begins with the highest version that its nodes know. The group is made in any
-        case, because tools replay the table without the rows. So the ``creator`` asks :meth:`first_conflict` before.
+        case, because tools replay the table without the entries. So the ``creator`` asks :meth:`first_conflict` before.
         """
         members = self._founders(voters, others, creator)
         version = self.possible(members, kind).get(kind)
         if creator and kind not in self.schemas.bound and (code := next(iter(self.offers(kind, members).values()), "")):
-            # A member without a row counts as knowing only the number 1. The creator may not know that one any more.
+            # A member without an entry counts as knowing only the number 1. The creator may not know that one any more.
             lowest = self.spans(kind, members).get(creator, UNVERSIONED)[0]
             version = Version(code, max(lowest, min(high for _, high in self.spans(kind, members).values())))
         if version is not None:
@@ -155,7 +160,7 @@ class VersionTable:
             self.raise_to(kind, version)
 
     def _keep_texts(self, new: Mapping[str, GroupSchema]) -> None:
-        offered = (name for row in self.rows.values() for name in row.codes.values())
+        offered = (name for entry in self.entries.values() for name in entry.codes.values())
         self.schemas = self.schemas.with_texts(new, offered)
 
     def _conflict(self, kind: str, offers: Mapping[int, str]) -> str | None:
@@ -165,7 +170,7 @@ class VersionTable:
         usual = max(offers.values(), key=list(offers.values()).count)
         same = [node for node, name in offers.items() if name == usual]
         others = [
-            f"On node {node}: {listed(self.schemas.places(usual, name), '; ')}"
+            f"On node {node}: {listed(self.schemas.differences(usual, name), '; ')}"
             for node, name in offers.items()
             if name != usual
         ]
@@ -181,7 +186,7 @@ class VersionTable:
         return found
 
     def first_conflict(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int]) -> str | None:
-        """Returns how the code differs from which :meth:`begin_kind` would take the first version of a kind, or None."""
+        """Returns how the code differs among the nodes that decide a kind's first version in :meth:`begin_kind`, or None."""
         if kind in self.schemas.bound:
             return None
         return self._conflict(kind, self.offers(kind, self._founders(voters, others, 0)))
@@ -192,14 +197,14 @@ class VersionTable:
 
     def has_code(self, member: Incarnation, versions: Mapping[str, Version]) -> bool:
         """Returns whether a member has reported the code of a version of each of some typed kinds, live or frozen."""
-        row = self.rows.get(member[0])
-        if row is None or row.incarnation != member[1]:
+        entry = self.entries.get(member[0])
+        if entry is None or entry.incarnation != member[1]:
             return not self.schemas.bound
         for kind, version in versions.items():
             stored = self.schemas.texts.get(version.code, {})
             for live in [self.schemas.texts.get(name, {}) for name in self.offers(kind, [member]).values()]:
                 if live.keys() != stored.keys() or not all(
-                    identity(each) == identity(live[id_]) or each[CODE] in row.copies for id_, each in stored.items()
+                    identity(each) == identity(live[id_]) or each[CODE] in entry.copies for id_, each in stored.items()
                 ):
                     return False
         return True

@@ -16,13 +16,13 @@ import shlex
 from typing import Final
 
 from paxos.errors import PaxosError, SchemaDiffers, UnknownVersion, VersionRefused, error_repr, group_title, kind_title
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.deploy.schemas import BYTES, GUIDE, ROLL_BACK
 from paxos.group.system.records import Raise
 from paxos.group.tasks.completion import NOBODY
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.logger import logger
-from paxos.node.cluster.deploy.versions import AGAIN, PATIENCE, Versions
+from paxos.node.cluster.deploy.versions import AGAIN, MAX_WAIT, Versions
 from paxos.node.cluster.groups import Groups
 
 #: ``open`` waits this many ns for connections to the other members. A node that is alone waits longer, for its own upgrade.
@@ -57,7 +57,7 @@ class Deployment:
         if self._versions.schemas.unwritten:
             self._versions.schemas.write()
         if self.refusal is not None:
-            # Each time, because a group may be new, or may have gone on from a fetched checkpoint.
+            # Repeat this at each call, because a group may be new, or may have resumed from a fetched checkpoint.
             for kind in self._versions.lacking():
                 self._versions.schemas.stop(kind, self.refusal)
         elif self._versions.lacking() and (self._without_code is None or self._without_code.done()):
@@ -70,11 +70,11 @@ class Deployment:
 
     # -- without the code in force
 
-    def _of_kind(self, kind: str) -> list[Group]:
+    def _of_kind(self, kind: str) -> list[GroupRuntime]:
         groups = [group for group in self._groups.running.values() if group.kind == kind and not group.state.tombstoned]
         return [group for group in groups if not group.id or self._takes_part(group)]
 
-    def _takes_part(self, group: Group) -> bool:
+    def _takes_part(self, group: GroupRuntime) -> bool:
         """Whether this node is a member of a group. No leader talks to a node that has yet to join, or that has left."""
         return group.members.now.get(group.node_id) is not None and not self._groups.has_moved(group.id)
 
@@ -99,7 +99,7 @@ class Deployment:
                     self._check_others(kind, begun)
                 for kind in versions.lacking():
                     self._check_own_log(kind)
-                    await self._upgrade_if_ready(kind, self._tasks.now() - PATIENCE)
+                    await self._upgrade_if_ready(kind, self._tasks.now() - MAX_WAIT)
                 self.opening = self.opening and not self._has_waited(begun)
         except (UnknownVersion, VersionRefused) as error:
             self.refusal = error
@@ -117,7 +117,7 @@ class Deployment:
         if not others:
             return waited > ALONE
         silent, up = others - self._versions.reports(begun).keys(), self._first.engine.node.peers()
-        return not silent or waited > (PATIENCE if any(map(up.get, silent)) else CONNECTING)
+        return not silent or waited > (MAX_WAIT if any(map(up.get, silent)) else CONNECTING)
 
     def _check_others(self, kind: str, since: int) -> None:
         """Raises SchemaDiffers if another member runs the code in force. Its next value would stop this node."""
@@ -220,6 +220,6 @@ class Deployment:
                 and group.error is None
                 and group.checkpoints.newest <= group.agreed.typed.converted_at
             ):
-                upgraded[id_] = None  # until it has succeeded
+                upgraded[id_] = None  # the group stays queued until its checkpoint has succeeded
                 if group.checkpoints.able and group.checkpoints.may_make():
                     group.checkpoints.make(lambda manifest, error: None)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from paxos.errors import OutcomeUnknown, PaxosError, VersionRefused, kind_title, listed
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.system.deploy.code_in_force import Goal
 from paxos.group.system.deploy.schemas import BYTES, GUIDE, Version
@@ -23,7 +23,7 @@ from paxos.node.cluster.deploy.versions import Versions
 class Rollbacks:
     """The calls of ``admin.rollback`` at one node."""
 
-    def __init__(self, first: Group, versions: Versions, deployment: Deployment, tasks: Tasks) -> None:
+    def __init__(self, first: GroupRuntime, versions: Versions, deployment: Deployment, tasks: Tasks) -> None:
         self._first, self._versions, self._deployment, self._tasks = first, versions, deployment, tasks
         self._table = first.agreed.versions
 
@@ -99,7 +99,7 @@ class Rollbacks:
             code = live.frozen(schemas.texts[version.code], checks.machines(kind))
             return schemas.check_change(kind, code, live, may_drop=True)
         except TypeError as error:
-            why = str(error).partition(". Give ")[0]  # nobody can give the previous code a method
+            why = str(error).partition(". Give ")[0]  # drop the advice to add a method: the previous code is frozen
             raise _refusal(f"only a new release can take {kind_title(kind)} back, because {why}") from None
 
     async def _await_checkpoints(self, versions: dict[str, int], deadline: int) -> None:

@@ -15,10 +15,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos.errors import ConfigError, Diverged, PaxosError, SchemaDiffers, UnknownVersion, kind_title, listed
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.deploy.code_in_force import Goal
-from paxos.group.system.deploy.schemas import BYTES, NO_SCHEMAS, Accepted, Code, Schemas, Stop
+from paxos.group.system.deploy.schemas import BYTES, NO_SCHEMAS, AcceptedCode, LiveCode, Schemas, StoppedVersion
 from paxos.group.system.records import Bind, Knows
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
@@ -37,7 +37,7 @@ PAUSE: Final = 0.02
 class SchemaChecks:
     """The schemas of the cluster and those of this node. Use it on the applying thread only."""
 
-    def __init__(self, first: Group, running: Mapping[int, Group], tasks: Tasks, kinds: Kinds) -> None:
+    def __init__(self, first: GroupRuntime, running: Mapping[int, GroupRuntime], tasks: Tasks, kinds: Kinds) -> None:
         self._first = first
         self._running = running
         self._tasks = tasks
@@ -47,13 +47,13 @@ class SchemaChecks:
         self._signature = log.signature if log.formed else None
         #: The bound schemas, as far as this node has heard of them. All running groups fit them, or have failed.
         self.heard = self._written = Schemas.read(first.engine.files(), log.signature) if log.formed else NO_SCHEMAS
-        self._refusals: dict[tuple[str, Code, bool], SchemaDiffers | None] = {}
+        self._refusals: dict[tuple[str, LiveCode, bool], SchemaDiffers | None] = {}
         self._sounded: set[str] = set()  # the kinds that have raised the alarm
         #: The typed kinds for which this node lacks the code in force, or must not use it.
         self.lacking: frozenset[str] = frozenset()
         #: Whether the last write of the file has failed. ``open`` would judge the next build by an old version then.
         self.unwritten = False
-        self._end_needless_leave()
+        self._end_needless_permission()
         first.agreed.follow(FIRST, self._present)
         if first.agreed.unbound:
             first.proposals.hold(records=True)
@@ -61,13 +61,16 @@ class SchemaChecks:
     def _present(self) -> Schemas:
         return self.heard
 
-    def _end_needless_leave(self) -> None:
-        """``accept-code`` is meant for the next start. If that has the code in force, no later code may replace this code."""
+    def _end_needless_permission(self) -> None:
+        """Withdraws the permission of ``accept-code`` if this process has the code in force.
+
+        The permission is meant only for the next restart. It must not let later code replace the code in force.
+        """
         for kind, accepted in self.heard.accepted.items():
             if accepted.version == self.heard.newest(kind) and self.is_in_force(kind):
                 stops = {id_: each for id_, each in accepted.stops.items() if each.version < accepted.version}
                 version = accepted.version - 1 if stops or not accepted.stops else 0
-                earlier = Accepted(version, stops, accepted.alone)
+                earlier = AcceptedCode(version, stops, accepted.alone)
                 self.heard = replace(self.heard, accepted=self.heard.accepted | {kind: earlier})
 
     def is_in_force(self, kind: str) -> bool:
@@ -80,19 +83,19 @@ class SchemaChecks:
         return self.heard.changes(kind, self.heard.newest(kind), self.codes[kind] or BYTES)
 
     def _find_lacking(self) -> None:
-        def lacks(kind: str, code: Code) -> bool:
+        def lacks(kind: str, code: LiveCode) -> bool:
             version, replaced = self.heard.newest(kind), bool(self.heard.accepted_stops(kind))
             return self._refusal(kind, code) is None and (replaced or code.lacks(self.heard.schema(kind, version)))
 
         self.lacking = frozenset(kind for kind, code in self.codes.items() if code is not None and lacks(kind, code))
 
     @property
-    def codes(self) -> dict[str, Code | None]:
+    def codes(self) -> dict[str, LiveCode | None]:
         """The code of each kind. None: its factory has raised an exception."""
         return {FIRST: self._first.agreed.code, **self._kinds.codes}
 
-    def row(self, node: int, incarnation: str, spans: dict[str, tuple[int, int]]) -> Knows:
-        """Returns the row of this node."""
+    def entry(self, node: int, incarnation: str, spans: dict[str, tuple[int, int]]) -> Knows:
+        """Returns the version entry of this node."""
         typed = [code for code in self.codes.values() if code is not None and code.name]
         names = {
             kind: "" if code is None else code.name for kind, code in self.codes.items() if code is None or code.name
@@ -100,10 +103,10 @@ class SchemaChecks:
         copies = sorted({copy for code in typed for copy in code.copies()})
         return Knows(node, incarnation, spans, names, copies, {code.name: code.schema for code in typed})
 
-    def check_code(self, row: Knows) -> None:
+    def check_code(self, entry: Knows) -> None:
         """Call this before anything is restored. Raises SchemaDiffers if the code does not fit the schemas in the file.
 
-        Raises ConfigError if the ``row`` of this node does not fit into a value.
+        Raises ConfigError if the ``entry`` of this node does not fit into a value.
         """
         self._check_open()
         for owner in {
@@ -115,7 +118,7 @@ class SchemaChecks:
                     "no frozen copy has the present code of %s, which the next rolling deployment needs. Run `paxos freeze`. If "
                     "another module registers functions or classes in this code, give that module as MODULE", owner.__name__,
                 )  # fmt: skip
-        if row.texts and (size := len(row.encode())) > (limit := self._first.proposals.max_value):
+        if entry.texts and (size := len(entry.encode())) > (limit := self._first.proposals.max_value):
             raise ConfigError(
                 f"the schemas of the state machines have {size} bytes, but a value may have only {limit}. Raise the option "
                 "max_value on all nodes"
@@ -143,7 +146,7 @@ class SchemaChecks:
                 self._check_new(kind, code)
         self._find_lacking()
 
-    def _check_new(self, kind: str, code: Code) -> None:
+    def _check_new(self, kind: str, code: LiveCode) -> None:
         """Raises ConfigError if live code could not follow the code in force, or if the frozen copy of that is unusable."""
         self.goal(kind)
         code.check_copies(self.heard.schema(kind, self.heard.newest(kind)), self.machines(kind))
@@ -163,7 +166,7 @@ class SchemaChecks:
         ]
         return groups[0].agreed.typed.machines if groups else self._kinds.objects(kind)
 
-    def _refusal(self, kind: str, code: Code, used: bool = False) -> SchemaDiffers | None:
+    def _refusal(self, kind: str, code: LiveCode, used: bool = False) -> SchemaDiffers | None:
         if (key := (kind, code, used)) not in self._refusals:
             self._refusals[key] = self.heard.refusal(kind, code, used=used)
         return self._refusals[key]
@@ -177,8 +180,8 @@ class SchemaChecks:
             if 0 < (before := self.heard.newest(kind)) < (version := max(versions)):
                 own = self.codes.get(kind) or BYTES  # the stored text may have the class name of another kind
                 named = replace(schemas, texts=schemas.texts | {own.name: own.schema})
-                places = named.places(self.heard.in_force(kind).code, versions[version].code)
-                changes = listed(places or ["its rules"], "; ")
+                differences = named.differences(self.heard.in_force(kind).code, versions[version].code)
+                changes = listed(differences or ["its rules"], "; ")
                 logger.warning(
                     "version %d of %s is in force. Since version %d: %s", version, kind_title(kind), before, changes
                 )
@@ -199,7 +202,7 @@ class SchemaChecks:
         if formed and self._written is not self.heard:
             self.write()
 
-    def update(self, group: Group) -> None:
+    def update(self, group: GroupRuntime) -> None:
         """Call this after the agreed state of a group has changed. Holds its values back while this node could not apply them."""
         agreed = group.agreed
         if agreed.unbound or group.error is not None:
@@ -209,7 +212,7 @@ class SchemaChecks:
         else:
             group.proposals.release()
 
-    def note_stop(self, group: Group) -> None:
+    def note_stop(self, group: GroupRuntime) -> None:
         """Call this for a group that has failed. If its code is the cause, ``accept-code`` may replace this code."""
         agreed, stops = group.agreed, self.heard.stopped.get(group.kind, {})
         instance = 0 if isinstance(group.error, Diverged) else group.applier.failures.failed_at
@@ -223,14 +226,16 @@ class SchemaChecks:
         stored = self.heard.schema(group.kind, agreed.in_force - agreed.typed.converting)
         has_copies = {each[CODE] for each in stored.values()} <= {*agreed.code.copies()}
         replayable = has_copies or not group.applier.machines.typed_in_memory
-        if stops.get(group.id) != (stop := Stop(agreed.in_force, agreed.typed.converting, instance, replayable)):
+        if stops.get(group.id) != (
+            stop := StoppedVersion(agreed.in_force, agreed.typed.converting, instance, replayable)
+        ):
             self.heard = replace(self.heard, stopped=self.heard.stopped | {group.kind: stops | {group.id: stop}})
             self.write()
 
     def forget_stops(self, kind: str, is_ready: bool) -> None:
         """Forgets each stop that its group has passed. ``is_ready``: all groups of the kind have applied their logs."""
 
-        def has_passed(group: Group | None, stop: Stop) -> bool:
+        def has_passed(group: GroupRuntime | None, stop: StoppedVersion) -> bool:
             works = group is not None and group.error is None and not group.agreed.typed.waits
             return is_ready or bool(group and works and 0 < stop.instance < group.applier.sure)
 
@@ -279,7 +284,7 @@ class SchemaChecks:
                 "schema-differs", "%s. This node applies no values of %s, but still votes", refusal, kind_title(kind)
             )
 
-    def admit(self, group: Group) -> None:
+    def admit(self, group: GroupRuntime) -> None:
         """Call this before a named group starts. Raises SchemaDiffers if its state machines do not fit."""
         if (refusal := self._refusal(group.kind, group.agreed.code, True)) is not None:
             if self._replays():

@@ -7,7 +7,7 @@ from operator import methodcaller
 from typing import Final
 
 from paxos.errors import SchemaDiffers, VersionRefused, group_title, kind_title
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system.deploy.code_in_force import Goal
 from paxos.group.tasks.completion import nanoseconds
 from paxos.group.tasks.runner import Future, Tasks
@@ -26,7 +26,9 @@ PAUSE: Final = 0.05
 class Trials:
     """The trials for the ``running`` groups of one node. Use it on the applying thread."""
 
-    def __init__(self, first: Group, running: Mapping[int, Group], tasks: Tasks, schemas: SchemaChecks) -> None:
+    def __init__(
+        self, first: GroupRuntime, running: Mapping[int, GroupRuntime], tasks: Tasks, schemas: SchemaChecks
+    ) -> None:
         self._table, self._running, self._tasks, self._schemas = first.agreed.versions, running, tasks, schemas
         #: By kind: the time and the error of its last trial, if that has failed. Any thread may read it.
         self.failed: dict[str, tuple[int, VersionRefused]] = {}
@@ -66,7 +68,7 @@ class Trials:
     async def _try_groups(self, kind: str, goal: Goal) -> str:
         begun, seconds = self._tasks.now(), list[float]()
 
-        async def attempt(group: Group) -> None:
+        async def attempt(group: GroupRuntime) -> None:
             if group.error is not None or group.agreed.in_force != self._table.version_of(kind):
                 return
             if not group.agreed.typed.needs_trial(goal):

@@ -1,7 +1,7 @@
 """The versions of the rules, and the format of the cluster, as one node sees them (rule 38).
 
-A node reports its code with a chosen record, its *row*. Another record raises the versions, as far as
-the rows allow: see :mod:`paxos.group.system.deploy.version_table`. A node may have gone back to an older release since its last
+A node reports its code with a chosen record, its *version entry*. Another record raises the versions, as far as the entries
+allow: see :mod:`paxos.group.system.deploy.version_table`. A node may have gone back to an older release since its last
 report. So the format is raised only after each member has just said that it knows the new format.
 """
 
@@ -23,7 +23,7 @@ from paxos.errors import (
     kind_title,
     listed,
 )
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.records import EMPTY, Incarnation, Knows, Raise
@@ -39,12 +39,12 @@ from paxos.node.cluster.deploy.trials import Trials
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.timestamps import Timestamps
 
-#: Seconds until a row that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
+#: Seconds until an entry that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
 AGAIN: Final = 0.5
 #: Seconds between two checks while an upgrade waits.
 PAUSE: Final = 0.05
 #: An upgrade waits at most this many ns for members that have just started, or that apply slowly.
-PATIENCE: Final = 5 * 10**9
+MAX_WAIT: Final = 5 * 10**9
 #: No node has this id.
 NO_NODE: Final = 0xFFFF_FFFF
 
@@ -58,8 +58,8 @@ class Versions:
 
     def __init__(
         self,
-        first: Group,
-        running: Mapping[int, Group],
+        first: GroupRuntime,
+        running: Mapping[int, GroupRuntime],
         tasks: Tasks,
         kinds: Kinds,
         wall: Callable[[], int],
@@ -85,7 +85,7 @@ class Versions:
         self._founds = not self.formed  # whether this process forms the cluster, and no value was chosen since
         self._goal: int | None = None  # after this many instances, the node has caught up
         self.schemas = SchemaChecks(first, running, tasks, kinds)
-        self._row = self.schemas.row(first.node_id, self._incarnation, self.known)
+        self._entry = self.schemas.entry(first.node_id, self._incarnation, self.known)
         self._seen: object = None
         self._admitted = 0
         self._reporting: Task | None = None
@@ -107,7 +107,7 @@ class Versions:
 
     def _all_kinds(self) -> set[str]:
         """Returns the kinds that this node knows, or that a member has reported."""
-        return {*self.known, *(kind for row in self._first.agreed.versions.rows.values() for kind in row.spans)}
+        return {*self.known, *(kind for entry in self._first.agreed.versions.entries.values() for kind in entry.spans)}
 
     def of_kinds(self) -> dict[str, int]:
         """Returns the agreed version of each kind, except that of the first group."""
@@ -116,14 +116,14 @@ class Versions:
     def held_back(self, kinds: Iterable[str], reports: Mapping[int, Report] | None = None) -> list[int]:
         """Returns the members that lack newer code or rules that another member has, for one of these kinds.
 
-        ``reports`` show the code of members whose new rows are not chosen yet. Only an upgrade gives them, and only
+        ``reports`` show the code of members whose new entries are not chosen yet. Only an upgrade gives them, and only
         then does the code count that a rollback has withdrawn.
         """
         found: set[int] = set()
         for kind in kinds:
             told = [report.spans[kind][1] for report in (reports or {}).values() if kind in report.spans]
             wanted = max([self.known.get(kind, UNVERSIONED)[1], *told])
-            if self._first.agreed.versions.rows or wanted > 1:
+            if self._first.agreed.versions.entries or wanted > 1:
                 highs = {
                     node: high for node, (_, high) in self._first.agreed.versions.spans(kind, self.members()).items()
                 }
@@ -132,7 +132,7 @@ class Versions:
                 offers = self._first.agreed.versions.offers(kind, self.members())
                 told_codes = [each.codes.get(kind) for each in (reports or {}).values()]
                 withdrawn = None if reports is not None else self.schemas.heard.withdrawn.get(kind)
-                if {*offers.values(), *told_codes, self._row.codes.get(kind)} - {in_force, withdrawn, "", None}:
+                if {*offers.values(), *told_codes, self._entry.codes.get(kind)} - {in_force, withdrawn, "", None}:
                     found |= {node for node, code in offers.items() if code == in_force}
         return sorted(found)
 
@@ -179,17 +179,18 @@ class Versions:
         return self.in_use(
             kind
             for kind, now in rules.items()
-            if now.number < self.known[kind][1] or (now.code and self._row.codes.get(kind) not in (now.code, "", None))
+            if now.number < self.known[kind][1]
+            or (now.code and self._entry.codes.get(kind) not in (now.code, "", None))
         )
 
-    # -- the start
+    # -- startup
 
     def check_code(self) -> None:
         """Call this before the first group starts. Raises SchemaDiffers if the code does not fit the data directory."""
         self.schemas.check_mistakes(joins=self._joins)  # first, because a schema shows defaults, which may be settings
-        self.schemas.check_code(self._row)
+        self.schemas.check_code(self._entry)
 
-    def begin(self, first: Group) -> None:
+    def begin(self, first: GroupRuntime) -> None:
         """Call this after the first group has restored its state, before the engine starts."""
         self.schemas.begin()
         self.timestamps.check_clocks(())
@@ -198,7 +199,7 @@ class Versions:
             self._tasks.start(self._upgrade_when_possible())
 
     def continue_start(self) -> None:
-        """Finds out whether the cluster is formed. After this node has caught up, binds the first schema and reports its row."""
+        """Finds out whether the cluster is formed. Once caught up, binds the first schema and reports the version entry."""
         first = self._first
         if not self.formed and first.members.now.members and self._engine.node.formed():
             self.formed = True
@@ -214,13 +215,13 @@ class Versions:
             if first.agreed.unbound:
                 self._tasks.start(self.schemas.bind())
 
-    def admit(self, group: Group) -> None:
+    def admit(self, group: GroupRuntime) -> None:
         """Call this before a named group starts. Raises SchemaDiffers if its state machines do not fit their kind."""
         if group.error is None:
             self.notice(self._first)
             self.schemas.admit(group)
 
-    def add(self, group: Group) -> None:
+    def add(self, group: GroupRuntime) -> None:
         """Call this after a named group has restored its state, before it starts."""
         self._update_group(group)
 
@@ -234,7 +235,7 @@ class Versions:
             raise ConfigError(
                 f"group {group!r} was not made, because the kind {kind!r} has raised {error!r} on this node. Correct the kind"
             ) from error
-        self._row = self.schemas.row(self._first.node_id, self._incarnation, self.known)
+        self._entry = self.schemas.entry(self._first.node_id, self._incarnation, self.known)
         self._report_if_due()
 
     # -- changes of the agreed state
@@ -258,7 +259,7 @@ class Versions:
                 return self.known[FIRST][1]
         return self._first.agreed.versions.version_of(kind)
 
-    def notice(self, group: Group) -> None:
+    def notice(self, group: GroupRuntime) -> None:
         """Call this after a group has handled events. Its agreed state may have changed."""
         agreed = group.applier.machines.agreed  # each read comes here, and properties are slow
         # A new leader of a group with a timer has work to do, too.
@@ -268,20 +269,20 @@ class Versions:
         if group.state.cause.error is not None and self.formed:
             self.schemas.note_stop(group)
 
-    def _update_group(self, group: Group) -> None:
+    def _update_group(self, group: GroupRuntime) -> None:
         self.timestamps.update(group)
         self.schemas.update(group)
         if group.agreed.typed.converted_at >= group.checkpoints.newest:
             self.upgraded[group.id] = None
 
-    def _update(self, group: Group) -> None:
+    def _update(self, group: GroupRuntime) -> None:
         agreed = self._first.agreed
         seen = (
             self.formed,
             self.starting,
             agreed.in_force,
             agreed.versions.kinds,
-            agreed.versions.rows,
+            agreed.versions.entries,
             agreed.versions.schemas,
             self._first.error,
         )
@@ -290,7 +291,7 @@ class Versions:
             return
         self._seen = seen
         self.schemas.follow(self.formed)
-        self.timestamps.update_all()  # first: a row promises that this node stamps its batches
+        self.timestamps.update_all()  # first: a version entry promises that this node stamps its batches
         self._update_group(self._first)
         self._update_group(group)
         self._follow_members()
@@ -305,26 +306,28 @@ class Versions:
 
     @property
     def reported(self) -> bool:
-        """Whether the first group has the row of this node, or needs none."""
+        """Whether the first group has the version entry of this node, or needs none."""
         agreed, own = self._first.agreed, self._first.members.now.get(self._first.node_id)
-        # The first group gets its first schema without rows. But the leader must know the schemas of a learner.
+        # The first group gets its first schema without version entries. But the leader must know the schemas of a learner.
         learns = bool(agreed.versions.schemas.bound) and own is not None and own.role == "learner"
         in_force = agreed.versions.rules_of(FIRST).code
-        is_news = any(code and (kind != FIRST or in_force not in ("", code)) for kind, code in self._row.codes.items())
-        if not (agreed.versions.rows or learns or is_news) and set(self.known.values()) == {UNVERSIONED}:
+        is_news = any(
+            code and (kind != FIRST or in_force not in ("", code)) for kind, code in self._entry.codes.items()
+        )
+        if not (agreed.versions.entries or learns or is_news) and set(self.known.values()) == {UNVERSIONED}:
             return True
-        return agreed.versions.rows.get(self._first.node_id) == replace(self._row, texts={})
+        return agreed.versions.entries.get(self._first.node_id) == replace(self._entry, texts={})
 
     def _must_report(self) -> bool:
         first = self._first
         return not (self.starting or self.reported) and (first.error is None or first.state.follows_cluster)
 
     async def _report(self) -> None:
-        """Proposes the row of this node, until it is chosen."""
+        """Proposes the version entry of this node, until it is chosen."""
         while self._must_report():
             again = self._first.peers.stretch(AGAIN)
             with contextlib.suppress(PaxosError):  # the next round tries again
-                self._first.proposals.submit_cluster_record(NOBODY, self._row.encode(), again)
+                self._first.proposals.submit_cluster_record(NOBODY, self._entry.encode(), again)
             await self._tasks.sleep(again)
 
     def admit_learner(self) -> None:
@@ -371,7 +374,7 @@ class Versions:
                 agreed.format < agreed.newest_format or agreed.versions.possible(self.members())
             ):
                 try:
-                    await self._upgrade(self._first.peers.deadline(PATIENCE / 1e9, 6))
+                    await self._upgrade(self._first.peers.deadline(MAX_WAIT / 1e9, 6))
                 except PaxosError as error:
                     logger.debug("the automatic upgrade will be tried again: %s", error)
 
@@ -391,19 +394,19 @@ class Versions:
         return self._first.agreed.versions.version_of(FIRST if only is None else only)
 
     async def catch_up(self, deadline: int) -> None:
-        """Waits until this node knows the newest members, rows and format."""
+        """Waits until this node knows the newest members, version entries and format."""
         if not await self.poll(lambda: not self.starting, deadline):
             raise NotAvailable("this node has not caught up with a leader in time, so nothing was changed")
         await self.commit(EMPTY, deadline)
 
     async def builds(self, deadline: int) -> dict[int, dict[str, str]]:
-        """Returns the live code of each member by kind. A member that does not answer counts with its row."""
+        """Returns the live code of each member by kind. A member that does not answer counts with its version entry."""
         begun = self._tasks.now()
         await self._await_reports(lambda report: report.asked >= begun, deadline)
-        await self.poll(lambda: self.reported, self._patience(deadline))
-        known: dict[int, Knows | Report] = {**self._first.agreed.versions.rows, **self.reports(begun)}
+        await self.poll(lambda: self.reported, self._step_deadline(deadline))
+        known: dict[int, Knows | Report] = {**self._first.agreed.versions.entries, **self.reports(begun)}
         return {node: known[node].codes for node, _ in self.members() if node in known} | {
-            self._row.node: self._row.codes
+            self._entry.node: self._entry.codes
         }
 
     async def _raise_format(self, deadline: int) -> None:
@@ -419,7 +422,7 @@ class Versions:
             able = {node for node, report in self._reports.items() if report.asked >= begun and report.format >= newest}
             return [node for node, _ in self.members() if node not in {self._first.node_id, *able}]
 
-        if not await self.poll(lambda: not missing(), self._patience(deadline), ask=True):
+        if not await self.poll(lambda: not missing(), self._step_deadline(deadline), ask=True):
             raise VersionRefused(
                 f"the nodes {missing()} are down, or run an older release of paxos. Nothing was upgraded. Start them with "
                 "this release, or remove them. Then upgrade again"
@@ -432,26 +435,26 @@ class Versions:
             return self.held_back(self._all_kinds() if only is None else [only], self.reports(begun))
 
         def changed() -> list[int]:
-            """Returns the nodes whose rows name earlier code. That must not be bound."""
+            """Returns the nodes whose version entries name code that they no longer run. That code must not be bound."""
             now = {node: report.codes for node, report in self.reports(begun).items()} | {
-                self._row.node: self._row.codes
+                self._entry.node: self._entry.codes
             }
             return sorted(
                 node
-                for node in now.keys() & agreed.versions.rows.keys()
-                if agreed.versions.rows[node].codes != now[node]
+                for node in now.keys() & agreed.versions.entries.keys()
+                if agreed.versions.entries[node].codes != now[node]
             )
 
         def may_resolve() -> bool:
-            """Returns whether the rows have a conflict, but a member is silent. It may just be starting with other code."""
+            """Returns whether the entries have a conflict, but a member is silent. It may just be starting with other code."""
             silent = len(self.reports(begun)) < len(self.members()) - 1
             return silent and bool(agreed.versions.conflicts(self.members(), only))
 
         await self._await_reports(lambda report: report.asked >= begun, deadline)
         await self.poll(
-            lambda: self.reported and not (held_back() or changed() or may_resolve()), self._patience(deadline)
+            lambda: self.reported and not (held_back() or changed() or may_resolve()), self._step_deadline(deadline)
         )
-        # Rows and members may change while a record is under way. So only a check that finds nothing to raise ends the call.
+        # Entries and members may change while a record is under way. So only a check that finds nothing to raise ends the call.
         while True:
             nodes, kinds = held_back(), agreed.versions.kinds
             if not (raised := agreed.versions.possible(members := self.members(), only, overrules)):
@@ -500,7 +503,7 @@ class Versions:
     async def try_conversions(self, deadline: int, only: str | None) -> list[str]:
         """Runs the trials for an upgrade. Returns the warnings for the operator."""
         wanted = self._all_kinds() if only is None else [only]
-        await self.poll(lambda: self.reported and not self.held_back(wanted), self._patience(deadline))
+        await self.poll(lambda: self.reported and not self.held_back(wanted), self._step_deadline(deadline))
         kinds = self._first.agreed.versions.possible(self.members(), only, self.schemas.heard.versions())
         return [warning for kind in kinds if (warning := await self.trials.run(kind, self.trials.goal(kind)))]
 
@@ -510,13 +513,13 @@ class Versions:
         await self._await_reports(lambda report: report.applied >= applied, deadline)
 
     async def _await_reports(self, suffices: Callable[[Report], bool], deadline: int) -> None:
-        """Asks the connected members until each has sent such a report, but not for long."""
+        """Asks the connected members until each has sent a report that ``suffices``. Gives up after a short time."""
 
         def all_heard() -> bool:
             heard = {node for node, report in self._reports.items() if suffices(report)}
             return all(node in heard for node, up in self._engine.node.peers().items() if up)
 
-        await self.poll(all_heard, self._patience(deadline), ask=True)
+        await self.poll(all_heard, self._step_deadline(deadline), ask=True)
 
     async def commit(self, record: bytes, deadline: int) -> None:
         """Proposes a record until it is applied. It does no harm if the record is applied twice."""
@@ -532,10 +535,10 @@ class Versions:
                 return
         raise OutcomeUnknown(f"the change of the version was not finished: {last}. You may repeat it")
 
-    def _patience(self, deadline: int) -> int:
+    def _step_deadline(self, deadline: int) -> int:
         """Returns the time until which a step of an upgrade may wait for other members."""
         now = self._tasks.now()
-        return now + min(PATIENCE, (deadline - now) // 2)
+        return now + min(MAX_WAIT, (deadline - now) // 2)
 
     async def poll(self, condition: Callable[[], bool], deadline: int, *, ask: bool = False) -> bool:
         """Returns whether a condition holds by the deadline. With ``ask``, asks the members for reports meanwhile."""
@@ -573,7 +576,7 @@ class Versions:
         unready = [each for each in sorted(lacking) if not self._is_ready(each)]
         format_, applied = first.agreed.newest_format, first.applier.table_applied
         first.peers.send(
-            node, kind(asked, format_, applied, self.known, self._row.codes, serves, unready, self._unsaved())
+            node, kind(asked, format_, applied, self.known, self._entry.codes, serves, unready, self._unsaved())
         )
 
     def _receive(self, node: int, report: Report) -> None:

@@ -60,7 +60,7 @@ class DatabaseCreation(creation.DatabaseCreation):
 
 
 class ErrorWrapper(DatabaseErrorWrapper):
-    """Notes the connection whose node has failed it. An error in a statement says nothing about the node."""
+    """Notes that the node of a connection has failed. An error in a statement says nothing about the node."""
 
     def __exit__(self, kind: Any, error: Any, traceback: Any) -> None:
         if isinstance(error, NotCommitted | MayBeCommitted | Unavailable):

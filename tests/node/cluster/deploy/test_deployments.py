@@ -1011,7 +1011,7 @@ def test_accepted_code_must_keep_a_conversion_that_no_checkpoint_has(
         assert bank.read(old.get(), timeout=DEADLINE) == 701
 
 
-def test_a_start_with_the_old_code_takes_the_leave_back(release: Release, tmp_path: Path) -> None:
+def test_a_start_with_the_old_code_takes_the_permission_back(release: Release, tmp_path: Path) -> None:
     old = release()
     for _ in range(2):
         with opened(tmp_path / "node", old, "") as (node, _):

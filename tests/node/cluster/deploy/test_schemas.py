@@ -18,7 +18,7 @@ from marks import proofs
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.group.checkpoints import maker
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.group import Group
+from paxos.group.group import GroupRuntime
 from paxos.group.system import records as r
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.deploy import schemas
@@ -229,7 +229,7 @@ def test_a_backup_fails_if_its_groups_are_ahead_of_its_schemas(tmp_path: Path, m
         node.create_group("a", kind="shop", timeout=DEADLINE)
     checkpoint = backup_stream._Taking._checkpoint
 
-    def upgrade_first(self: backup_stream._Taking, group: Group) -> Manifest:
+    def upgrade_first(self: backup_stream._Taking, group: GroupRuntime) -> Manifest:
         if group.id:
             node.admin.upgrade(timeout=DEADLINE)
             node.group("a").execute(Shop.add(1), timeout=DEADLINE)
@@ -330,7 +330,7 @@ def test_state_machines_for_bytes_pay_nothing() -> None:
     async def story(world: SimCluster) -> None:
         await (await world.node(1).create_group("a", kind="raw")).execute(b"value")
         first = world.node(1)._runtime.first
-        assert (first.agreed.versions.rows, first.agreed.versions.schemas) == ({}, schemas.NO_SCHEMAS)
+        assert (first.agreed.versions.entries, first.agreed.versions.schemas) == ({}, schemas.NO_SCHEMAS)
         assert schemas.FILE not in first.engine.files().names()
 
     play(story, Raw, kinds={"raw": make})

@@ -11,14 +11,14 @@ from paxos.group.members.known_leader import Leader, Leadership
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.log.quarantine_mark import NONE_WRONG
 
-#: After this many ns with a leader, another process that replaces this node cannot be an earlier one.
+#: After this process has followed a leader for this many ns, any process that replaces it must be a newer one.
 SERVED: Final = 2 * 10**9
 
 
-class OwnPlace:
-    """The place of this node among the ``members`` of the cluster. Use it on the applying thread only.
+class OwnMembership:
+    """Tracks whether this node is one of the ``members`` of the cluster. Use it on the applying thread only.
 
-    ``leave(why)`` is called when this node has lost its place.
+    ``leave(why)`` is called when this node is no longer a member.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class OwnPlace:
         self._leave = leave
         self._node_id, self._incarnation = engine.node.node_id, engine.node.incarnation
         self._led_since: int | None = None  # time since when this process has followed a leader without a break
-        self._served = False  # whether this process was a member for some time, so another one has replaced it now
+        self._served = False  # whether this process was a member for `SERVED` ns, so that any replacement is recent
         #: Why this node no longer belongs to the cluster. None: the node still belongs to the cluster.
         self.outside: str | None = None
         self.removed = False
