@@ -74,6 +74,9 @@ HARDENED_LINK = [] if MACOS else ["-Wl,-z,relro,-z,now"]
 # These come last, so that they override other flags. Optimized C would merge many branches of the source.
 COUNTED = ["-O0", "-U_FORTIFY_SOURCE", "--coverage"]
 
+# No proposal or read passes these modules: they open files, or set up simulations. -O1 compiles them in half the time.
+COLD = {"_data_dir", "_join_request", "_python_files", "_replay", "_scrub", "_segments", "_sim"}
+
 DIRECTIVES: dict[str, object] = {
     "language_level": 3,
     "boundscheck": DEBUG,
@@ -84,6 +87,7 @@ DIRECTIVES: dict[str, object] = {
     "nonecheck": DEBUG,
     "overflowcheck": DEBUG,
     "embedsignature": False,
+    "emit_code_comments": COVERAGE,  # they double the lines of C
 }
 
 
@@ -237,12 +241,18 @@ def extensions() -> list[Extension]:
     if CFLAGS:
         # setuptools puts CFLAGS before the flags of a module, and in place of those of Python. Two of these must stay.
         compile_args += ["-fwrapv", "-DNDEBUG", *CFLAGS]
+
+    def last_flags(source: Path) -> list[str]:
+        if COVERAGE and "testing" not in source.parts:
+            return COUNTED
+        return ["-O1"] if source.stem in COLD and not CFLAGS else []
+
     modules = [
         Extension(
             ".".join(source.with_suffix("").parts).removeprefix("tests."),
             [source.as_posix()],
             language="c",
-            extra_compile_args=compile_args + (COUNTED if COVERAGE and "testing" not in source.parts else []),
+            extra_compile_args=compile_args + last_flags(source),
             extra_link_args=link_args + (["--coverage"] if COVERAGE else []),
             depends=["setup.py"],
         )

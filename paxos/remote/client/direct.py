@@ -92,7 +92,7 @@ class _DirectConnection:
     def exchange(self, call: Call) -> Any:
         """Makes a call, and returns its outcome as in :class:`Sent`."""
         # A database repeats one read all the time. It may keep its number, because a lost reply ends the connection.
-        request = call.args, call.name, call.group.wire_name, call.timeout
+        request = call.arguments, call.name, call.group.wire_name, call.timeout
         if call.changes or request != self._last[0]:
             self._number += 1
             self._last = request, call.packed(self._number, call.timeout)
@@ -212,7 +212,7 @@ class Direct:
 
     def begin(self, call: Call) -> bool:
         """Makes the call READ with one query."""
-        query: Any = call.args[-1]
+        query: Any = call.arguments[-1]
         if type(call.timeout) not in (int, float) or (conn := self._take(call.group, len(query))) is None:
             return False
         begun = monotonic()

@@ -339,7 +339,7 @@ async def test_a_call_with_a_key_expires_within_the_lifetime(tmp_path: Path, sen
         await client.execute(b"a")
         node.answer = lambda args: told(*[b"a"] * (args[3] != b"LIMITS"), key_expiry=10**12 + 5)
         await client.execute(b"a", key="k")
-        assert sent[-1].args[0] == 10**12 + 5
+        assert sent[-1].arguments[0] == 10**12 + 5
         assert names(sent) == ["LIMITS", "BATCH", "LIMITS", "KEYED"], "the first limit has passed"
 
 
@@ -474,7 +474,7 @@ def test_typed_reads_share_a_request_and_fail_alone(
         assert await outcomes(client.read(Till.share(parts)) for parts in range(4)) == [ZeroDivisionError, 12, 6, 4]
         assert names(sent) == ["READ"]
         await outcomes(client.read(Till.share(1), consistency=each) for each in ("stale", "linearizable", "stale"))
-        assert sorted((call.args[2], len(call.args[5:])) for call in sent) == [("linearizable", 1), ("stale", 2)]
+        assert sorted((call.arguments[2], len(call.arguments[5:])) for call in sent) == [("linearizable", 1), ("stale", 2)]
         for bad, error in ((broken(Till.share(1)), TypeError), (Till.filler(20_000), ValueTooLarge)):
             assert await outcomes(map(client.read, (Till.share(1), bad, Till.share(2)))) == [12, error, 6]
         sent.clear()
