@@ -58,9 +58,20 @@ def _locked(path: Path) -> Iterator[None]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
-    """Lets only the first worker compile a test file. The other workers wait, and then find its bytecode."""
-    with _locked(collector.path) if isinstance(collector, pytest.Module) else contextlib.nullcontext():
+    """Lets only the first worker compile a test file. The other workers wait, and then find its bytecode.
+
+    The module then leaves ``sys.modules`` until its tests run. The library takes all loaded modules of the tests for one
+    program, so it would search hundreds of them for each state machine.
+    """
+    if not isinstance(collector, pytest.Module):
         return (yield)
+    name = collector.nodeid.removesuffix(".py").replace("/", ".")
+    is_shared = name in sys.modules  # another file has imported it
+    with _locked(collector.path):
+        report = yield
+    if not is_shared:
+        sys.modules.pop(name, None)
+    return report
 
 
 @pytest.hookimpl(wrapper=True)
@@ -83,10 +94,16 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def short_collections() -> None:
-    """Collects the garbage of earlier files, and hides the rest. A pass over both could stop a test's nodes for seconds."""
+def each_file(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Puts the module of these tests back into ``sys.modules``.
+
+    It also collects the garbage of earlier files, and hides the rest. A pass over both could stop a test's nodes for seconds.
+    """
     gc.collect()
     gc.freeze()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(sys.modules, request.module.__name__, request.module)
+        yield
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -229,7 +246,7 @@ def nothing_left() -> Iterator[None]:
 def shim_library(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The compiled LD_PRELOAD library (see tests/support/shim/shim.h)."""
     folder = tmp_path_factory.getbasetemp()
-    if "PYTEST_XDIST_WORKER" in os.environ:
+    if folder.name.startswith(("fork", "popen-gw")):
         folder = folder.parent  # all workers of a run share one library
     with _locked(folder):
         return folder / shim.LIBRARY if (folder / shim.LIBRARY).exists() else shim.build(folder)
