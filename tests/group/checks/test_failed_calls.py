@@ -199,12 +199,13 @@ def test_a_node_with_a_new_disk_reports_only_new_failures(options: dict[str, Any
 
 
 @pytest.mark.parametrize("name", ["", "shop"])
-@pytest.mark.parametrize("way", ["voter", "observer", "promoted", "wiped"])
-def test_a_new_member_reports_only_new_failures(way: str, name: str) -> None:
+@pytest.mark.parametrize("way", ["voter", "promoted", "wiped"])  # the last two begin as observers
+def test_a_new_member_reports_only_new_failures(way: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.group.checks.failed_call_vote.QUIET", 5 * 10**9)
     sim = Banks(*ALL, first=2, name=name)
 
     async def reporters() -> list[int]:
-        await sim.sleep(61)  # the alarm comes at most once in a minute
+        await sim.sleep(10)  # an alarm for an old failure must not silence the new one
         with pytest.raises(paxos.CommandFailed):
             await sim[1].execute(Bank.transfer(1))
         await sim.sleep(15)

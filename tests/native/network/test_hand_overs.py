@@ -259,6 +259,7 @@ def test_the_checks_of_several_groups_are_one_burst(
                 while not re.search(r"\(mm+\)", "".join(steps)):
                     for group in groups:  # one after the other, so that the callers make no burst
                         await group.propose(b"a")
+                    await asyncio.sleep(0.1)  # the checks come only once in a second
 
     monkeypatch.setattr("paxos.node.open_node.Engine", Watched)
     monkeypatch.setattr(Checks, "_tell_all", tell)

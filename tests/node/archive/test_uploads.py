@@ -266,7 +266,10 @@ class Digested(Notes):
 
 @pytest.mark.parametrize("busy", [False, True])
 @scene(factory=Digested, window=70)
-async def test_a_state_whose_sample_fails_only_on_its_node_is_not_uploaded(sim: Archiving, busy: bool) -> None:
+async def test_a_state_whose_sample_fails_only_on_its_node_is_not_uploaded(
+    sim: Archiving, busy: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos.node.archive.checkpoint_uploads.CONFIRMED_WITHIN", 30 * 10**9)
     sim.cluster.compare = lambda *anything: None
     sim.machine(await sim.uploader()).items[0] = None
     while not sim.names("checkpoints"):
