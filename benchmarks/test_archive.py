@@ -27,7 +27,8 @@ from harness.nodes import LIMIT, STEP, Nodes
 from harness.report import Report
 from harness.store import Store
 from paxos.node.archive.backlog import INSTANCE_COST, PACK_COST
-from paxos.offline import list_archive, restore
+from paxos.offline import restore
+from paxos.offline.backups.archive_catalog import list_archive
 from ports import free_port
 
 pytestmark = pytest.mark.long

@@ -21,10 +21,13 @@ from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import json_option
 from paxos.cli.target import PATIENCE, NotRunning, Operator, RequestFailed, Target, own_node
 from paxos.errors import group_title, listed
-from paxos.offline import ArchiveInfo, StoppedNode, StoredGroup, id_of, list_archive, restore
-from paxos.offline.backups.archive_catalog import choose_cluster, has_cluster
+from paxos.native.protocol.signatures import id_of
+from paxos.offline import restore
+from paxos.offline.backups.archive_catalog import ArchiveInfo, choose_cluster, has_cluster, list_archive
 from paxos.offline.moments import time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
+from paxos.offline.replay import StoredGroup
+from paxos.offline.stopped_node import StoppedNode
 
 #: Seconds in which a chosen value must reach the archive, and in which it shows in the archive lag of its nodes.
 ARRIVES_WITHIN, NOTICED_WITHIN = 10.0, 2.0

@@ -21,7 +21,8 @@ from paxos.cli.inspect_sources import advising_on_code, group_before
 from paxos.cli.params import before_option, parse_nodes, parsed
 from paxos.cli.target import Target, at_option
 from paxos.errors import group_title
-from paxos.offline import is_archive, restore_group
+from paxos.offline.backups.archive_catalog import is_archive
+from paxos.offline.backups.restore_group import restore_group
 from paxos.offline.moments import Moment
 from paxos.offline.rehearsal import OtherResults
 

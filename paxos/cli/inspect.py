@@ -31,22 +31,13 @@ from paxos.cli.params import NO_END, Commands, before_option, json_option, parse
 from paxos.errors import group_title, listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
-from paxos.offline import (
-    DEEPEST,
-    Entry,
-    Finding,
-    Report,
-    history,
-    is_archive,
-    machines_of,
-    part_of,
-    state_of,
-    to_json,
-    verify,
-    verify_backup,
-)
+from paxos.offline import Finding, Report, verify, verify_backup
+from paxos.offline.backups.archive_catalog import is_archive
+from paxos.offline.history import Entry, history
+from paxos.offline.json_data import DEEPEST, part_of, state_of, to_json
 from paxos.offline.moments import Moment, position_text, time_text
 from paxos.offline.rehearsal import OtherResults, Rehearsal, replayed
+from paxos.offline.replay import machines_of
 
 #: Without ``--json``, a line has at most this many characters of a command.
 SHOWN: Final = 300

@@ -15,17 +15,9 @@ import click
 from paxos.cli.config_option import config_options, data_directory
 from paxos.cli.files import refusing, showing_progress
 from paxos.errors import DamagedLog
-from paxos.offline import (
-    TYPES,
-    WITH_INSTANCE,
-    Record,
-    Segment,
-    StoppedNode,
-    System,
-    Value,
-    newest_checkpoint,
-    value_checksum,
-)
+from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, value_checksum
+from paxos.offline.stopped_node import Segment, StoppedNode, System
+from paxos.offline.verify import newest_checkpoint
 
 #: The overview names at most this number of groups.
 SHOWN: Final = 60

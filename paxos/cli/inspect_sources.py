@@ -17,18 +17,13 @@ from paxos.cli.files import exit_on_sigterm
 from paxos.cli.params import NO_END
 from paxos.cli.target import NotRunning, Operator, at_option, own_node
 from paxos.errors import DamagedCheckpoint, DirectoryInUse, StorageError, UnknownGroup, group_title
-from paxos.offline import (
-    GroupSource,
-    StoppedNode,
-    StoredGroup,
-    fetched_group,
-    group_in_archive,
-    group_in_backup,
-    id_of,
-    is_archive,
-)
+from paxos.native.protocol.signatures import id_of
+from paxos.offline.backups.archive_catalog import is_archive
+from paxos.offline.backups.archive_reader import group_in_archive
+from paxos.offline.backups.backup_reader import fetched_group, group_in_backup
 from paxos.offline.moments import Moment, TooEarly, cut, position_text, require_group, require_values, wall_at
-from paxos.offline.stopped_node import Progress
+from paxos.offline.replay import GroupSource, StoredGroup
+from paxos.offline.stopped_node import Progress, StoppedNode
 
 #: Seconds for one answer. The node may have to read its whole log for it.
 _PATIENCE: Final = 600.0

@@ -13,7 +13,9 @@ import click
 
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.params import parse_nodes, parsed
-from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, check_place, id_of, make_cluster
+from paxos.native.protocol.signatures import id_of
+from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, make_cluster
+from paxos.offline.recovery.new_cluster import check_place
 
 #: Without ``--json``, the command prints at most this number of instances from each list.
 SHOWN = 20

@@ -14,22 +14,18 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, Generic, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, overload
 
 from typing_extensions import TypeVar
 
 from paxos import (
-    Client,
     ConfigError,
     EventsLost,
     Group,
-    Node,
     NodeClosed,
     PaxosError,
     Subscription,
-    SyncClient,
     SyncGroup,
-    SyncNode,
     UnknownGroup,
     VersionRefused,
     command,
@@ -40,6 +36,9 @@ from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
 from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady
 from paxos.recipes.loop_or_thread import finish, runner_for
 from paxos.recipes.workers import AsyncJobs, Rules, SyncJobs, Worker, logger
+
+if TYPE_CHECKING:  # a client must not load the engine
+    from paxos import Client, Node, SyncClient, SyncNode
 
 T = TypeVar("T", default=Any)
 

@@ -133,13 +133,6 @@ class World:
         """Breaks the connection from ``source`` to ``target``. ``source`` then connects again."""
     def unjudged(self) -> None:
         """Makes the judge ignore broken rules from now on, for scenarios that break the rules on purpose."""
-    def log_bytes(self, index: int) -> list[tuple[int, bytes]]:
-        """The segments of a node's log with their present content, as (segment number, bytes)."""
-    def sealed(self, index: int) -> bool:
-        """Whether the newest durable write in a node's log is a seal.
-
-        A seal proves that the write before it is durable.
-        """
     def wipe(self, index: int) -> None:
         """Gives an empty disk to a node that does not run."""
     def snapshot(self, index: int) -> tuple[int, list[tuple[str, bytes]], tuple[int, ...]]:
@@ -151,13 +144,6 @@ class World:
         """Replaces the disk of a node that does not run by a snapshot."""
     def heard(self, index: int, members: Collection[int]) -> int:
         """The highest log position of a node that some members know. Only those count that this node could reach now."""
-    def forge(self, index: int, source: int, type: int, body: bytes, own: bool, header: Mapping[str, int]) -> bool:
-        """Delivers a forged frame to a node, as if ``source`` had sent the frame.
-
-        The checksum of the frame is correct. tests/campaign/forged_frames.py explains the other parameters.
-
-        Returns False if the node does not accept frames from ``source`` now.
-        """
     def folder(self, index: int) -> SimDataDir:
         """The data directory of a node that does not run."""
     def addresses(self, index: int, wrong: Mapping[int, int] | None = None, *, members: bool = True) -> None:
@@ -216,6 +202,4 @@ class SimEngine(NodeEngine):
     def start(self, applied: int) -> int: ...
     def stop(self) -> None:
         """Asks the node to stop properly. The node stops in its next round."""
-    def ask_init(self, question: str) -> bytes:
-        """Returns the answer to a question of ``paxos init``."""
     def leave(self) -> None: ...

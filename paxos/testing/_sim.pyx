@@ -3,20 +3,17 @@
 cimport cython
 from libc.stdint cimport UINT32_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
-from libc.string cimport memcpy, memset
+from libc.string cimport memset
 
-from paxos.native.protocol._codec cimport crc32c
 from paxos.native.engine._queues cimport queues_free, queues_init, queues_stop
-from paxos.native.engine._init_request cimport INIT_ANSWER, init_asked
 from paxos.native.engine._old_copies cimport copies_answer, copies_hello
 from paxos.native.protocol._formation cimport Formation, HELLO_FRAME, REFUSE_NONE, STATE_FORMED, formation_answered
 from paxos.native.engine._node_engine cimport NodeEngine
 from paxos.native.protocol._membership cimport membership_alone, membership_index, votes
-from paxos.native.protocol._replica cimport Replica
 from paxos.native.log._log_writer cimport store_length
 from paxos.native.engine._state cimport Host
 from paxos.native.protocol._starts cimport starts_find
-from paxos.native.protocol._types cimport FRAME_MAGIC, Forward, Frame, Hello, NOWHERE, Start, WIRE_VERSION, bit, xzalloc
+from paxos.native.protocol._types cimport Frame, NOWHERE, Start, bit, xzalloc
 from paxos.testing._judge cimport Ledger, judge_acknowledged, judge_lost, judge_of
 from paxos.testing._random cimport random_between, random_next
 from paxos.testing._simdisk cimport (
@@ -24,7 +21,7 @@ from paxos.testing._simdisk cimport (
 )
 from paxos.testing._wires cimport Wire
 from paxos.testing._world cimport (
-    EVENT_CALL, EVENT_DOWN, EVENT_FRAME, EVENT_RESUME, RUN_CALL, RUN_ENDED, RUN_FAILED, RUN_PYTHON, RUN_UNTIL, SimNode,
+    EVENT_CALL, EVENT_DOWN, EVENT_RESUME, RUN_CALL, RUN_ENDED, RUN_FAILED, RUN_PYTHON, RUN_UNTIL, SimNode,
     World as CWorld, heap_push, world_addresses, world_ended, world_free, world_hello, world_host, world_init,
     world_local, world_run, world_stand, world_start, world_wake, world_woken,
 )
@@ -264,20 +261,6 @@ cdef class World:
     def unjudged(self):
         self.w.judge.off = True
 
-    def log_bytes(self, index):
-        cdef SimNode *n = self.node(index)
-        cdef size_t i
-        cdef list found = []
-        for i in range(n.disk.file_count):
-            name = n.disk.files[i].name.decode()
-            if n.disk.files[i].linked and name.endswith(".seg"):
-                found.append((int(name[:16], 16), (<const char *>n.disk.files[i].data)[:n.disk.files[i].size]))
-        return sorted(found)
-
-    def sealed(self, index):
-        self.node(index)
-        return bool(self.w.judge.ledgers[<uint32_t>index].sealed)
-
     def sleepy(self, double share, int64_t longest):
         self.w.sleepy, self.w.sleepy_ns = share, longest
 
@@ -335,41 +318,6 @@ cdef class World:
                 if row != NULL:
                     highest = max(highest, row.position)
         return highest
-
-    def forge(self, index, source, uint8_t type, bytes body, bint own, header):
-        cdef SimNode *n = self.node(index)
-        cdef Replica *r = NULL if n.host == NULL else n.host.groups[0].replica
-        cdef size_t size = sizeof(Frame) + len(body)
-        cdef uint8_t *data
-        cdef Frame *frame
-        cdef Forward *forward
-        cdef uint32_t place
-        self.node(source)
-        if r == NULL or n.host.formation.state != STATE_FORMED or not n.accepted & bit(source):
-            return False
-        place = membership_index(&r.members, <uint32_t>source + 1)
-        data = <uint8_t *>xzalloc(size)
-        memcpy(data + sizeof(Frame), <const char *>body, len(body))
-        frame = <Frame *>data
-        frame.magic = FRAME_MAGIC
-        frame.length = header.get("length", size)
-        frame.version = header.get("version", WIRE_VERSION)
-        frame.type = type
-        frame.flags = header.get("flags", 0)
-        frame.group = header.get("group", 0)
-        frame.sender = header.get("sender", r.members.members[place].node)
-        frame.signature = header.get("signature", r.signature)
-        frame.inc_hi = header.get("inc", r.members.members[place].inc_hi)
-        frame.inc_lo = r.members.members[place].inc_lo
-        if own:
-            forward = <Forward *>(data + sizeof(Frame))
-            forward.ballot = r.ballot
-            forward.restart_count = r.origins[place].restart_count
-        if "to" in header:
-            (<Hello *>(data + sizeof(Frame))).to = r.options.node
-        frame.crc = crc32c(0, data + 12, size - 12)
-        heap_push(self.w, self.w.now + self.w.delay_low, EVENT_FRAME, index, source, 0, data, size)
-        return True
 
     def folder(self, index):
         cdef SimNode *n = self.node(index)
@@ -527,13 +475,6 @@ cdef class SimEngine(NodeEngine):
         if end == RUN_ENDED:
             self.world.ended(self.sim.index)
         return chain
-
-    def ask_init(self, str question not None):
-        cdef char out[INIT_ANSWER]
-        self.ensure_process()
-        cdef size_t size = init_asked(self.host, question.encode(), out)
-        world_wake(self.sim)
-        return out[:size]
 
     def leave(self):
         """Frees the memory of the ended process."""

@@ -6,6 +6,7 @@ from campaign.contradictory_logs import contradict
 from campaign.forged_frames import FORGED
 from paxos.testing.cluster import Replica
 from paxos.testing.faults import Fault, Faults
+from proof._sim_access import forge
 
 
 class AllFaults(Faults):
@@ -27,4 +28,4 @@ class AllFaults(Faults):
         if not others:
             return False
         source = others[fault.number % len(others)]
-        return self.world.forge(replica.index, source.index, *FORGED[fault.number // 32 % len(FORGED)])
+        return forge(self.world, replica.index, source.index, *FORGED[fault.number // 32 % len(FORGED)])

@@ -20,9 +20,8 @@ from paxos.errors import RecoveryRefused
 from paxos.group.system.agreed import wall_of
 from paxos.node.archive import archive_format, archiver, checkpoint_uploads
 from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive
-from paxos.offline import ArchivedGroup, group_in_archive, list_archive
-from paxos.offline.backups.archive_catalog import Catalog
-from paxos.offline.backups.archive_reader import ArchiveSource
+from paxos.offline.backups.archive_catalog import ArchivedGroup, Catalog, list_archive
+from paxos.offline.backups.archive_reader import ArchiveSource, group_in_archive
 from paxos.offline.moments import Moment, wall_at
 from paxos.offline.stopped_node import silent
 from paxos.testing.cluster import EPOCH, SECOND, Cluster, Replica, Violation

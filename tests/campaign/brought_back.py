@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from campaign.ledgers import AnyLedger
 from paxos import Client, NotAvailable, PaxosError, UnknownGroup
-from paxos.offline import GroupSource
 from paxos.offline.backups.backup_reader import _Copy
 from paxos.offline.backups.restore_group import GroupRestore
+from paxos.offline.replay import GroupSource
 from paxos.offline.stopped_node import silent
 from paxos.remote.client.admin_calls import ask
 from paxos.remote.client.link import Target

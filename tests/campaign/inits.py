@@ -11,6 +11,7 @@ from campaign.workload import Registers
 from paxos.errors import ChangeRefused, NotAvailable, OutcomeUnknown
 from paxos.node.founding import form_cluster
 from paxos.testing.cluster import Cluster, Replica, Violation
+from proof._sim_access import ask_init
 
 
 class Inits:
@@ -41,7 +42,7 @@ class Inits:
         return self.hits
 
     def ids(self) -> set[str]:
-        return {json.loads(each.handle.ask_init("init/"))[3] for each in self.cluster.replicas if each.handle} - {
+        return {json.loads(ask_init(each.handle, "init/"))[3] for each in self.cluster.replicas if each.handle} - {
             "0" * 16
         }
 
@@ -98,7 +99,7 @@ class Inits:
             self.disturb()
             if (handle := cluster.replicas[node - 1].handle) is None:
                 raise OSError("it is down")
-            answer = handle.ask_init(question)
+            answer = ask_init(handle, question)
             _, _, incarnation, id_, _ = json.loads(answer)
             if not consented:
                 asked[node] = incarnation

@@ -29,7 +29,8 @@ from campaign.procedures import SlowOperator
 from campaign.service import FIRST, Answers, Service, ServiceCluster
 from paxos.errors import PaxosError, RecoveryRefused
 from paxos.node.backups.backup_stream import BackupStream
-from paxos.offline import group_in_archive, list_archive
+from paxos.offline.backups.archive_catalog import list_archive
+from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.backups.restore import restore
 from paxos.offline.moments import Moment
 from paxos.testing.cluster import SECOND, Disk, Replica, Violation

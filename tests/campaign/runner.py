@@ -62,6 +62,7 @@ from paxos.native.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Cluster, Replica, Violation, quiet
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw, fewest
 from paxos.testing.simlinks import Links
+from proof._sim_access import is_sealed, log_bytes
 
 __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
 
@@ -686,7 +687,7 @@ def _peace(
     # records is durable (rule 13). The seal may come some seconds later, because delayed frames may still arrive and be
     # logged.
     def unsealed() -> list[int]:
-        return [replica.id for replica in living if replica.up and not cluster.world.sealed(replica.index)]
+        return [replica.id for replica in living if replica.up and not is_sealed(cluster.world, replica.index)]
 
     if not cluster.run_until(lambda: not unsealed(), SEALED_WITHIN):
         raise Violation(f"the logs of nodes {unsealed()} are not sealed {SEALED_WITHIN} s after the last proposal")
@@ -845,7 +846,7 @@ def _scrubbed(cluster: Cluster, faults: Faults, replicas: Sequence[Replica]) -> 
 
     def rotten() -> list[int]:
         found = [replica for replica in replicas if replica.id in faults.rotten and replica.up]
-        return [r.id for r in found if recover(cluster.world.log_bytes(r.index)).outcome not in ("good", "torn")]
+        return [r.id for r in found if recover(log_bytes(cluster.world, r.index)).outcome not in ("good", "torn")]
 
     for _ in range(SCRUBBED_WITHIN):
         if not rotten():

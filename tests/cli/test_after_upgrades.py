@@ -14,8 +14,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, Cluster, book, until
 from paxos.cli import main
-from paxos.offline import list_archive
-from paxos.offline.backups.archive_catalog import Catalog
+from paxos.offline.backups.archive_catalog import Catalog, list_archive
 from paxos.offline.stopped_node import silent
 from process_cluster import wait_until
 from projects import Project, project_in

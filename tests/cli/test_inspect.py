@@ -33,8 +33,10 @@ from paxos.group.system.records import CALLS, SYSTEM, AbandonKey, Calls, JoinPar
 from paxos.kv import KvServer, KvStateMachine
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.node.backups import excerpt
-from paxos.offline import StoppedNode, StoredGroup, to_json
 from paxos.offline.history import _Values
+from paxos.offline.json_data import to_json
+from paxos.offline.replay import StoredGroup
+from paxos.offline.stopped_node import StoppedNode
 from paxos.recipes import Counter, Dict
 from releases import follows
 

@@ -18,7 +18,7 @@ import paxos
 from nodes import book, cluster
 from paxos.cli import main
 from paxos.machine.tables._transaction import store_of
-from paxos.offline import part_of, state_of, to_json
+from paxos.offline.json_data import part_of, state_of, to_json
 from releases import follows
 
 KEYS: list[tuple[Any, list[Any]]] = [

@@ -29,9 +29,9 @@ from paxos.errors import DamagedLog
 from paxos.kv import KvStateMachine
 from paxos.kv import values as v
 from paxos.native.log._segments import LogStore
-from paxos.offline import Record, StoppedNode
-from paxos.offline.log_records import ballot_bytes
+from paxos.offline.log_records import Record, ballot_bytes
 from paxos.offline.recovery.new_cluster import PROMISE
+from paxos.offline.stopped_node import StoppedNode
 
 
 async def _live(path: Path) -> None:

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from paxos.cli import main
 from paxos.node.status.overview import take_overview
 from paxos.testing.cluster import Cluster, quiet
 from process_cluster import wait_until
+from proof._sim_access import ask_init
 
 SECRET = bytes(32)
 
@@ -144,7 +146,7 @@ def test_faults_during_init_form_no_cluster_later(seeds: int) -> None:
 
 def test_the_coordinator_forgets_a_consent_that_it_cannot_use() -> None:
     with quiet(), closing(Cluster(lambda *_: Journal(), auto_init=False)) as cluster:
-        ask = cluster.replicas[0].handle.ask_init
+        ask = partial(ask_init, cluster.replicas[0].handle)
         before = json.loads(ask("init/"))
         ask(f"init/{'1' * 32}/{before[2]:016x}")  # it has not heard of the other incarnations yet
         cluster.run(2)

@@ -73,8 +73,8 @@ def test_a_client_loads_no_engine_and_no_server() -> None:
 
 
 @pytest.mark.proof
-def test_sql_loads_no_engine_and_no_server() -> None:
-    loaded = loaded_by("import paxos.sql; paxos.connect_sync")
+def test_sql_and_recipes_load_no_engine_and_no_server() -> None:
+    loaded = loaded_by("import paxos.recipes, paxos.sql; paxos.connect_sync")
     assert below("paxos.native.engine", loaded) == {"_wakeups"}
     assert not {"paxos._core", "paxos.native.log", "paxos.native.network", "paxos.node", "paxos.remote.server"} & loaded
 

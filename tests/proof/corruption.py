@@ -32,9 +32,11 @@ from paxos.errors import DamagedLog, StorageError
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.native.engine.known_members import COPY
 from paxos.native.log._recovery import recover
-from paxos.offline import StoppedNode, verify
+from paxos.offline import verify
+from paxos.offline.stopped_node import StoppedNode
 from paxos.testing._simdisk import SimDataDir
 from paxos.testing.cluster import SECOND, Cluster, Replica
+from proof._sim_access import is_sealed
 
 __all__ = ["ALONE", "TOGETHER", "Damage", "Outcome", "Scene", "campaign", "scan"]
 
@@ -202,7 +204,7 @@ class Scene:
             self.level()
         self.put(victim, 5)
         self.level()
-        self.wait(lambda: cluster.world.sealed(victim.index), "the log is sealed")
+        self.wait(lambda: is_sealed(cluster.world, victim.index), "the log is sealed")
         cluster.run(1)
         cluster.world.spare(victim.index)  # no write is under way now
         cluster.crash(victim)

@@ -18,7 +18,8 @@ import pytest
 from paxos import ConfigError, Tuning
 from paxos.cli import main
 from paxos.cli.params import parse_moment
-from paxos.offline import group_in_archive, restore
+from paxos.offline import restore
+from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.sql import session
 from process_cluster import wait_until
 from sql_site import Site

@@ -9,7 +9,8 @@ from datetime import UTC, datetime
 from typing import Any
 
 import paxos
-from paxos.offline import ArchivedGroup, group_in_archive, list_archive
+from paxos.offline.backups.archive_catalog import ArchivedGroup, list_archive
+from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.moments import Moment
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.testing import SimCluster

@@ -23,6 +23,7 @@ from paxos.testing._sim import World
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, Replica, Violation
 from paxos.testing.faults import ENDS, GROUPS, KINDS, Fault, Faults
 from proof import logs
+from proof._sim_access import is_sealed
 from sources import TOP
 
 # The checked build is many times slower.
@@ -559,7 +560,7 @@ def test_the_first_write_after_a_start_is_sealed(make_registers) -> None:  # typ
     assert cluster.run_until(Call(leader_of(cluster), b"add:k:1:").done, 10)
 
     def sealed() -> bool:
-        return all(cluster.world.sealed(replica.index) for replica in cluster.replicas)
+        return all(is_sealed(cluster.world, replica.index) for replica in cluster.replicas)
 
     assert cluster.run_until(lambda: cluster.level() and sealed(), 10)
     node = next(replica for replica in cluster.replicas if replica is not leader_of(cluster))

@@ -18,6 +18,7 @@ from paxos.errors import ConfigError
 from paxos.testing.cluster import MS, SECOND, Cluster
 from paxos.testing.faults import CAMPAIGN_ONLY, GROUPS, KINDS, LENGTHS, PATIENCE, Fault, Faults, draw, fewest
 from paxos.testing.simcluster import fault_kinds, schedule_for
+from proof import _sim_access
 
 #: A kind and a number: the calls to the world or the nodes that end, at the beginning | at the end. Node 2 has the index 1.
 EFFECTS = {
@@ -28,7 +29,7 @@ EFFECTS = {
     "slow 3": "network(delay=(??0000, ?000000)) | network(delay=(?0000, ?00000))",
     "picky 23": "picky({16: 0.*, 18: 0.??}) | picky({})",
     "reset 2051": "reset(0, 1) reset(2, 1) |",
-    "forged 1": "forge(1, 2, *) |",
+    "forged 1": "forge(<*, 1, 2, *) |",
     "isolate 0": "| heal()",
     "kill 0": "crash(2, power=False) |",
     "power-in-call 15": "crash(2, power=True, within=3) |",
@@ -80,8 +81,11 @@ class Spy:
 
 
 @pytest.mark.parametrize("case", EFFECTS)
-def test_a_fault_acts_at_its_time_and_is_undone(case: str) -> None:
+def test_a_fault_acts_at_its_time_and_is_undone(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
     (kind, number), calls = case.split(), []
+    monkeypatch.setattr(
+        "campaign.all_faults.forge", lambda world, *args: Spy(_sim_access, calls).forge(world.inner, *args)
+    )
     with closing(Cluster(lambda node, before: Registers())) as cluster:
         assert cluster.run_until(Call(leader_of(cluster), b"set:k:v:").done, 10)
         faults, begin = AllFaults(Spy(cluster, calls)), cluster.now + 10 * MS

@@ -19,6 +19,7 @@ from paxos.testing import NotEnded, NotSimulated, SimCluster, simcluster
 from paxos.testing.simbackground import hang_while
 from paxos.testing.simcluster import schedule_for
 from ports import free_ports
+from proof._sim_access import log_bytes
 from user_machines import Counter
 
 MakeSimCluster = Callable[..., SimCluster]
@@ -270,8 +271,8 @@ def test_a_closed_cluster_frees_its_disks_and_keeps_its_hash() -> None:
     with SimCluster(Counter, seed=5) as cluster:
         cluster.run(cluster.propose(b"1"))
         world, before = cluster.cluster.world, cluster.hash
-        assert all(world.log_bytes(index) for index in range(3))
-    assert not any(world.log_bytes(index) for index in range(3))
+        assert all(log_bytes(world, index) for index in range(3))
+    assert not any(log_bytes(world, index) for index in range(3))
     assert cluster.hash == before != 0
 
 

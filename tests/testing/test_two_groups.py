@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from paxos.group.members.member_table import LEAVING, Table
+from proof._sim_access import is_sealed
 from proof.bare_nodes import Nodes
 
 PREPARE = 18
@@ -118,7 +119,7 @@ def test_records_that_a_group_repeats_during_a_seal_are_sealed_as_well(nodes: No
         for node, handle in nodes.handles.items():
             handle.group(0).trim_log_below(nodes.applied[node, 0])
         nodes.run(0.5)
-        assert all(nodes.world.sealed(node - 1) for node in nodes.handles), i
+        assert all(is_sealed(nodes.world, node - 1) for node in nodes.handles), i
 
 
 def test_a_copy_of_a_replaced_incarnation_has_no_vote_in_a_group_that_still_names_it(nodes: Nodes) -> None:

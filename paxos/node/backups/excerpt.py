@@ -36,7 +36,7 @@ WORK, REST = 0.001, 9
 
 
 class Head(msgspec.Struct, frozen=True):
-    """The first record. For the fields, see :class:`paxos.offline.GroupSource`."""
+    """The first record. For the fields, see :class:`paxos.offline.replay.GroupSource`."""
 
     row: GroupRow | None
     schemas: Schemas

@@ -27,6 +27,7 @@ from paxos.native.log._scrub import SegmentScrub
 from paxos.native.log._segments import LogStore
 from paxos.testing._simdisk import SimDataDir
 from paxos.testing.cluster import Cluster, Replica
+from proof._sim_access import log_bytes
 from recycled import SIZE, Recycled
 from virtual_time import VirtualTime
 
@@ -159,7 +160,7 @@ class Life:
         self.cluster.run(1.0)
 
     def outcome(self, replica: Replica) -> str:
-        return recover(self.cluster.world.log_bytes(replica.index)).outcome
+        return recover(log_bytes(self.cluster.world, replica.index)).outcome
 
     def damage(self, replica: Replica, segment: int) -> None:
         """Flips bits of a segment until the next start would call the log damaged."""

@@ -21,6 +21,7 @@ from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import File, Files
 from paxos.native.log._segments import LogStore
 from paxos.testing._sim import World
+from proof._sim_access import is_sealed
 
 DEADLINE = 60.0
 SEG_LIKE = ["0000000000000001.seg", "spare-1.tmp"]
@@ -322,4 +323,4 @@ def test_the_simulation_does_not_take_a_checkpoint_for_the_log() -> None:
     with world.folder(0).files().create("0000000000000001-0.data") as file:
         file.write(4096, record.ljust(4096, b"\0"))
         file.sync()
-    assert not world.sealed(0)
+    assert not is_sealed(world, 0)

@@ -16,7 +16,8 @@ import paxos
 from leftovers import Leftovers, flip
 from nodes import Journal, book
 from paxos.native.protocol._codec import checksum
-from paxos.offline import Recovery, StoppedNode, verify
+from paxos.offline import Recovery, verify
+from paxos.offline.stopped_node import StoppedNode
 
 
 def step_version(path: Path, at: int, checked: int | None, step: int) -> None:

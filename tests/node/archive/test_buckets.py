@@ -23,7 +23,8 @@ from nodes import Cluster, archived, book, run, until
 from paxos.errors import ConfigError, StorageError
 from paxos.node.archive import stores
 from paxos.node.archive.stores import Bucket
-from paxos.offline import list_archive, restore
+from paxos.offline import restore
+from paxos.offline.backups.archive_catalog import list_archive
 from process_cluster import DEADLINE
 from worker import Worker
 

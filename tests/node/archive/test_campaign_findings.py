@@ -16,7 +16,7 @@ from campaign.workload import Registers
 from marks import nightly, proofs
 from paxos.group.system.records import Tombstone
 from paxos.node.archive.archiver import Archiver
-from paxos.offline import group_in_archive
+from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.backups.restore_group import GroupRestore
 
 

@@ -18,7 +18,7 @@ from paxos.cli import backup_list, main, target
 from paxos.errors import group_title
 from paxos.native.protocol.signatures import age_of, id_of
 from paxos.node.archive.stores import Folder
-from paxos.offline import list_archive
+from paxos.offline.backups.archive_catalog import list_archive
 from ports import free_port
 from process_cluster import wait_until
 

@@ -10,7 +10,8 @@ from archives import Archiving, notes_in, scene
 from paxos.group.checks.checksum_vote import Checks
 from paxos.node.archive.archive_format import Run, Saved
 from paxos.node.archive.backlog import Coverage
-from paxos.offline import list_archive, restore
+from paxos.offline import restore
+from paxos.offline.backups.archive_catalog import list_archive
 
 WINDOW, DAY = 28, 86400
 

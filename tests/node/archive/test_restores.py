@@ -11,8 +11,10 @@ import pytest
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
-from paxos.offline import NewCluster, StoppedNode, StoredGroup, restore
+from paxos.offline import NewCluster, restore
 from paxos.offline.rehearsal import Rehearsal, replayed
+from paxos.offline.replay import StoredGroup
+from paxos.offline.stopped_node import StoppedNode
 
 
 def states(made: NewCluster, factory: Any = Notes) -> dict[str, list[Any]]:

@@ -22,7 +22,8 @@ from paxos.node.archive import archive_format
 from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive, Date, Index, Notice, Run, Volume
 from paxos.node.archive.pruning import prune
 from paxos.node.archive.stores import Folder
-from paxos.offline import list_archive, restore
+from paxos.offline import restore
+from paxos.offline.backups.archive_catalog import list_archive
 
 ID = "0123456789abcdef"
 

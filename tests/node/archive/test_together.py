@@ -17,10 +17,13 @@ from paxos.errors import StorageError
 from paxos.group.system.deploy.schemas import Schemas
 from paxos.node.archive import checkpoint_uploads
 from paxos.node.archive.archive_format import ClusterArchive, Date, Saved
-from paxos.offline import StoppedNode, StoredGroup, group_in_archive, restore
+from paxos.offline import restore
+from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.offline.moments import cut, time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
+from paxos.offline.replay import StoredGroup
+from paxos.offline.stopped_node import StoppedNode
 
 
 def objects_of(sim: Archiving) -> ClusterArchive:

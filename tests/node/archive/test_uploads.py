@@ -18,7 +18,8 @@ from paxos.machine import samples
 from paxos.node.archive import archiver, checkpoint_uploads
 from paxos.node.archive.archive_format import Archive, Span
 from paxos.node.archive.uploaders import Uploaders
-from paxos.offline import list_archive, restore
+from paxos.offline import restore
+from paxos.offline.backups.archive_catalog import list_archive
 from paxos.testing.simarchive import SimStore
 
 SMALL_LOG = {"log_budget": 1 << 20, "tuning": paxos.Tuning(segment_bytes=1 << 16)}

@@ -18,8 +18,8 @@ from failing import Failing
 from marks import proofs
 from nodes import DEADLINE, book
 from paxos.node.checkpoints import last_checkpoints
-from paxos.offline import StoppedNode
 from paxos.offline.replay import StoredGroup
+from paxos.offline.stopped_node import StoppedNode
 
 
 class Till(paxos.Replicated):

@@ -19,7 +19,8 @@ from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import main
 from paxos.errors import RecoveryRefused
 from paxos.node.backups import backup_stream
-from paxos.offline import Recovery, restore, value_checksum
+from paxos.offline import Recovery, restore
+from paxos.offline.log_records import value_checksum
 from support.alarm_causes import causes
 
 KINDS: dict[str, Any] = {"sum": Sum, "journal": Journal}

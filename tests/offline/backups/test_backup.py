@@ -24,7 +24,8 @@ from mirror_machines import Bare, Counted
 from nodes import DEADLINE, PATIENT, book, cluster, merged, story, until
 from paxos.errors import RecoveryRefused
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.offline import group_in_backup, restore, verify_backup
+from paxos.offline import restore, verify_backup
+from paxos.offline.backups.backup_reader import group_in_backup
 
 
 class Listed(Counted):

@@ -17,10 +17,11 @@ import paxos
 from backups import bodies, framed
 from nodes import Journal, book
 from paxos.errors import DamagedBackup, RecoveryRefused
+from paxos.group.backups.backup_file import save_backup
 from paxos.group.backups.backup_format import MAGIC, BackupReader, GroupHead
 from paxos.group.system.records import SYSTEM
 from paxos.native.protocol._codec import checksum
-from paxos.offline import restore, save_backup, verify_backup
+from paxos.offline import restore, verify_backup
 from paxos.offline.log_records import membership_bytes
 
 GOOD = framed(bodies())

@@ -23,16 +23,11 @@ from nodes import DEADLINE, book
 from paxos.group.life_cycle.state import GroupState
 from paxos.kv.machine import KvStateMachine
 from paxos.kv.values import OP_GET, encode_key, encode_set
-from paxos.offline import (
-    Recovery,
-    StoppedNode,
-    StoredGroup,
-    group_in_backup,
-    make_cluster,
-    restore,
-    restore_group,
-    verify,
-)
+from paxos.offline import Recovery, make_cluster, restore, verify
+from paxos.offline.backups.backup_reader import group_in_backup
+from paxos.offline.backups.restore_group import restore_group
+from paxos.offline.replay import StoredGroup
+from paxos.offline.stopped_node import StoppedNode
 from process_cluster import wait_until
 from sql_nodes import SqlNodes
 

@@ -17,8 +17,8 @@ from paxos.errors import ChangeRefused, NotAvailable, PaxosError, UnknownVersion
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.life_cycle.state import GroupState
 from paxos.native.engine.engine_events import LeaderChanged
-from paxos.offline import GroupSource, RestoredGroup
-from paxos.offline.backups.restore_group import GroupRestore
+from paxos.offline.backups.restore_group import GroupRestore, RestoredGroup
+from paxos.offline.replay import GroupSource
 from paxos.testing import SimCluster
 
 STEPS = ["BEGINRESTORE", "SEEDMANIFEST", "SEEDPIECE", "ENDRESTORE"]

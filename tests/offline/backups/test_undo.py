@@ -14,7 +14,9 @@ import redis
 import paxos
 from commands import run
 from nodes import DEADLINE, book
-from paxos.offline import group_in_backup, restore, restore_group
+from paxos.offline import restore
+from paxos.offline.backups.backup_reader import group_in_backup
+from paxos.offline.backups.restore_group import restore_group
 from ports import free_port
 from process_cluster import wait_until
 from sources import TOP

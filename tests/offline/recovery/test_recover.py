@@ -36,8 +36,9 @@ from paxos.group.system.records import SYSTEM, NewEpoch
 from paxos.native.log._data_dir import DataDir, damage
 from paxos.native.log._segments import LogStore
 from paxos.native.log.quarantine_mark import mark
-from paxos.offline import Recovery, StoppedNode, make_cluster, verify
+from paxos.offline import Recovery, make_cluster, verify
 from paxos.offline.log_records import batch_value
+from paxos.offline.stopped_node import StoppedNode
 
 LATER = (2, 2)
 

@@ -26,7 +26,8 @@ from paxos.cli import main
 from paxos.errors import DamagedLog
 from paxos.kv import KvStateMachine
 from paxos.kv import values as v
-from paxos.offline import Recovery, StoppedNode, make_cluster
+from paxos.offline import Recovery, make_cluster
+from paxos.offline.stopped_node import StoppedNode
 from ports import free_port
 from process_cluster import DEADLINE, Load, MakeCluster
 from sources import TOP

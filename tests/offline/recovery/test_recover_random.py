@@ -16,7 +16,8 @@ import pytest
 
 from leftovers import ALPHA, NOOP, Ballot, Data, Leftovers, flip, value
 from marks import proofs
-from paxos.offline import Recovery, StoppedNode, make_cluster
+from paxos.offline import Recovery, make_cluster
+from paxos.offline.stopped_node import StoppedNode
 
 PARTS = 4
 SEEDS = int(os.environ.get("PAXOS_RECOVER_SEEDS", "160"))

@@ -12,8 +12,8 @@ import pytest
 from frames import CHANGE, LEARNED, LEARNER, LEAVING, OBSERVER, VALUE, frame, membership, row, table
 from leftovers import ALPHA, Leftovers, OldLog, flip, judge, refused, segment, value
 from paxos.cli import main
-from paxos.offline import StoppedNode
 from paxos.offline.log_records import membership_fields
+from paxos.offline.stopped_node import StoppedNode
 from proof._bare_core import Core
 
 

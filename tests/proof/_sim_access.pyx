@@ -1,0 +1,73 @@
+# cython: language_level=3
+"""Access to simulated nodes that only the tests of the library need. See _sim_access.pyi."""
+from libc.stdint cimport uint8_t, uint32_t
+from libc.string cimport memcpy
+
+from paxos.native.engine._init_request cimport INIT_ANSWER, init_asked
+from paxos.native.protocol._codec cimport crc32c
+from paxos.native.protocol._formation cimport STATE_FORMED
+from paxos.native.protocol._membership cimport membership_index
+from paxos.native.protocol._replica cimport Replica
+from paxos.native.protocol._types cimport FRAME_MAGIC, Forward, Frame, Hello, WIRE_VERSION, bit, xzalloc
+from paxos.testing._sim cimport SimEngine, World
+from paxos.testing._world cimport EVENT_FRAME, SimNode, heap_push, world_wake
+
+
+def log_bytes(World world not None, index):
+    cdef SimNode *n = world.node(index)
+    cdef size_t i
+    cdef list found = []
+    for i in range(n.disk.file_count):
+        name = n.disk.files[i].name.decode()
+        if n.disk.files[i].linked and name.endswith(".seg"):
+            found.append((int(name[:16], 16), (<const char *>n.disk.files[i].data)[:n.disk.files[i].size]))
+    return sorted(found)
+
+
+def is_sealed(World world not None, index):
+    world.node(index)
+    return bool(world.w.judge.ledgers[<uint32_t>index].sealed)
+
+
+def forge(World world not None, index, source, uint8_t type, bytes body, bint own, header):
+    cdef SimNode *n = world.node(index)
+    cdef Replica *r = NULL if n.host == NULL else n.host.groups[0].replica
+    cdef size_t size = sizeof(Frame) + len(body)
+    cdef uint8_t *data
+    cdef Frame *frame
+    cdef Forward *forward
+    cdef uint32_t place
+    world.node(source)
+    if r == NULL or n.host.formation.state != STATE_FORMED or not n.accepted & bit(source):
+        return False
+    place = membership_index(&r.members, <uint32_t>source + 1)
+    data = <uint8_t *>xzalloc(size)
+    memcpy(data + sizeof(Frame), <const char *>body, len(body))
+    frame = <Frame *>data
+    frame.magic = FRAME_MAGIC
+    frame.length = header.get("length", size)
+    frame.version = header.get("version", WIRE_VERSION)
+    frame.type = type
+    frame.flags = header.get("flags", 0)
+    frame.group = header.get("group", 0)
+    frame.sender = header.get("sender", r.members.members[place].node)
+    frame.signature = header.get("signature", r.signature)
+    frame.inc_hi = header.get("inc", r.members.members[place].inc_hi)
+    frame.inc_lo = r.members.members[place].inc_lo
+    if own:
+        forward = <Forward *>(data + sizeof(Frame))
+        forward.ballot = r.ballot
+        forward.restart_count = r.origins[place].restart_count
+    if "to" in header:
+        (<Hello *>(data + sizeof(Frame))).to = r.options.node
+    frame.crc = crc32c(0, data + 12, size - 12)
+    heap_push(world.w, world.w.now + world.w.delay_low, EVENT_FRAME, index, source, 0, data, size)
+    return True
+
+
+def ask_init(SimEngine engine not None, str question not None):
+    cdef char out[INIT_ANSWER]
+    engine.ensure_process()
+    cdef size_t size = init_asked(engine.host, question.encode(), out)
+    world_wake(engine.sim)
+    return out[:size]
