@@ -23,9 +23,7 @@ from paxos.cli.inspect_sources import cluster_id_option, running_cluster
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
 from paxos.cli.target import Target, at_option
 from paxos.errors import group_title, kind_title
-from paxos.group.backups.backup_file import save_backup
-from paxos.native.protocol.signatures import id_of
-from paxos.offline import restore
+from paxos.offline import id_of, restore, save_backup
 from paxos.offline.moments import Moment, time_text
 
 #: Without ``--json``, the commands name at most this number of missing groups.

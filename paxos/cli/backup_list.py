@@ -21,8 +21,7 @@ from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import json_option
 from paxos.cli.target import PATIENCE, NotRunning, Operator, RequestFailed, Target, own_node
 from paxos.errors import group_title, listed
-from paxos.native.protocol.signatures import id_of
-from paxos.offline import restore
+from paxos.offline import id_of, restore
 from paxos.offline.backups.archive_catalog import ArchiveInfo, choose_cluster, has_cluster, list_archive
 from paxos.offline.moments import time_text
 from paxos.offline.rehearsal import Rehearsal, replayed

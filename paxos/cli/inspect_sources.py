@@ -17,7 +17,7 @@ from paxos.cli.files import exit_on_sigterm
 from paxos.cli.params import NO_END
 from paxos.cli.target import NotRunning, Operator, at_option, own_node
 from paxos.errors import DamagedCheckpoint, DirectoryInUse, StorageError, UnknownGroup, group_title
-from paxos.native.protocol.signatures import id_of
+from paxos.offline import id_of
 from paxos.offline.backups.archive_catalog import is_archive
 from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.backups.backup_reader import fetched_group, group_in_backup

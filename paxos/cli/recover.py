@@ -13,8 +13,7 @@ import click
 
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.params import parse_nodes, parsed
-from paxos.native.protocol.signatures import id_of
-from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, make_cluster
+from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, id_of, make_cluster
 from paxos.offline.recovery.new_cluster import check_place
 
 #: Without ``--json``, the command prints at most this number of instances from each list.

@@ -2,6 +2,8 @@
 cluster that has lost its majority. They never change these directories. They also check and restore backups,
 and show the state and the history of a group."""
 
+from paxos.group.backups.backup_file import new_file, save_backup
+from paxos.native.protocol.signatures import id_of
 from paxos.offline.backups.restore import restore, verify_backup
 from paxos.offline.recovery.new_cluster import NewCluster, make_cluster
 from paxos.offline.recovery.recover import Recovery
@@ -20,8 +22,11 @@ __all__ = [
     "RecoveryReport",
     "Report",
     "Source",
+    "id_of",
     "make_cluster",
+    "new_file",
     "restore",
+    "save_backup",
     "verify",
     "verify_backup",
 ]
