@@ -46,7 +46,7 @@ def test_cost(report: Report, tmp_path: Path, tiny: bool) -> None:
 
 @pytest.mark.parametrize("source", ["127.0.0.2", "127.0.0.1"], ids=["elsewhere", "at_the_address_of_a_member"])
 def test_stranger(report: Report, tmp_path: Path, tiny: bool, source: str) -> None:
-    """Both cases together take ten minutes of attack. The stranger has a valid certificate for a node that is no member.
+    """Both cases together take ten minutes of attack. The stranger has a valid certificate for a node that is not a member.
 
     The stranger pauses for every third window. He gets only the processor time that the nodes leave over, as if he had a
     machine of his own. The reported time is that of one value during the attack.

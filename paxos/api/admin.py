@@ -238,7 +238,7 @@ class Admin(_Admin):
             their data.
         :param force: remove the node even if the leader has no connection to a majority of the remaining voters. If
             these voters never return, the cluster cannot choose values any more.
-        :raises ChangeRefused: the node is no member, or it is the only voter, or the leader has no connection to a
+        :raises ChangeRefused: the node is not a member, or it is the only voter, or the leader has no connection to a
             majority of the remaining voters (then the message names the missing nodes).
         """
         kind = ChangeKind.REMOVE_FORCED if force else ChangeKind.REMOVE
@@ -254,7 +254,7 @@ class Admin(_Admin):
         With named groups, ``old`` stays a member until it is replaced in each of them. Keep its data until then.
 
         :param address: ``HOST:PORT`` at which the other nodes reach ``new``.
-        :raises ChangeRefused: ``old`` is no voter, ``new`` is a voter already, or another member has the address.
+        :raises ChangeRefused: ``old`` is not a voter, ``new`` is a voter already, or another member has the address.
         """
         return await self._change(MembershipChange.checked(ChangeKind.REPLACE, new, old, address), timeout)
 
@@ -264,7 +264,7 @@ class Admin(_Admin):
         The observer first becomes a learner, and then a voter after it has caught up. This method returns the members
         as soon as the node is a learner. For other errors, see :meth:`add`.
 
-        :raises ChangeRefused: the node is no member, or is being removed.
+        :raises ChangeRefused: the node is not a member, or is being removed.
         """
         return await self._change(MembershipChange.checked(ChangeKind.PROMOTE, node_id, 0, ""), timeout)
 
@@ -273,7 +273,7 @@ class Admin(_Admin):
 
         The member itself must listen at this address; see :meth:`Node.open`. For other errors, see :meth:`add`.
 
-        :raises ChangeRefused: the node is no member, or another member has the address.
+        :raises ChangeRefused: the node is not a member, or another member has the address.
         """
         return await self._change(MembershipChange.checked(ChangeKind.MOVE, node_id, 0, address), timeout)
 

@@ -15,17 +15,9 @@ import click
 from paxos.cli.config_option import config_options, data_directory
 from paxos.cli.files import refusing, showing_progress
 from paxos.errors import DamagedLog
-from paxos.offline import (
-    TYPES,
-    WITH_INSTANCE,
-    Record,
-    Segment,
-    StoppedNode,
-    System,
-    Value,
-    newest_checkpoint,
-    value_checksum,
-)
+from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, value_checksum
+from paxos.offline.stopped_node import Segment, StoppedNode, System
+from paxos.offline.verify import newest_checkpoint
 
 #: The overview names at most this number of groups.
 SHOWN: Final = 60
@@ -133,7 +125,7 @@ def _lines(system: System, outcome: str, newest: int | None) -> Iterator[str]:
     for member in system.first_members:
         yield f"                {_member(member)}"
     yield f"membership    version {system.membership_version}" + (
-        "; this incarnation is no member" if system.outsider else ""
+        "; this incarnation is not a member" if system.outsider else ""
     )
     for member in system.members:
         yield f"                {_member(member)}"

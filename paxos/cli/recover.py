@@ -13,7 +13,8 @@ import click
 
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.params import parse_nodes, parsed
-from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, check_target, id_of, make_cluster
+from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, id_of, make_cluster
+from paxos.offline.recovery.new_cluster import check_target
 
 #: Without ``--json``, the command prints at most this number of instances from each list.
 SHOWN = 20

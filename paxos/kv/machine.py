@@ -104,7 +104,7 @@ class KvStateMachine(StateMachine):
 
     def __init__(self, clock: Clock | None = None) -> None:
         self._clock = clock or Clock()
-        # This count is for INFO, and begins with the process. It is no part of the state.
+        # This count is for INFO, and begins with the process. It is not part of the state.
         self._expired = 0
         self._take(KvState())
 

@@ -214,7 +214,7 @@ def state_of(machine: object, *, newest: bool) -> StateSpec:
         raise TypeError(
             f"{owner.__name__}.{open_ended[0]} has no annotation, so it could not hold an object of the class "
             f"{' or '.join(others[:5])}: a checkpoint contains only annotated classes. Annotate each attribute "
-            f"({', '.join(open_ended)}) with its full type, such as list[{others[0]}], {IN_THE_BODY}. If one is no part of "
+            f"({', '.join(open_ended)}) with its full type, such as list[{others[0]}], {IN_THE_BODY}. If one is not part of "
             "the state, annotate it there as paxos.Transient[its type]"
         )
     return state

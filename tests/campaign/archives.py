@@ -20,9 +20,8 @@ from paxos.errors import RecoveryRefused
 from paxos.group.system.agreed import wall_of
 from paxos.node.archive import archive_format, archiver, checkpoint_uploads
 from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive
-from paxos.offline import ArchivedGroup, group_in_archive, list_archive
-from paxos.offline.backups.archive_catalog import Catalog
-from paxos.offline.backups.archive_reader import ArchiveSource
+from paxos.offline.backups.archive_catalog import ArchivedGroup, Catalog, list_archive
+from paxos.offline.backups.archive_reader import ArchiveSource, group_in_archive
 from paxos.offline.moments import Moment, wall_at
 from paxos.offline.stopped_node import silent
 from paxos.testing.cluster import EPOCH, SECOND, Cluster, SimReplica, Violation
@@ -227,7 +226,7 @@ def _judge_end(source: ArchiveSource, group: ArchivedGroup, moment: Moment | Non
     if isinstance(moment, datetime):
         times = filter(None, (wall_of(runs) for _, runs in source.instances(source.first)))
         last = [source.time, *times][-1]  # earlier ones may be higher, if the clocks went back
-        if source.dropped:  # they may have gone back just before the tombstone, which is no part of the state
+        if source.dropped:  # they may have gone back just before the tombstone, which is not part of the state
             last = min(last, group.periods[-1].last_time)
         early, late = source.next_time < wall_at(moment) and not is_newest, last >= wall_at(moment)
     else:

@@ -151,7 +151,7 @@ class Workers(Scene):
             try:
                 return not (await Queue.on(handle, name, timeout=1).counts()).taken
             except PASSING:
-                return True  # its process has ended, or its node is no member
+                return True  # its process has ended, or its node is not a member
 
         await self.until_true(is_empty, "the queue still has jobs", SERVED_WITHIN)
         dead = await self.surely("a read", lambda handle: Queue.on(handle, QUEUE).dead_letters(1000))
@@ -241,7 +241,7 @@ class Handlers(Scene):
         async def run_at_a_member(_: Group) -> None:
             await self._run(await self.working_handle(self.callers.at_nodes))
 
-        # At a node that is no member, `run_outbox` waits until the node joins. A real service runs it at the others, too.
+        # At a node that is not a member, `run_outbox` waits until the node joins. A real service runs it at the others, too.
         if self.callers.changing and self._node_id not in (await self.surely("a read", members)).ids:
             self.lasting(self.callers.at_nodes, run_at_a_member)
         for group in self.callers.groups:

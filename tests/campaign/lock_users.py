@@ -128,7 +128,7 @@ class LockUsers(Scene):
             try:
                 return await handle.read(Lock.holder(name), timeout=1) is None
             except PASSING:
-                return True  # its process has ended, or its node is no member
+                return True  # its process has ended, or its node is not a member
 
         for handle, name in self._own.items():
             await self.until_true(

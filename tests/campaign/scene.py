@@ -21,7 +21,7 @@ T = TypeVar("T")
 KIND: Final = "features"
 #: More seconds than any run takes.
 NEVER: Final = 1000.0
-#: The errors that faults may cause. A node that is no member does not know the named groups.
+#: The errors that faults may cause. A node that is not a member does not know the named groups.
 PASSING: Final = DiskFull, NotAvailable, NodeClosed, OutcomeUnknown, Overloaded, UnknownGroup
 #: When all is calm, a change must reach those who wait for it within this many simulated seconds. Usually this takes 1 to
 #: 4 ms. All timers that could cover for a lost wake-up are longer.
@@ -87,7 +87,7 @@ class Scene:
         return self.callers.handle(caller, self.group)
 
     async def working_handle(self, caller: Caller, group: str | None = None) -> Group:
-        """Returns the group at a caller, after it has answered a read. A node that is no member would only let calls wait."""
+        """Returns the group at a caller, after it has answered a read. A node that is not a member would only let calls wait."""
 
         async def read() -> Group:
             handle = self.callers.handle(caller, self.group if group is None else group)

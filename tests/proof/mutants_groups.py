@@ -498,7 +498,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "group-counts-on-dead-voters",
-        "44: a group lets a voter go although the others that run are no majority",
+        "44: a group lets a voter go although the others that run are not a majority",
         "group/members/group_members.py:_keeps_majority",
         "row.node not in down",
         "True",

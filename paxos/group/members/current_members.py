@@ -104,7 +104,7 @@ class KnownMembers:
                     now.version,
                 )
             elif new is None:
-                self._alarms.log(logging.INFO, "node %d is no member any more (change %d)", id_, now.version)
+                self._alarms.log(logging.INFO, "node %d is not a member any more (change %d)", id_, now.version)
             elif old is not None:
                 self._log_difference(old, new, now.version)
 

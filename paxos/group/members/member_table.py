@@ -410,7 +410,7 @@ def node_names(nodes: Collection[int]) -> str:
 
 def _unknown(table: MembershipTable, node: int) -> ChangeRefused:
     there = node_names([row.node for row in table.rows if row.node])
-    return ChangeRefused(f"node {node} is no member; there are {there}")
+    return ChangeRefused(f"node {node} is not a member; there are {there}")
 
 
 def _usable_address(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> None:

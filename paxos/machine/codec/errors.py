@@ -7,7 +7,7 @@ from typing import Final
 #: Many people annotate attributes where they set them. So advice about such an annotation says where it must stand.
 IN_THE_BODY: Final = "in the body of its class (Python drops an annotation in __init__)"
 OR_TRANSIENT: Final = (
-    f"If it is no part of the state, annotate the attribute as paxos.Transient[its type] {IN_THE_BODY}"
+    f"If it is not part of the state, annotate the attribute as paxos.Transient[its type] {IN_THE_BODY}"
 )
 
 

@@ -304,9 +304,9 @@ async def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None
         addresses = f.addresses
         for call, why in (
             (at.admin.remove(9), "node 9 is no member; there are nodes 1, 2, 3"),
-            (at.admin.promote(9), "node 9 is no member"),
-            (at.admin.move(9, f.address(9)), "node 9 is no member"),
-            (at.admin.replace(9, 10, f.address(10)), "node 9 is no member"),
+            (at.admin.promote(9), "node 9 is not a member"),
+            (at.admin.move(9, f.address(9)), "node 9 is not a member"),
+            (at.admin.replace(9, 10, f.address(10)), "node 9 is not a member"),
             (at.admin.add(1, f.address(9)), f"node 1 is a member already, at {addresses[1]}, not at .*use move"),
             (at.admin.add(9, addresses[2]), f"node 2 is at {addresses[2]} already"),
             (at.admin.move(1, addresses[2]), "give node 1 an address of its own"),
@@ -462,7 +462,7 @@ def test_membership_changes_are_reported_in_order_and_logged(tmp_path: Path, cap
         "node 4 is a member now, as a learner, at 127.0.0.1:",
         "node 4 has joined (change ",  # a busy node skips steps; tests/group/members/test_known.py has the line of each step
         "node 4 is a voter now, and was a learner (change 3)",
-        "node 4 is no member any more (change 4)",
+        "node 4 is not a member any more (change 4)",
     ):
         assert line in caplog.text
     assert "has a new data directory" not in caplog.text
@@ -528,5 +528,5 @@ def test_a_finished_replacement_or_removal_may_be_repeated(tmp_path: Path, named
             wait_until(lambda: new.members().ids == (2,), "node 1 has left")
             assert new.admin.replace(1, 2, addresses[2], timeout=DEADLINE).voters == (2,)
             assert new.admin.remove(1, timeout=DEADLINE).voters == (2,)
-            with pytest.raises(paxos.ChangeRefused, match="node 9 is no member"):
+            with pytest.raises(paxos.ChangeRefused, match="node 9 is not a member"):
                 new.admin.replace(9, 2, addresses[2], timeout=DEADLINE)

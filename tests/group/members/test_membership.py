@@ -100,7 +100,7 @@ def test_each_operation_gives_the_expected_next_table(change: MembershipChange, 
         ),
         (MembershipChange(ChangeKind.REPLACE, 6, 5, "h:6"), "node 5 is leaving, no voter"),
         (MembershipChange(ChangeKind.REPLACE, 1, 99, "h:1"), "node 99 is no member; there are nodes 1, 2, 3, 4, 5"),
-        (MembershipChange(ChangeKind.REPLACE, 3, 99, "h:3"), "node 99 is no member"),
+        (MembershipChange(ChangeKind.REPLACE, 3, 99, "h:3"), "node 99 is not a member"),
         (
             MembershipChange(ChangeKind.REPLACE, 4, 5, "h:4"),
             "node 5 has no vote any more, and node 4 is an observer: use promote",
@@ -122,7 +122,7 @@ def test_impossible_operations_are_refused_with_a_reason(change: MembershipChang
 def test_a_repeated_removal_succeeds_after_the_member_is_gone() -> None:
     gone = MembershipChange(ChangeKind.REMOVE, 8)
     assert judge(TABLE, gone, ClusterView({}, {1, 2}, seen=True)) is None
-    with pytest.raises(paxos.ChangeRefused, match="node 8 is no member"):
+    with pytest.raises(paxos.ChangeRefused, match="node 8 is not a member"):
         judge(TABLE, gone, HERE)
     # A replacement is complete, too, if the new node is a member.
     for new in (1, 3):

@@ -98,7 +98,7 @@ def test_a_node_takes_only_a_membership_from_an_unknown_node(cluster: Engines, k
     before = cluster.running[1].group(0).status().frames_refused
     with connect(cluster) as s:
         s.sendall(first + data)
-        assert (b"node 9 is no member" in until_closed(s)) == (kind == "hello")
+        assert (b"node 9 is not a member" in until_closed(s)) == (kind == "hello")
     cluster.until(lambda: refused(cluster, "not_member") == before["not_member"] + 1)
     assert cluster.running[1].group(0).status().frames_refused == {**before, "not_member": before["not_member"] + 1}
     still_works(cluster)
@@ -107,7 +107,7 @@ def test_a_node_takes_only_a_membership_from_an_unknown_node(cluster: Engines, k
 REFUSALS = {
     "not_for_me": ({"to": 3}, "this is node 1"),
     "other_cluster": ({"sig": 12345 << 64 | 678}, "another cluster"),
-    "not_member": ({"sender": 9, "inc": (1, 2)}, "node 9 is no member"),
+    "not_member": ({"sender": 9, "inc": (1, 2)}, "node 9 is not a member"),
     "other_incarnation": ({"inc": (1, 2)}, "another incarnation"),
     "no_common_version": (
         {"versions": (4, 5), "named": 5},
@@ -298,7 +298,7 @@ def test_a_node_that_receives_its_own_hello_as_the_answer_ends_the_connection(tm
 
 
 def test_a_refusal_right_after_the_hello_is_logged_even_if_the_peer_sends_nothing_more(tmp_path: Path) -> None:
-    text = b"node 1 is no member\nERROR a line that the peer has made up"
+    text = b"node 1 is not a member\nERROR a line that the peer has made up"
     answer = answering()
     refusal = frame(REFUSE, struct.pack("<II", 3, len(text)) + text)
     with Engines(tmp_path) as c:
@@ -313,7 +313,7 @@ def test_a_refusal_right_after_the_hello_is_logged_even_if_the_peer_sends_nothin
             s.send(answer + refusal, socket.MSG_MORE)
             s.shutdown(socket.SHUT_WR)
             assert s.recv(1) == b"", "the node closes the connection"
-        c.until(lambda: "node 2 refused this node: node 1 is no member?ERROR a line" in c.logs(1))
+        c.until(lambda: "node 2 refused this node: node 1 is not a member?ERROR a line" in c.logs(1))
 
 
 def test_a_node_accepts_connections_without_free_descriptors(tmp_path: Path) -> None:

@@ -646,7 +646,7 @@ def test_a_node_that_is_no_member_cannot_be_replaced(cluster: Cluster) -> None:
     change = MembershipChange.checked(ChangeKind.REPLACE, 4, 9, "node4:7101")
     leader_of(cluster).runtime.cluster.changes.request(Callback(failed=errors.append), change, 5)
     cluster.run(1)
-    assert "node 9 is no member" in str(errors)
+    assert "node 9 is not a member" in str(errors)
 
 
 @pytest.mark.parametrize("stops", [False, True])

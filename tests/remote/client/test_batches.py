@@ -474,7 +474,10 @@ def test_typed_reads_share_a_request_and_fail_alone(
         assert await outcomes(client.read(Till.share(parts)) for parts in range(4)) == [ZeroDivisionError, 12, 6, 4]
         assert names(sent) == ["READ"]
         await outcomes(client.read(Till.share(1), consistency=each) for each in ("stale", "linearizable", "stale"))
-        assert sorted((call.arguments[2], len(call.arguments[5:])) for call in sent) == [("linearizable", 1), ("stale", 2)]
+        assert sorted((call.arguments[2], len(call.arguments[5:])) for call in sent) == [
+            ("linearizable", 1),
+            ("stale", 2),
+        ]
         for bad, error in ((broken(Till.share(1)), TypeError), (Till.filler(20_000), ValueTooLarge)):
             assert await outcomes(map(client.read, (Till.share(1), bad, Till.share(2)))) == [12, error, 6]
         sent.clear()
