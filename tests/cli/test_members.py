@@ -119,7 +119,7 @@ def test_refusals_take_one_line_and_ctrl_c_interrupts(make_cluster: MakeCluster)
     cluster.wait_ready()
     one = cluster.nodes[1]
     for arguments, words in (
-        (["remove", "9"], "node 9 is no member; there are nodes 1, 2"),
+        (["remove", "9"], "node 9 is not a member; there are nodes 1, 2"),
         (["add", "9", cluster.nodes[2].address], "node 2 is at"),
         (["replace", "1", "2", cluster.nodes[2].address], "node 2 is a voter already"),
     ):

@@ -303,7 +303,7 @@ async def test_impossible_membership_changes_are_refused(tmp_path: Path) -> None
         at = f.nodes[await f.other_than_leader()]
         addresses = f.addresses
         for call, why in (
-            (at.admin.remove(9), "node 9 is no member; there are nodes 1, 2, 3"),
+            (at.admin.remove(9), "node 9 is not a member; there are nodes 1, 2, 3"),
             (at.admin.promote(9), "node 9 is not a member"),
             (at.admin.move(9, f.address(9)), "node 9 is not a member"),
             (at.admin.replace(9, 10, f.address(10)), "node 9 is not a member"),
@@ -489,7 +489,7 @@ def test_a_sync_node_has_the_same_membership_calls(tmp_path: Path) -> None:
         for members in nodes[3].admin.memberships():
             if members.voters == (1, 2, 3, 4) and not members.pending:
                 break
-        with pytest.raises(paxos.ChangeRefused, match="no member"):
+        with pytest.raises(paxos.ChangeRefused, match="not a member"):
             nodes[3].admin.remove(9)
         with pytest.raises(paxos.ConfigError):
             nodes[3].admin.move(1, "nowhere")

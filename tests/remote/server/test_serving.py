@@ -165,7 +165,7 @@ def test_the_command_line_reaches_an_embedded_node(tmp_path: Path, capsys: pytes
             told = run("member", *words, *at)
             assert {member["node_id"]: member["role"] for member in told["members"]} == members, words
         assert told["members"][1]["replaces"] == 1
-        assert "node.sock: node 9 is no member; there are nodes 1, 3" in run("member", "remove", "9", *at)
+        assert "node.sock: node 9 is not a member; there are nodes 1, 3" in run("member", "remove", "9", *at)
         assert "node.sock: this node has not failed" in run("admin", "skip", "1", "0", "1a2b3c4d", *at)
     assert "node.sock: nothing listens there" in run("status", *at)
 
