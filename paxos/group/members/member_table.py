@@ -530,7 +530,7 @@ def _replace(table: MembershipTable, change: MembershipChange, situation: Cluste
         raise _unknown(table, change.other)
     if old.role != VOTER:
         raise ChangeRefused(
-            f"node {old.node} is {called(old.public_role)}, no voter, so it has no vote to pass on: "
+            f"node {old.node} is {called(old.public_role)}, not a voter, so it has no vote to pass on: "
             f"add node {change.node_id}, and remove node {old.node}"
         )
     if new is None:

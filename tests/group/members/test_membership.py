@@ -96,9 +96,9 @@ def test_each_operation_gives_the_expected_next_table(change: MembershipChange, 
         (MembershipChange(ChangeKind.REMOVE, 2), "no connection to node 9"),
         (
             MembershipChange(ChangeKind.REPLACE, 6, 4, "h:6"),
-            "node 4 is an observer, no voter.*add node 6, and remove node 4",
+            "node 4 is an observer, not a voter.*add node 6, and remove node 4",
         ),
-        (MembershipChange(ChangeKind.REPLACE, 6, 5, "h:6"), "node 5 is leaving, no voter"),
+        (MembershipChange(ChangeKind.REPLACE, 6, 5, "h:6"), "node 5 is leaving, not a voter"),
         (MembershipChange(ChangeKind.REPLACE, 1, 99, "h:1"), "node 99 is not a member; there are nodes 1, 2, 3, 4, 5"),
         (MembershipChange(ChangeKind.REPLACE, 3, 99, "h:3"), "node 99 is not a member"),
         (
