@@ -96,8 +96,8 @@ class Admin(_Admin):
         ``restart-needed``. They build their state without the value. Never skip a value that your service needs: if you
         can correct the state machine, do this instead.
 
-        A majority of the voters must have failed at the value. If they have agreed to skip it, they never apply it any
-        more. So if this method fails, call it again.
+        A majority of the voters must have failed at the value. Voters that have agreed to skip the value never apply it, even if
+        this method then fails. So after a failure, call it again.
 
         :raises ConfigError: this node has not failed at this value.
         :raises Refused: other nodes have applied the value, so it cannot be skipped.
@@ -165,22 +165,22 @@ class Admin(_Admin):
     async def set_event_limit(self, size: int, *, timeout: float = 5.0) -> None:
         """Sets how many bytes of events this group keeps for late subscribers, on all nodes. The setting survives restarts.
 
-        An event counts its topic, its value and 200 bytes. Each node keeps the events in memory and in each checkpoint. A lower
-        limit drops the oldest events at once. The errors are those of :meth:`Group.propose`.
+        An event's size is its topic plus its value plus 200 bytes. Each node keeps the events in memory and in each checkpoint. A
+        lower limit drops the oldest events at once. The errors are those of :meth:`Group.propose`.
 
         :param size: from 1 MiB to 256 MiB, in bytes. The default is 4 MiB.
         """
         await self._ask(self._group.verbs.set_event_limit, timeout, size=size)
 
     async def set_quota(self, size: int, *, timeout: float = 5.0) -> None:
-        """Sets the bytes up to which the database of this group may grow, on all nodes. 0 removes the quota.
+        """Sets the maximum size of this group's database in bytes, on all nodes. 0 removes the quota.
 
-        Other state machines only find the number in :attr:`Context.quota`. The errors are those of :meth:`Group.propose`.
+        Other state machines are not limited, but can read :attr:`Context.quota`. The errors are those of :meth:`Group.propose`.
         """
         await self._ask(self._group.verbs.set_quota, timeout, size=size)
 
     async def resume(self, *, timeout: float = 5.0) -> None:
-        """Lets a paused group act on the world: its timers run, and its outbox and its queues hand out their jobs.
+        """Resumes a paused group: its timers run, and its outbox and its queues hand out their jobs.
 
         A group that is restored as a copy is paused, because the original may have done this work already. The call does
         nothing in any other group. The errors are those of :meth:`Group.propose`. You may repeat the call.
@@ -282,7 +282,7 @@ class Admin(_Admin):
         return changes(self._waiter, self._node.memberships())
 
     def group_changes(self) -> AsyncIterator[int]:
-        """Yields at once, and then whenever :meth:`Node.groups` may have other groups, or groups on other nodes.
+        """Yields at once, and then whenever :meth:`Node.groups` may show a new, dropped or moved group.
 
         The numbers are opaque, but each differs from the last. The iteration ends when the node or the client is closed.
         """
@@ -297,8 +297,8 @@ class Admin(_Admin):
     async def set_voters(self, name: str, voters: Sequence[int] | None, *, timeout: float = 30.0) -> GroupInfo:
         """Moves a group to other nodes, or changes the number of its voters. Call it at any node.
 
-        Returns the group as soon as it has these voters. The group takes writes meanwhile, and new voters come before old
-        ones go. From now on the cluster keeps this number of voters, as far as it has nodes. You may repeat the call.
+        Returns the group as soon as it has these voters. The group accepts writes meanwhile, and new voters join before old ones
+        leave. From now on the cluster keeps this number of voters, if it has enough nodes. You may repeat the call.
 
         :param voters: voters of the cluster that know the kind of the group. None: all voters, also later ones.
         :raises ConfigError: the voters are not valid.
@@ -324,7 +324,7 @@ class Admin(_Admin):
         await done
 
     async def upgrade(self, *, kind: str | None = None, timeout: float = 10.0) -> int:
-        """Puts the newest rules in force that all members know, in all groups. Returns the version of the first group.
+        """In all groups, puts in force the newest rules that all members know. Returns the version of the first group.
 
         Call it at any node, after all nodes have the new code. It also raises the format of the cluster, if a new release
         of this library has a new one. Only :meth:`rollback` leads back to the old code. You may repeat the call.
@@ -342,11 +342,11 @@ class Admin(_Admin):
         return version
 
     async def rollback(self, *, drop: Sequence[str] = (), timeout: float = 60.0) -> dict[str, int]:
-        """Puts the typed code from before the last upgrade in force, from its frozen copies. Acknowledged writes stay.
+        """Reverts to the typed code from before the last upgrade, using its frozen copies. Acknowledged writes stay.
 
         Call it while the nodes have the newer build. It returns when each group has a new checkpoint on each member. Then start
         the previous build, node by node. A repeated call only waits for the checkpoints, and does not go back further.
-        Backups and moments from between the upgrade and the rollback need the newer build.
+        To restore a backup or a point in time from between the upgrade and the rollback, you need the newer build.
 
         :param drop: the attributes and fields that the previous code lacks, such as ``["limit", "Order.note"]``. Their values
             are lost.

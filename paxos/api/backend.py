@@ -2,7 +2,7 @@
 
 :mod:`paxos.node.calls.local` and :mod:`paxos.remote.client.remote` implement these protocols. Each method begins a call, and
 never waits, unless the calling thread would wait for ``done`` anyway. ``done`` later gets the result or the error. A method
-may also raise an error that is certain at once. The meaning of a method is that of the public method with its name. Timeouts
+may also raise an error directly, if the failure is already certain. Each method matches the public method of that name. Timeouts
 are in seconds.
 """
 

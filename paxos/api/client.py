@@ -57,7 +57,7 @@ class Client(FirstGroup):
     """Uses a node of another process, for asyncio. :func:`connect` returns it.
 
     It has the methods of :class:`Node`, with the same errors. Values and queries are calls of a :class:`Replicated`, or
-    ``bytes``. The results of bytes are ``bytes``, an ``int``, a ``bool``, ``None`` or a list of these.
+    ``bytes``. A call in bytes returns ``bytes``, an ``int``, a ``bool``, ``None`` or a list of these.
 
     If the node is gone, the client continues at the next address. It repeats ``execute`` and reads there, but a call of
     ``propose`` that was under way ends with :exc:`OutcomeUnknown`. The client stays in the cluster that it has reached first.
@@ -107,8 +107,8 @@ def connect(
 
     :param address: ``unix:PATH`` or ``HOST:PORT``, as in the option ``serve`` of the node. With a list of addresses, the
         client uses the first node that answers. If that node is gone later, the client continues at the next address.
-    :param timeout: time in seconds for the first connection. A node that is starting may need some.
-    :param user: the user to log in as, if it is not ``default``. This and the next arguments count only at TCP addresses.
+    :param timeout: time in seconds for the first connection. A node that is starting may not answer at once.
+    :param user: the user to log in as, if it is not ``default``. This and the next arguments apply only to TCP addresses.
     :param password: the password of the user.
     :param tls_ca: a file with the authorities to trust. With it, the client uses TLS. The certificate of a node must name the
         host in its address. The client reads the files again for each new connection.

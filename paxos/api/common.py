@@ -42,7 +42,7 @@ class Endpoints:
     def __init__(self, path: str | os.PathLike[str], options: Options) -> None:
         self._shared = shared_folders(path, options.share)
         self.open: list[Endpoint] = []
-        #: The text of the alarm, if other machines need no proof of identity.
+        #: The text of the alarm that is raised if other machines can connect without authentication.
         self.danger: str | None = None
         if options.serve is not None or options.share:  # other nodes need not load the server
             import paxos.remote.server.server  # noqa: F401  (an import may fail, so it comes before the node takes anything)

@@ -113,7 +113,7 @@ class _AnySubscription:
         done = self._waiter.expect_within(seconds)
         feed.waiters.append(done)  # first, so that no change is missed
         try:
-            attached = feed.attached  # before the events, because the source adds these before it detaches the feed
+            attached = feed.attached  # read before `entries`: the source adds its last events before it detaches the feed
             if feed.entries or feed.closed or (for_start and feed.started):
                 return
             if not attached:
@@ -128,7 +128,7 @@ class _AnySubscription:
                     feed.waiters.remove(done)
 
     async def _started(self) -> Self:
-        # The source starts the feed or fails it in time, unless it runs on an applying thread that is blocked.
+        # The source enforces the timeout, but cannot while its applying thread is blocked. So a local node needs a deadline here.
         until = self._waiter.now() + (self._feed.timeout + GRACE if self._calls.in_process else math.inf)
         while not (self._feed.started or self._feed.closed):
             if (left := until - self._waiter.now()) <= 0 and self._feed.attached:
@@ -243,7 +243,7 @@ class SyncSubscription(_AnySubscription):
     loses no event: the next wait tries again.
     """
 
-    _checked: tuple[int | None, float] = -1, 0.0  # `checks` of the feed, and since when it has this value
+    _checked: tuple[int | None, float] = -1, 0.0  # `checks` of the feed, and when that number last changed
 
     get = blocking(Subscription.get)
 

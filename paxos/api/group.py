@@ -84,13 +84,13 @@ class Group:
             :meth:`Admin.set_key_lifetime`.
         :param timeout: the time after which the call ends with ``NotAvailable`` or ``OutcomeUnknown``.
         :param machine: the id of the state machine. You need it only if the group has several: for bytes, and for a command
-            that more than one of them takes.
+            that more than one state machine accepts.
         :raises CommandFailed: the command has raised an exception that it does not declare. Only a class with a table rolls back.
         :raises OutcomeUnknown: the time is over, or this node has stopped. Call again with the same key, at any node.
         :raises NotAvailable, Overloaded, DiskFull: this call has executed nothing within ``timeout``.
         :raises KeyReused: the key was used for another value.
         :raises Fenced: the key was abandoned; see :meth:`abandon`.
-        :raises ResultNotKept: the value was executed before. Its result was no plain data of at most 4 KiB, or is gone.
+        :raises ResultNotKept: the value was executed before. Its result was not plain data of at most 4 KiB, or is gone.
         :raises VersionRefused: the command needs a later version of the rules than the one in force; see :meth:`Admin.upgrade`.
         :raises InvalidValue: the value is larger than ``max_value``, or :meth:`StateMachine.validate` has refused it.
         :raises ConfigError: ``machine`` is missing or not valid.
@@ -118,7 +118,7 @@ class Group:
     ) -> list[Any]:
         """Executes values of one state machine in order, each exactly once. Returns one result for each; see :meth:`execute`.
 
-        Many values travel in several batches, and other calls may come between them. So the call is no transaction.
+        Many values travel in several batches, and other calls may come between them. So the call is not a transaction.
 
         :raises PartialOutcome: some values have no result, or commands have raised exceptions. ``outcomes`` has the result or
             the error of each value. Any other exception applies to all values.
@@ -132,7 +132,7 @@ class Group:
         """Settles the calls of :meth:`execute` with this key: either their value was applied, or it never will be.
 
         Call this when you give up a call whose outcome is not known. You may repeat it, at any node. Call it within the
-        lifetime of the key, because a forgotten key counts as not applied. It keeps the key for another lifetime. Meanwhile
+        lifetime of the key, because a forgotten key counts as not applied. This call renews the key's lifetime. Meanwhile
         ``execute`` with this key raises :exc:`Fenced` if the value was not applied, and returns the first result otherwise.
 
         :raises OutcomeUnknown, NotAvailable, Overloaded: the key may not be settled yet. Call again.
@@ -323,9 +323,9 @@ class Group:
     ) -> Subscription:
         """Subscribes to the events whose topics begin with ``prefix``; see :meth:`Replicated.emit`.
 
-        The subscription gives each event once, in the order of the log, or it raises an error. It never leaves an event out
-        in silence. A client moves to its next node by itself. A waiting subscriber causes no write, and a slow one delays
-        nobody: about 1 MiB of events wait for it, and it gets the later ones from those that the group keeps.
+        The subscription gives each event once, in the order of the log, or it raises an error. It never skips an event silently.
+        A client moves to its next node by itself. A waiting subscriber causes no write, and a slow one delays
+        nobody: about 1 MiB of events are buffered for it, and later events come from the history that the group keeps.
 
         With threads, this method waits until the subscription has begun. With asyncio, ``async with`` does so. The errors below
         come from that wait, or from the wait for an event.
@@ -333,9 +333,9 @@ class Group:
         :param after: a cursor of this group, from any node: that of an :class:`Event`, of a subscription, or of a read with
             ``with_cursor=True``. None: the subscription has the events of all commands that begin after it has begun. At a
             node, it also has those of the node's own commands that begin after this call. It may have a few earlier events.
-        :param timeout: the time for which the subscription may be without a node that has a leader. ``math.inf``: it waits for
-            ever. A quiet topic is no reason for an error.
-        :param machine: the id or the class of a state machine, to get only its events. None: those of all in the group.
+        :param timeout: how long the subscription waits for a node that knows a leader. ``math.inf``: it waits for
+            ever. A topic without events never causes a timeout.
+        :param machine: the id or the class of a state machine, to get only its events. None: the events of the whole group.
         :raises EventsLost: the group no longer has the next event, or the cursor is of another epoch, or an event was refused.
         :raises ConfigError: the cursor is garbled, or belongs to another group.
         :raises NotAvailable: the node is cut off, or its state machine has failed or is blocked. Go on, or use another node.
@@ -439,7 +439,7 @@ class FirstGroup(Group):
         :param kind: the state machine of the group: a name in ``kinds`` of :meth:`Node.open`. All nodes that will hold the
             group must know this kind.
         :param voters: the nodes that hold the group. None: all voters of the cluster, also later ones. The cluster keeps
-            the number of these voters, as far as it has nodes. If this node is not among them, the methods of the
+            the number of these voters, if it has enough nodes. If this node is not among them, the methods of the
             returned group raise ``NotAvailable``. The error names the right nodes.
         :raises ConfigError: the name, the kind or the voters are not valid.
         :raises ChangeRefused: the group exists with another kind or is still being dropped, or some nodes do not know the kind.

@@ -124,8 +124,8 @@ class Node(FirstGroup, AnyNode):
         wait for a leader. If the name of this machine does not resolve yet, the method waits for it, and logs this.
         A new cluster needs :func:`paxos.init` once, unless all its addresses are loopback.
         With the option ``join``, a node that is not yet a member waits in the same way until a member answers.
-        If all groups in the node's checkpoint were dropped, as after ``paxos recover``, it first applies the node's log.
-        If the code has changed and has no frozen copy, it first asks the other members, for about a second.
+        If all groups in the node's checkpoint were dropped, as after ``paxos recover``, the method first applies the log.
+        If the code has changed and has no frozen copy, the method first asks the other members, for about a second.
 
         :param path: the data directory. No other node may use this directory. It is created if it does not exist.
         :param node_id: the id of this node, which must be in ``cluster``.
@@ -209,7 +209,7 @@ class Node(FirstGroup, AnyNode):
         """Closes the node. A leader first hands its leadership over. Proposals under way may end with OutcomeUnknown.
         A small typed state gets a checkpoint. You may call this method again. In a forked child process, it does nothing.
 
-        With the option ``stop_delay``, the node first serves for the rest of this delay, and answers the calls under way. If
+        With the option ``stop_delay``, the node keeps accepting calls until that delay ends, and answers the calls under way. If
         you cancel this method meanwhile, the node closes at once.
         """
         if self._forked:

@@ -105,7 +105,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
         poll = select.poll()
         poll.register(self._engine.fileno(), select.POLLIN)
         while not self._runtime.first.closed:
-            # The groups end late calls, even if the engine reports nothing because its disk hangs.
+            # Poll with a timeout: the groups must end overdue calls even if a hanging disk keeps the engine silent.
             poll.poll(1000 * (SETTLE_STEP if self._settling else 1))
             self._runtime.first.alarms.run_callback("the thread that applies values", self._drain)
         self._runtime.first.guard(self._runtime.note_shutdown_checksums)
@@ -123,8 +123,8 @@ class SyncNode(SyncFirstGroup, AnyNode):
         OutcomeUnknown. A small typed state gets a checkpoint. You may call this method again. In a forked child process, it does
         nothing.
 
-        With the option ``stop_delay``, the node first serves for the rest of this delay, and answers the calls under way. After
-        Ctrl-C meanwhile, the node closes at once.
+        With the option ``stop_delay``, the node keeps accepting calls until that delay ends, and answers the calls under way.
+        Ctrl-C during the delay closes the node at once.
 
         :param timeout: time limit in seconds for the method of the state machine that is running. If the method takes
             longer, the node closes without waiting for it, and logs the instance that is being applied. The method

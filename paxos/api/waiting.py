@@ -1,4 +1,4 @@
-"""How a caller waits: in an event loop, or on a thread. Nothing else differs between the classes for the two.
+"""How a caller waits: in an event loop, or on a thread. Only this differs between the asyncio and the thread classes.
 
 A public method is written once, for asyncio. It asks its :class:`Waiter` for a completion, begins a call, and awaits the
 completion. :func:`blocking` derives the method for threads: it runs the same code, and waits wherever that code awaits.
@@ -102,7 +102,7 @@ class ThreadAnswer:
         self._timeout, self._late = timeout, late
         self._done = False
         self._result: object = None
-        self._outcomes: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()  # the first counts
+        self._outcomes: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()  # the first one wins
         #: Checks that this thread may wait. It is set if the check can be put off until the thread really has to wait.
         self.unchecked: Callable[[], None] | None = None
 
@@ -191,7 +191,7 @@ class ThreadWaiter:
 def _finish(call: Awaitable[T]) -> T:
     """Runs a call to its end on this thread. The call may await only the completions of a :class:`ThreadWaiter`.
 
-    An error goes straight to the caller, and not through the call. A coroutine would replace some exceptions of commands.
+    An error bypasses the coroutine, which would replace some exceptions of commands, such as StopIteration.
     """
     steps = call.__await__()
     try:
@@ -244,7 +244,7 @@ def blocking_iterator(method: Callable[[Any], AsyncIterator[T]]) -> Callable[[An
 def then_blocking(
     method: Callable[Concatenate[Any, P], T], begun: Callable[[T], Awaitable[T]]
 ) -> Callable[Concatenate[Any, P], T]:
-    """Like :func:`blocking`, for a method that only begins something. Threads also wait for ``begun`` of its result."""
+    """Like :func:`blocking`, for a method that only begins something. The derived method waits for ``begun(result)``."""
 
     def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return _finish(begun(method(self, *args, **kwargs)))

@@ -80,7 +80,7 @@ class GroupRuntime:
     alarms: Alarms
     guard: Guard
     tasks: Tasks
-    #: The tasks whose steps do not wait for the state machines. It is the same object as ``tasks`` if no method runs apart.
+    #: The tasks whose steps do not wait for the state machines. Same as ``tasks`` if no method runs on another thread.
     upkeep: Tasks
     peers: Peers
     proposals: Proposals
@@ -252,7 +252,7 @@ class GroupRuntime:
         except MemoryError as error:
             self.out_of_memory(error)
         finally:
-            if self.reads.ready():  # they wait for an instance, and the fast path answers no reads
+            if self.reads.ready():  # some reads still wait for an instance, and the fast path answers no reads
                 self.applier.close_fast_path()
                 self.engine.poke()
 
@@ -304,7 +304,7 @@ class GroupRuntime:
         self._find_tombstone(runs)
 
     def _find_tombstone(self, runs: Runs) -> bool:
-        """Stops the group and returns True at its tombstone (rule 41). No node applies it, so no checkpoint can hide it."""
+        """Stops the group and returns True at its tombstone (rule 41). No node applies a tombstone, so no checkpoint hides it."""
         for id_, records in runs:
             if id_ == SKIPS and Tombstone(self.id).encode() in records:
                 self.state.change(StateChange.DROP)
@@ -391,7 +391,7 @@ class GroupRuntime:
             if self.applier.suspended and event.first_instance <= self.engine.chosen():
                 return  # only the state machines lack instances, and the files may have these
             if self.checkpoints.installed and event.first_instance <= min(self.checkpoints.newest, self.applied + 1):
-                return  # this event has waited for a long restore. A second fetch would be followed by a third one
+                return  # the event became stale during a long restore. Acting on it would cause fetch after fetch
             if self.state.error is None or self.state.hangs:
                 self.guard(self.fetcher.catch_up)
             else:
@@ -420,7 +420,7 @@ class GroupRuntime:
         # proves nothing, because that leader may have been replaced in the meantime.
         if leader_id == self.node_id:
             heard_chosen, _, _ = self.engine.backlog()
-            # The instances of a checkpoint are chosen, too. The engine hears of a fetched one only in its next round.
+            # The instances of a checkpoint are chosen, too. The engine learns of a fetched checkpoint only in its next round.
             self.applier.check_watermark(max(heard_chosen, self.checkpoints.newest))
         self._readiness.notify()
 
@@ -471,7 +471,7 @@ class GroupRuntime:
                 self.recovery.repair.follow_failure()
 
     async def _object(self) -> None:
-        """The other nodes may be starting, too. They should hear the objection before they have a leader."""
+        """Repeats the objection for two seconds, so that nodes that are also starting get it before they elect a leader."""
         async for _ in self.tasks.attempts(self.engine.now() + 2 * 10**9, first=0.005, most=0.1):
             self.checks.send_objection()
 
@@ -484,7 +484,7 @@ class GroupRuntime:
             return self.leadership.settled or self.state.error is not None
 
         async def wait() -> None:
-            # A task ends only in a step. So it wakes in each second, in case its caller has given up.
+            # Wake every second: a task notices only in a step that its caller has given up.
             while not is_ready():
                 await self._readiness.wait(self.engine.now() + 10**9)
 
@@ -503,7 +503,7 @@ class GroupRuntime:
         needed = 0 if for_backup else self.applied + 1
 
         def repeat_if_old(manifest: Manifest | None, error: BaseException | None) -> None:
-            if manifest is not None and manifest.instance < needed:  # it was already under way
+            if manifest is not None and manifest.instance < needed:  # that checkpoint began before this call
                 self.checkpoints.make_later(done)
             else:
                 done(manifest, error)

@@ -45,14 +45,14 @@ def hand_over(group: GroupRuntime, node_id: int, completion: Completion) -> Lead
 
     if group.agreed.due is None:
         ask_core(0.05)
-    else:  # the other node may just have started, so only this one knows how long the timer has waited
+    else:  # the other node may just have started, so first record in a timestamp how long the timer has waited
         propose_timestamp(group)
         group.upkeep.background.later(0.05, partial(ask_core, 0.05))
     return leader
 
 
 def has_majority(group: GroupRuntime, without: Iterable[int] = ()) -> bool:
-    """Returns whether this node is connected to a majority of the voters, also ``without`` some other nodes."""
+    """Returns whether this node is connected to a majority of the voters, not counting the nodes in ``without``."""
     if not group.engine.node.formed():
         return False
     voters, up = electorate(group.engine), group.engine.node.peers()

@@ -13,7 +13,7 @@ from paxos.machine.tables._transaction import TableTransaction
 
 _R_co = TypeVar("_R_co", covariant=True)
 
-#: The queries that run now, by the id of their state machine.
+#: The queries that are running, by the id of their state machine.
 ANSWERING: dict[int, Method]
 
 @disjoint_base
@@ -63,7 +63,7 @@ class CallPlan:
     def method(self) -> Any: ...
     @property
     def names(self) -> tuple[str, ...]:
-        """The parameters in the head that the method has."""
+        """The names in the head that are parameters of the method."""
 
     @property
     def run(self) -> Callable[..., object]:
@@ -107,7 +107,7 @@ class Decoder:
 class Answerer:
     """Runs the queries of one class. ``calls`` decodes them, and ``results`` encodes their results.
 
-    ``check(root, query)`` raises an error if an unusual query is not meant for the state machine. ``refused(root, error)``
+    ``check(root, query)`` raises an error if a query of another class does not suit ``root``. ``refused(root, error)``
     returns the outcome of a query that the class lacks, or raises an error.
     """
 
@@ -122,5 +122,5 @@ class Answerer:
     def answer(self, root: object, machine: object, queries: Iterable[object]) -> list[object]:
         """Returns a copy of the result for each Query, and the encoded outcome for each query in bytes.
 
-        ``root`` is the state machine that the node has, and ``machine`` is the object of the code in force.
+        ``root`` is the state machine that the node created, and ``machine`` is the object of the code in force.
         """

@@ -33,7 +33,7 @@ cdef enum:
     LONGEST_HEAD = 0x10000      # bytes
 
 
-# A query lives as long as its read. Objects from the free list do not count for the garbage collector, which would
+# A query lives as long as its read. Objects from the free list do not trigger the garbage collector, which would
 # otherwise run during each burst of reads.
 @cython.freelist(2048)
 cdef class EncodedCall:
@@ -282,7 +282,7 @@ cdef class Answerer:
         return answers
 
     cdef run(self, root, machine, bytes call, method):
-        """Returns the result for a caller that has `method`. For a remote caller, returns the encoded outcome."""
+        """Returns the result if the caller is local and so passes `method`. For a remote caller, returns the encoded outcome."""
         cdef CallPlan plan
         cdef list values, sizes
         try:
@@ -291,7 +291,7 @@ cdef class Answerer:
         except Malformed as error:
             outcome = self.refused(root, error)
             return outcome if method is None else method.result(outcome)
-        # `self.votes[name]` adds a key to a defaultdict. That must not happen on one node only.
+        # `self.votes[name]` adds a key to a defaultdict. A query runs on one node only, so remove the new keys afterwards.
         sizes = sizes_of_defaultdicts(machine)
         cdef object number = <size_t><void *>machine        # its id
         if self.transaction is not None:
@@ -313,7 +313,7 @@ cdef class Answerer:
         except BaseException as error:
             if ends_process(error) or isinstance(error, DamagedState):
                 raise
-            if method is not None and isinstance(machine, method.owner):    # a frozen copy has other classes than its caller
+            if method is not None and isinstance(machine, method.owner):    # the caller cannot catch a frozen copy's classes
                 raise
             outcome = _outcomes.raised_by_query(error, self.results)
         finally:

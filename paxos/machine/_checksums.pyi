@@ -3,7 +3,7 @@
 from typing_extensions import disjoint_base
 
 __test__: dict[str, str]
-#: A tally remembers its total after this many instances with results.
+#: The number of past totals that a tally remembers: one for each recent instance with results.
 REMEMBERED: int
 
 def checksum_of(value: object) -> int:
@@ -30,10 +30,10 @@ class Tally:
     #: This instance must not take the fast path, because a comparison follows it. -1: there is none.
     stop_at: int
     def add(self, instance: int, machine: int, results: list[object], typed: bool, event: int = 0) -> int:
-        """Adds the results of one state machine for one instance, as :func:`checksum_of` counts them.
+        """Adds the results of one state machine for one instance, hashed as in :func:`checksum_of`.
 
-        A container with more than 4096 items counts only with its length. If ``typed``, a result that begins with the byte
-        0xC1 counts only with its first 5 bytes. An event counts with its number in place of the instance.
+        A container with more than 4096 items contributes only its length. If ``typed``, a result that begins with the byte
+        0xC1 contributes only its first 5 bytes. For an event, the event's number is hashed in place of the instance.
         """
 
     def total_before(self, end: int) -> int | None:

@@ -121,12 +121,12 @@ cdef tuple _CONTAINERS = (list, tuple, dict, set, frozenset)
 
 
 cdef uint64_t _of_container(object value, Py_ssize_t items, int depth) except? 0:
-    """Each item gets the same share of `items`. So the order in a set cannot decide which items count."""
+    """Each item gets the same share of `items`. So the order in a set cannot decide which items are hashed."""
     for base in _CONTAINERS:
         if issubclass(type(value), base):
             break
     cdef uint64_t kind = SEQUENCE if base is list or base is tuple else DICT if base is dict else SET
-    cdef Py_ssize_t count = base.__len__(value)     # a subclass may have other methods
+    cdef Py_ssize_t count = base.__len__(value)     # a subclass may override __len__
     cdef uint64_t state = _pair(kind, count), unordered = 0
     if count == 0 or count > items or depth == DEEPEST:
         return state

@@ -17,7 +17,7 @@ cdef class CommandTimer:
     cdef Cost last_cost
     cdef object name                # the command of the longest run; None: there was no run
     cdef int64_t calls, longest     # the number of calls in this run, and its time
-    cdef tuple row, present_row     # the size and the table of a very large row in this run, and in the present one; or None
+    cdef tuple row, present_row     # (size, table) of a very large row in the longest run, and in the current run; or None
 
     # Counts a run of equal commands that began at the time `begun`. Returns the present time.
     cdef int64_t record(self, name, int64_t calls, int64_t begun) except? -1

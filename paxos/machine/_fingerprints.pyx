@@ -14,7 +14,7 @@ from paxos.machine.codec.errors import Malformed
 cdef enum:
     DIGEST = 16
     BLOCK = 128
-    SHORT = 2048            # bytes. hashlib gets longer data, because it lets other threads run meanwhile
+    SHORT = 2048            # bytes. Longer data goes to hashlib, which releases the GIL
 
 cdef object canonical = _canonical.canonical
 
@@ -71,7 +71,7 @@ cdef void _compress(uint64_t *state, const uint64_t *words, uint64_t hashed, bin
 
 
 cdef int _put(char *target, bytes data) except -1:
-    """Writes the hash of `data`, which has DIGEST bytes."""
+    """Hashes `data`, and writes DIGEST bytes to `target`."""
     cdef uint64_t state[8]
     cdef uint64_t words[16]
     cdef size_t size = <size_t>len(data), hashed = 0, part
@@ -126,7 +126,7 @@ def digests(list calls not None, Py_ssize_t machine, forms):
             try:
                 form = canonical(request, len(head), name, labels, layout_of)
             except Malformed:
-                form = b"m%d " % machine + request        # this node applies no such call
+                form = b"m%d " % machine + request        # this node never applies a malformed call
         _put(<char *>found + 2 * DIGEST * at, key_bytes(key))
         _put(<char *>found + 2 * DIGEST * at + DIGEST, form)
     return found

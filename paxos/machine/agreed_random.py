@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-#: The threads that run ``validate`` now. Another thread may apply an instance meanwhile, and must get all of its numbers.
+#: The threads that are in ``validate``. They must not draw numbers, or an instance on another thread would miss those numbers.
 VALIDATING: Final[set[int]] = set()
 
 
@@ -46,7 +46,7 @@ class AgreedRandom:
         return int.from_bytes(self.randbytes((k + 7) // 8), "big") >> (-k % 8)
 
     def _below(self, end: int) -> int:
-        return self.getrandbits(end.bit_length() + 64) % end  # the further bits keep the bias below 2**-64
+        return self.getrandbits(end.bit_length() + 64) % end  # the 64 extra bits keep the bias below 2**-64
 
     def random(self) -> float:
         """Returns a number from 0 to 1, but never 1."""
@@ -61,10 +61,10 @@ class AgreedRandom:
         numbers = range(0, start, step) if stop is None else range(start, stop, step)
         if not numbers:
             raise ValueError(f"cannot draw from the empty {numbers}")
-        return numbers[self._below(numbers.index(numbers[-1]) + 1)]  # len() ends at 2**63
+        return numbers[self._below(numbers.index(numbers[-1]) + 1)]  # len() overflows at 2**63
 
     def randint(self, a: int, b: int) -> int:
-        """Returns an integer from ``a`` to ``b``, which are both possible."""
+        """Returns an integer from ``a`` to ``b``, inclusive."""
         return self.randrange(a, b + 1)
 
     def choice(self, seq: Sequence[T]) -> T:
@@ -74,7 +74,7 @@ class AgreedRandom:
         return seq[self._below(len(seq))]
 
     def choices(self, population: Sequence[T], weights: Iterable[float] | None = None, *, k: int = 1) -> list[T]:
-        """Returns ``k`` items. An item may come several times."""
+        """Returns ``k`` items. An item may be drawn several times."""
         if weights is None:
             return [self.choice(population) for _ in range(k)]
         sums = list(itertools.accumulate(weights))

@@ -79,7 +79,7 @@ class Choice:
         return machine
 
     def of_subscriber(self, machine: int | type | None, names: Collection[str] = ()) -> int | None:
-        """Returns the id of the state machine whose events a subscriber wants. None: it wants those of all.
+        """Returns the id of the state machine whose events a subscriber wants. None means all state machines.
 
         A client sends ``names`` in place of a class.
         """

@@ -45,13 +45,13 @@ class Command(EncodedCall, Generic[R_co]):
 
     data: bytes
     """The bytes that are proposed. You may also propose them yourself, for example after another process has sent
-    them. The result then is the encoded one."""
+    them. You then get the result in encoded form."""
 
     @staticmethod
     def decode(kind: type[StateMachine], data: bytes) -> Command[Any]:
         """Returns the command of the class ``kind`` that has these bytes, for example in :meth:`StateMachine.validate`.
 
-        Raises InvalidValue if they are no command of this class, nor of one of its frozen copies.
+        Raises InvalidValue if the bytes are not a command of this class or of one of its frozen copies.
         """
         errors = []
         for each in with_copies(kind, bytes(data).partition(b"(")[0].decode(errors="replace")):
@@ -121,7 +121,7 @@ class QueryMethod(_Descriptor[S, P, R]):
 
 
 def with_copies(owner: type, command: str | None = None) -> Iterator[type]:
-    """Yields a class, and then loads its frozen copies, the newest first. With ``command``, only those that have it."""
+    """Yields a class, then loads and yields its frozen copies, newest first. Skips copies that lack ``command``, if given."""
     from paxos.machine.deploy.frozen import copies_of  # a client need not load the analysis of code
 
     yield owner
@@ -136,7 +136,7 @@ def classes_of(owner: type) -> list[type]:
 
 
 def takes_calls_of(owner: type, caller: type) -> bool:
-    """Whether calls of the class ``caller`` are meant for the class ``owner``: it is a base, or another version."""
+    """Whether the class ``owner`` accepts calls of ``caller``. True if ``caller`` is a base or another version of ``owner``."""
     if issubclass(owner, caller) or type_name(owner) == type_name(caller):
         return True
     return any(issubclass(own, other) for own in classes_of(owner) for other in classes_of(caller))
@@ -190,7 +190,7 @@ def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     :class:`StateMachine`. It gets exact copies of the arguments, but a built-in set arrives as an :class:`OrderedSet`.
 
     :param raises: exceptions of your domain. If the command raises one of them, the caller gets it, and the nodes continue.
-        In a class with a :class:`Table`, its changes are undone. Otherwise they stay. For any other exception, the caller gets
+        In a class with a :class:`Table`, the changes are undone. Otherwise they stay. For any other exception, the caller gets
         :exc:`CommandFailed`, and the nodes raise an alarm. ``MemoryError``, ``RecursionError``, ``ImportError``, ``OSError``
         and ``SystemError`` stop their node unless they are named here; ``raises=Exception`` does not name them.
     """

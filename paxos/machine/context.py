@@ -11,7 +11,7 @@ from typing import Any, Final
 from paxos.machine.agreed_random import AgreedRandom, rewind
 from paxos.machine.inspection import known_versions
 
-#: The numbers of an epoch begin at ``epoch << COUNTER_BITS``. No group gives out so many numbers in a millisecond.
+#: The numbers of an epoch begin at ``epoch << COUNTER_BITS``. Epochs are milliseconds, and no group uses 2**22 numbers per ms.
 COUNTER_BITS: Final = 22
 _FACTS: Final = "emitted", "epoch", "instance", "now", "paused", "quota", "steady", "version"
 
@@ -35,7 +35,7 @@ class Context:
     """The steady time, in seconds since about the creation of the group. Between any two instances it advances no more than
     real time did. It stands still while all nodes are down. Use it for leases, time limits and ``wake_at``."""
     version: int
-    """For a state machine of bytes: the one of its ``versions`` that is in force. In ``restore`` it is the version of the
+    """For a state machine of bytes: the version in force, one of its ``versions``. In ``restore`` it is the version of the
     snapshot. Without a node it is the newest version that the class knows."""
     epoch: int
     """A number below 2**41 that rises when the group is restored, recovered, or made again after a drop. It follows the wall
@@ -43,7 +43,7 @@ class Context:
     paused: bool
     """Whether the group is a copy of an earlier state that must not act on the world yet; see :meth:`Admin.resume`."""
     quota: int
-    """The bytes that an operator allows the state, or 0; see :meth:`Admin.set_quota`. The state machine must enforce it."""
+    """The operator's limit on the state in bytes, or 0; see :meth:`Admin.set_quota`. The state machine must enforce it."""
     emitted: list[tuple[str, Any]]
     """For unit tests: the topic and a copy of each event that a state machine without a node has emitted. With a node, the
     subscribers get the events, and this list stays empty."""
@@ -62,8 +62,8 @@ class Context:
     def random(self) -> AgreedRandom:
         """Random numbers that are the same on all nodes, on all Pythons and in each replay. They are **not for secrets**.
 
-        Each instance has new ones. A query gets numbers that may repeat, and ``validate`` gets TypeError. Without a node, they
-        follow from ``instance`` and ``epoch``.
+        Each instance gets new numbers. In a query they may repeat, and in ``validate`` a draw raises TypeError. Without a node,
+        the numbers are derived from ``instance`` and ``epoch``.
         """
         if self._random is None:
             self._random = AgreedRandom(self._seed)
@@ -91,12 +91,12 @@ class GroupContext(Context):
     __slots__ = ("_stamp", "_views")
 
     def share(self, machines: Mapping[int, object], stamp: Callable[[], bytes]) -> None:
-        """Gives each state machine its context. ``stamp`` names the last timestamp, which no other group has."""
+        """Gives each state machine its context. ``stamp()`` identifies the last timestamp, and is unique to this group."""
         self._stamp = stamp
         self._views = [attach(machine, _View(self, id_) if id_ else self) for id_, machine in machines.items()]
 
     def rewind(self) -> None:
-        """Call this at a restore. The last instance may come again, and must then get the same random numbers."""
+        """Call this at a restore. The last instance may be applied again, and must then get the same random numbers."""
         for each in self._views:
             if each._random is not None:
                 rewind(each._random)
@@ -106,7 +106,7 @@ class GroupContext(Context):
 
 
 class _View(Context):
-    """A group's context with separate random numbers. State machines cannot share those, as a replay skips a state on disk."""
+    """A group's context with its own random numbers. A replay skips a state on disk, which would shift a shared sequence."""
 
     __slots__ = ("_group", "_machine")
 
@@ -122,7 +122,7 @@ for _name in _FACTS:
 
 
 class _WithoutNode(Context):
-    """The context of a state machine that no node has taken."""
+    """The context of a state machine that does not belong to a node."""
 
     __slots__ = ()
 
@@ -146,5 +146,5 @@ def context_of(machine: object) -> Context:
 
 
 def read_without_node(machine: object) -> bool:
-    """Returns whether some code has read the context of a state machine that no node has taken so far."""
+    """Returns whether some code has read the context of a state machine that does not yet belong to a node."""
     return type(_contexts.get(id(machine))) is _WithoutNode

@@ -33,7 +33,7 @@ class ClassRules:
         self.owner = owner
         #: Whether the state is in files. If so, the attributes are not part of the state.
         self.on_disk = getattr(owner, "open_files", StateMachine.open_files) is not StateMachine.open_files
-        #: The names in the class body that are no state.
+        #: The names in the class body that are not part of the state.
         self.settings = _SETTINGS | ({"versions"} if known_versions(owner) != UNVERSIONED else set())
         check_methods(owner, on_disk=self.on_disk)
         check_tables(owner)
@@ -49,7 +49,7 @@ class ClassRules:
         self.events = {
             kind: self.logged.shape(kind, AnnotationSite(f"{owner.__name__}.emits", False)) for kind in emitted
         }
-        # Whether a command fits must depend only on the schema. So its codec has no other classes.
+        # Whether a command fits must depend only on the schema. So the codec for arguments knows only the schema's classes.
         arguments = ClassCodec(self.logged.classes, self.logged.fields)
 
         #: Like ``logged``, plus the subclasses that the state may contain.
@@ -168,16 +168,16 @@ def subclasses(kind: type) -> Iterator[type]:
 
 
 def unnamed_subclasses(kind: type, named: Collection[type], owner: type) -> Iterator[type]:
-    """Yields the subclasses that are not ``named``, but only from the modules of ``kind`` and ``owner``, which all nodes have."""
+    """Yields the subclasses that are not ``named``, only from the modules of ``kind`` and ``owner``: all nodes load those."""
     for each in () if is_foreign(kind) else subclasses(kind):
-        # A subclass with a known name is of another release. A decorator that adds slots leaves its first class behind.
+        # Skip a subclass with a known name (it is from another release), and one that a decorator replaced to add slots.
         new = type_name(each) not in map(type_name, named) and _is_current(each)
         if new and each.__module__ in (kind.__module__, owner.__module__):
             yield each
 
 
 def _declare_subclasses(annotations: Annotations, bases: Collection[type], owner: type) -> None:
-    """Declares the subclasses of ``bases``, which is a part of ``annotations`` and grows with it."""
+    """Declares the subclasses of ``bases``. That collection belongs to ``annotations``, so it grows during the loop."""
     done: set[type] = set()
     while waiting := [kind for kind in bases if kind not in done]:
         done.update(waiting)
@@ -188,7 +188,7 @@ def _declare_subclasses(annotations: Annotations, bases: Collection[type], owner
 
 
 def _is_current(kind: type) -> bool:
-    """Whether no later class with the same name has replaced a class."""
+    """Whether ``kind`` is the newest class with its name."""
     siblings: list[type] = type.__subclasses__(kind.__bases__[0])
     name = kind.__module__, kind.__qualname__
     return [each for each in siblings if (each.__module__, each.__qualname__) == name][-1] is kind
@@ -198,7 +198,7 @@ def _declare_attributes(annotations: Annotations, error: type) -> None:
     """Declares the classes that the annotations of an exception and of its subclasses name."""
     for kind in (error, *(each for each in subclasses(error) if each.__module__ == error.__module__)):
         for annotated in () if is_foreign(kind) else (kind, inspect.getattr_static(kind, "__init__")):
-            with contextlib.suppress(TypeError):  # such an attribute reaches the caller as text
+            with contextlib.suppress(TypeError):  # an unsupported attribute reaches the caller as text
                 for hint in annotations_of(annotated, kind).values():
                     for each in (annotations.copy(), annotations):  # a failure must leave nothing behind
                         each.shape(hint, AnnotationSite(kind.__name__, False))

@@ -31,7 +31,7 @@ _SCRIPT: Final = "__main__", "__mp_main__"
 
 
 class Unfit(Exception):
-    """An event cannot be emitted. The text continues a sentence about it."""
+    """An event cannot be emitted. The message completes a sentence that begins with "the event"."""
 
 
 def topic_bytes(topic: str) -> bytes:
@@ -71,7 +71,7 @@ def encoded(rules: ClassRules, topic: object, event: object) -> tuple[bytes, byt
 def event_value(owner: type, data: bytes) -> object:
     """Returns the value of an event of a class. Raises VersionRefused or TypeError if it cannot be read.
 
-    No upgrade converts the history. So an old event that does not fit the live classes comes in those of a frozen copy.
+    Upgrades do not convert past events. So an old event that does not fit the live classes is decoded with a frozen copy.
     """
     readers = rules_of(owner).readers
     try:
@@ -92,7 +92,7 @@ def names_of(owner: type) -> ClassNames:
 def loaded_class(names: ClassNames) -> type:
     """Returns the first of these classes that this process has loaded. It imports nothing. Raises TypeError.
 
-    Calls know a class by its name alone. So the module only decides between classes of one name.
+    Calls identify a class by its name alone. So the module matters only if several classes have the same name.
     """
     loaded: list[type] = [
         kind for kind in dict.fromkeys(subclasses(StateMachine)) if getattr(kind, "commands_of", None) is kind
@@ -105,7 +105,7 @@ def loaded_class(names: ClassNames) -> type:
         near = [kind for kind in named if kind.__module__ == module]
         near = near or [kind for kind in named if module in _SCRIPT or kind.__module__ in _SCRIPT]
         named = near or named
-        # A module that was loaded again, or a decorator that adds slots, leaves the first class behind.
+        # Prefer the class that the module holds now: a reload, or a decorator that adds slots, leaves a stale class behind.
         named = [kind for kind in named if getattr(sys.modules.get(kind.__module__), kind.__name__, 0) is kind] or named
         newest = [kind for kind in named if not any(kind in _older(other) for other in named)]
         if len(newest) == 1:

@@ -30,14 +30,14 @@ def is_declared(error: BaseException, raises: tuple[type[BaseException], ...]) -
 
 
 def goes_on(root: object, serving: Any) -> bool:
-    """Returns whether a state machine outlives undeclared exceptions. ``serving`` is the object of the code in force."""
+    """Returns whether a state machine survives undeclared exceptions. ``serving`` is the object of the code in force."""
     return id(root) in REPORTS and not serving.stop_on_error
 
 
 def fails_call(root: object, serving: object, name: str, index: int | None, error: BaseException) -> bool:
     """Reports an undeclared exception of the method ``name`` to the group. Returns False if the node must stop instead.
 
-    ``index`` is the position of the call in the values for ``apply_batch``. A timer has none.
+    ``index`` is the position of the call in the values for ``apply_batch``. It is None for a timer.
     """
     if not goes_on(root, serving) or not isinstance(error, Exception) or _is_local(error):
         return False

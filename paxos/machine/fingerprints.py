@@ -1,6 +1,6 @@
 """The fingerprint of a request. Calls with the same key are compared by it, so equal requests must share it (rule 39).
 
-It comes from the bytes of a call, and not from its objects. So it is the same at nodes that run different code.
+The fingerprint is computed from the bytes of a call, not from its objects. So it is the same on nodes that run different code.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class _Forms:
             name, fields, names, _ = read_layout(text)
         except (msgspec.DecodeError, UnicodeError) as error:
             raise Malformed(f"a layout is not valid: {error}") from error
-        # pydantic notes which fields the caller has named. A retry may name a field that the first call left at its default.
+        # Ignore pydantic's set of given fields: a retry may pass a field that the first call left at its default.
         labels = tuple(None if each == FIELDS_SET else _label(each) for each in (fields if names is None else names))
         equal = type_name(OrderedSet) if name == type_name(FrozenOrderedSet) else name
         return _label(equal), self._together(name), labels
@@ -61,7 +61,7 @@ class _Forms:
         try:
             kind = self._codec.class_named(name.encode())
         except Unknown:
-            return None  # this node applies no such call, but the key may have an outcome. Few classes are containers
+            return None  # the key may have an outcome despite the unknown class. Assume the usual case: not a container
         if (container := describe(kind).container) is None:
             return None
         return 0 if issubclass(kind, OrderedDict) else container.keys

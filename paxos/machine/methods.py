@@ -1,7 +1,7 @@
 """The parameters of commands and queries, and their calls in bytes.
 
-A call is a head such as ``transfer(source,target,amount)``, and then a value of the codec for each name in the head. It does not
-depend on the class that has made it. So the class of another version takes the call if the names and the values fit.
+A call is a head such as ``transfer(source,target,amount)``, and then a value of the codec for each name in the head. The bytes
+do not depend on the class that made the call. So another version of the class accepts the call if the names and the values fit.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _NO_DEFAULT: Final = inspect.Parameter.empty
 
 
 def in_transaction(function: Callable[..., object], *, is_query: bool) -> Callable[..., object]:
-    """Returns a method that keeps the rules of transactions if its object has a table."""
+    """Wraps a method so that it runs in a transaction if its object has a table."""
 
     @functools.wraps(function)
     def method(machine: object, /, *args: Any, **kwargs: Any) -> object:
@@ -121,7 +121,7 @@ def _without_names(shape: Shape, parameters: Sequence[inspect.Parameter]) -> Sha
 
 
 class _Form(NamedTuple):
-    """The calls of a method that give the same parameters."""
+    """The data shared by all calls of a method that pass the same parameters."""
 
     head: bytes
     names: tuple[str, ...]
@@ -148,7 +148,7 @@ class Method:
         self.signature = signature
         self.codec = codec
         self._readers = readers
-        #: Decodes an outcome of this method. Raises the exception that it may contain.
+        #: Decodes an outcome of this method. If the outcome is an exception, raises it.
         self.result = usual_reader(readers[0].decode_result, self._outcome)
         self._forms: dict[tuple[str, ...], _Form] = {}
 
@@ -276,7 +276,7 @@ def name_in(call: bytes) -> str:
 
 
 def label_of(owner: type | None, query: object) -> str | None:
-    """Returns a name such as ``Bank.balance`` for a query of this class. It has no text that only the caller has chosen."""
+    """Returns a name such as ``Bank.balance`` for a query of this class. The name never has arbitrary text from the caller."""
     data = query.data if isinstance(query, Query) else query
     if owner is None or not isinstance(data, bytes):
         return None

@@ -49,7 +49,7 @@ def _outcome(letter: bytes, counted: str, rest: bytes) -> bytes:
 
 
 def compared(outcome: Any) -> Any:
-    """Returns the part of an outcome that is the same on all correct nodes. The rest may have a text, or the order of a set."""
+    """Returns the part of an outcome that is the same on all correct nodes. Messages and the order of sets may differ."""
     return outcome[: _HEAD - 1] if outcome[:1] == SUMMED else outcome
 
 
@@ -77,7 +77,7 @@ def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
 
 
 def of_transaction(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
-    """Like :func:`of_command`, but before a commit. It raises TypeError for a result that no caller could get."""
+    """Like :func:`of_command`, but before a commit. It raises TypeError for a result that cannot be sent."""
     outcome = of_command(result, error, codec)
     if outcome[_HEAD - 1 : _HEAD] == _UNSENDABLE:
         raise TypeError(outcome[_HEAD:].decode()) from None
@@ -172,7 +172,7 @@ def _slots(kind: type) -> dict[str, Any]:
 
 
 class _NoResult(Exception):
-    """A call has run, but its outcome cannot be delivered. The text continues a sentence."""
+    """A call has run, but its outcome cannot be delivered. The message follows the words "has run, but"."""
 
     @property
     def for_reader(self) -> type[Exception]:
@@ -185,7 +185,7 @@ def decoded(
 ) -> Any:
     """Returns the result in an outcome, or raises its exception. It uses the first codec that knows the classes.
 
-    ``declared`` has the exceptions of a command, and is None for a query. If the outcome cannot be delivered, this raises
+    ``declared`` lists the exceptions of a command, and is None for a query. If the outcome cannot be delivered, this raises
     Applied for a command. A query has changed nothing, so it gets VersionRefused or TypeError.
     """
     try:
@@ -241,7 +241,7 @@ def _value(data: bytes, start: int, codecs: Sequence[ClassCodec], what: str = "i
 
 
 def _are_parts(parts: Any, levels: int, seen: set[int]) -> bool:
-    """Whether a decoded value may come from :func:`_parts`, which repeats no list."""
+    """Whether a decoded value is a possible result of :func:`_parts`. A real result never holds the same list twice."""
     if type(parts) is not tuple or [*map(type, parts[:4])] != [list, str, list, dict] or len(parts) != 5:
         return False
     classes, _, arguments, attributes, members = parts

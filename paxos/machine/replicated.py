@@ -83,8 +83,8 @@ class Replicated(StateMachine):
     All nodes call the same commands in the same order. So a command takes the time, random numbers and ids from
     ``self.paxos``; see :class:`Context`.
 
-    In a class with a :class:`Table`, each command is all or nothing. A class without one may set any containers in
-    ``__init__``. A command that raises then keeps the changes that it has made.
+    In a class with a :class:`Table`, each command is all or nothing. A class without a table may set any containers in
+    ``__init__``. There, a command that raises keeps the changes that it has made.
 
     **Hooks.** To replace a method of this class, such as ``validate`` or ``after_restore``, mark yours with
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
@@ -94,9 +94,9 @@ class Replicated(StateMachine):
     its attributes. ``open_files`` makes the first tables. ``upgrade_from`` changes them, in the transaction of its instance.
 
     **New code.** The cluster records a checksum of the code, and only the code in force applies values. For a rolling deployment,
-    ``paxos freeze`` keeps a copy of it. The upgrade converts the state by names and defaults. Only a rename, a removal or a new
-    type needs a numbered method such as ``upgrade_from_1(self, old)``, which runs once. A rollback across it needs its reverse,
-    ``downgrade_to_1(self, old)``. See docs/how-to/change-your-code.md.
+    ``paxos freeze`` keeps a copy of that code. The upgrade converts the state by names and defaults. Only a rename, a removal or
+    a new type needs a numbered method such as ``upgrade_from_1(self, old)``, which runs once. A rollback across that step needs
+    its reverse, ``downgrade_to_1(self, old)``. See docs/how-to/change-your-code.md.
     """
 
     emits: ClassVar[Any] = ()
@@ -104,7 +104,7 @@ class Replicated(StateMachine):
     also has the events of its bases. In a pydantic model, write ``emits: ClassVar = Booked``."""
 
     stop_on_error: ClassVar[bool] = False
-    """With True, an undeclared exception stops the node, and does not only fail its call with :exc:`CommandFailed`. So nobody
+    """With True, an undeclared exception stops the node instead of just failing its call with :exc:`CommandFailed`. So nobody
     sees a command that is half done. A group with a state on disk always stops."""
 
     if not TYPE_CHECKING:
@@ -142,12 +142,12 @@ class Replicated(StateMachine):
         The subscribers get a copy of ``event``, after the instance has been applied. Without a node, the event goes to
         ``self.paxos.emitted``. In a class with a table, a command that raises emits nothing, and a bad event raises TypeError.
 
-        In another class, an event stays like a change of the state. A bad event does not interrupt the command there, which would
-        leave half of a change. Its caller gets :exc:`EventRefused`, and the subscribers of the topic get :exc:`EventsLost`.
+        Without a table, events survive an exception, as changes do. There, a bad event does not raise, because the command would
+        be left half done. The caller gets :exc:`EventRefused`, and the subscribers of the topic get :exc:`EventsLost`.
 
-        :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers name its beginning.
+        :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers select topics by prefix.
         :param event: an object of a class in :attr:`emits`, of up to 256 KiB.
-        :raises TypeError: none of these methods runs now.
+        :raises TypeError: the call is outside a command, ``wake`` and ``upgrade_from``.
         :raises EventRefused: the event is bad, and this object has no node.
         """
         running = _running.get(id(self))
@@ -262,7 +262,7 @@ def checksum_of_tables(machine: StateMachine) -> int:
 
 
 def begin_snapshot(root: StateMachine, writer: SnapshotWriter) -> Callable[[], object] | None:
-    """Is ``snapshot`` of the object that stores the state. But it only pins tables, and returns the function that writes them."""
+    """Takes a snapshot of the object that stores the state. Tables are only pinned: the returned function writes them."""
     machine = storing(root)
     return _snapshot(cast("Replicated", machine), writer) if tables_in(machine) else machine.snapshot(writer)
 
@@ -294,10 +294,10 @@ class _Running:
         codec = state.rules.results
         raised = partial(outcomes.raised, codec=codec, undone=transaction is not None)
         unsendable = partial(outcomes.of_command if transaction is None else outcomes.of_transaction, codec=codec)
-        #: Takes an instance, and a checksum of writes to tables. None: no node has this object.
+        #: Takes an instance, and a checksum of writes to tables. None: this object has no node.
         self.report: Callable[[int, int], object] | None = None
         self.emitting = Emitting()
-        #: Takes the events. None: no node has this object.
+        #: Records the events. None: this object has no node.
         self.record: Record | None = None
         self.apply = partial(
             state.rules.commands.apply,
@@ -310,9 +310,9 @@ class _Running:
         )
         self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query, transaction)
         self.class_values = state.class_values()
-        #: The object that has the state in place of this one, or None.
+        #: The object that holds the state in place of this one, or None.
         self.server: StateMachine | None = None
-        #: Whether this object has had the state of a group, and so is not new any more.
+        #: Whether this object has held the state of a group, and so is not new any more.
         self.used = False
         #: The number of instances that the log had at the start. 0: the replay is over.
         self.replayed = 0
@@ -401,7 +401,7 @@ def _quiet_in_replay(root: StateMachine, call: Callable[..., T], *arguments: obj
 
 
 def report_writes_to(machine: StateMachine, report: Callable[[int, int], object] | None) -> None:
-    """Makes a state machine report the checksums of its writes to tables (rule 77). Only the log changes them from now on."""
+    """Makes a state machine report the checksums of its writes to tables (rule 77). From now on only the log changes tables."""
     if isinstance(machine, Replicated):
         running = _running_of(machine)
         running.report = report
@@ -424,7 +424,7 @@ def emit_into(machine: StateMachine, record: Record) -> None:
 
 
 def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
-    """Calls ``wake`` of the object that serves the version in force, or ``call`` in its place."""
+    """Calls ``wake`` of the object that runs the code in force, or calls ``call`` in its place."""
     machine = serving(root)
     if not isinstance(machine, Replicated):
         machine.wake()
@@ -437,7 +437,7 @@ def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
 
 
 def _call_without_caller(machine: Replicated, name: str, call: Callable[[], T]) -> T:
-    """Calls a method that may emit, but is no command. All nodes must call it at the same position in the log."""
+    """Calls a method that may emit, but is not a command. All nodes must call it at the same position in the log."""
     emitting = _running_of(machine).emitting
     emitting.allowed, emitting.refusal = True, None
     try:
@@ -462,7 +462,7 @@ def _fail_transaction(machine: Replicated, event: object, why: Unfit) -> None:
 
 
 def _is_of_recipe(event: object) -> bool:
-    """No transaction undoes changes to the attributes of a recipe. So the recipe's workers must be told of each change."""
+    """A recipe's events bypass the transaction: changes to its attributes are never undone, so its workers must see each one."""
     return type(event).__module__.startswith("paxos.recipes.")
 
 
@@ -515,7 +515,7 @@ def state_in(machine: StateMachine) -> StateSpec:
 
 
 def serving(machine: M) -> M:
-    """Returns the object that has the state in the version in force. This may be an object of a frozen class."""
+    """Returns the object that holds the state in the version in force. This may be an object of a frozen class."""
     running = _running.get(id(machine))
     return machine if running is None or running.server is None else running.server  # type: ignore[return-value]
 
@@ -565,7 +565,7 @@ def _object_for(root: Replicated, kind: type, *, new: bool) -> Replicated:
 
 
 def serve_with(root: StateMachine, kind: type | None, *, new: bool = False) -> None:
-    """Makes an object of ``kind`` serve. Unless ``new`` is set, a restore must follow. ``kind=None``: the node lacks the code."""
+    """Makes an object of ``kind`` hold the state (None: the node lacks the code). The caller must restore it unless ``new``."""
     assert isinstance(root, Replicated)
     machine = _Unread() if kind is None else _object_for(root, kind, new=new and not stores_state(root))
     _running_of(root).server = None if machine is root else machine
@@ -590,7 +590,7 @@ def _plan(root: StateMachine, machine: Replicated, limit: float = math.inf) -> C
 
 
 def moves_in_place(root: StateMachine, kind: type) -> bool:
-    """Whether a class takes the state with hardly any copy, and runs no new ``after_restore`` on it. It changes nothing."""
+    """Checks, without side effects, whether ``kind`` can adopt the state with little copying and the same ``after_restore``."""
     try:
         machine = new_object(root, kind)
         return _plan(root, machine, _SMALL_REST) is not None and _rebuilding(machine) == _rebuilding(serving(root))
@@ -603,7 +603,7 @@ def _rebuilding(machine: StateMachine) -> set[str]:
 
 
 def convert_state(root: StateMachine, kind: type, schema: Schema, steps: Steps, *, trial: bool = False) -> None:
-    """Gives a state in memory to a new object of a class. ``schema`` is that of the present state.
+    """Moves an in-memory state into a new object of ``kind``. ``schema`` describes the current state.
 
     A ``trial`` changes nothing, and emits no event.
     """
@@ -619,13 +619,13 @@ def convert_state(root: StateMachine, kind: type, schema: Schema, steps: Steps, 
             call_steps(copy, steps.down)
     if not (steps.up or steps.down or trial) and (move := _plan(root, machine)):
         move()
-        if old is root:  # the program holds this object, so it needs its attributes
+        if old is root:  # the program still holds `root`, so give `root` fresh attributes
             fill(root, attributes(new_object(root, type(root))))
         machine.after_restore()
     else:
         _fill(machine, old, schema, steps)
     if not trial:
-        for table in stores_in(serving(root)).values():  # the program may hold the old object for ever
+        for table in stores_in(serving(root)).values():  # free the rows: the program may hold the old object for ever
             table.load(Rows())
         _running_of(root).server = None if machine is root else machine
 

@@ -2,9 +2,9 @@
 
 One node chooses a sample. Each copy of the state then takes this sample between the same two instances.
 
-A sample of a ``Replicated`` is a tree of :class:`_Part`. It names attributes, keys and indexes, down to values that count whole.
-Only choosing may depend on chance, or on the memory of one process. Taking covers all that the sample names, or gives up. So the
-limit of the work has no effect on a checksum. Each sample covers all rows of all tables, by their running sum (rule 77).
+A sample of a ``Replicated`` is a tree of :class:`_Part`. It names attributes, keys and indexes, down to values hashed whole.
+Only choosing may depend on chance, or on the memory of one process. Taking either hashes the whole sample or gives up. So the
+work limit has no effect on a checksum. Each sample covers all rows of all tables, by their running sum (rule 77).
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ _SAMPLE: Final = 1 << 15  # the cost of a sample at the time when it is chosen
 _LIMIT: Final = 3 * _SAMPLE  # higher, because choosing makes failed attempts, and the state may grow before taking
 _PART, _NAME, _ITEM = 128, 48, 12  # the Python code for a _Part, for an attribute or a key, and for an index
 _SMALL: Final = 512  # a value that is hardly worth dividing
-_LARGEST_KEY: Final = 128  # a Checksum with more steps could pass its limit of depth
+_LARGEST_KEY: Final = 128  # a Checksum with more steps could exceed its depth limit
 _ROOM: Final = 16 << 10  # bytes of a sample, roughly; the state machines of a group share LARGEST
 _LONGEST_KEY: Final = 512  # bytes
 _DEEPEST: Final = 64  # levels of parts
 _LARGEST_INT: Final = 1 << 22  # bytes; Python reads all of an integer to return a piece of it
 #: Indexing these containers is slow. So an index is at most this far from the start of a dict, or from an end of the others.
 _REACH: Final = {dict: 1 << 20, OrderedDict: 1 << 12, deque: 1 << 19}
-_ORDER_REACH: Final = 1 << 17  # in a dict whose keys have names
-#: The items of these classes have no parts. The numbers are the items in one step.
+_ORDER_REACH: Final = 1 << 17  # the reach in a dict that is sampled by index to check its order
+#: The items of these classes have no parts. Each number says how many items cost one step.
 _FLAT: Final = {str: 32, bytes: 128, bytearray: 32, array.array: 16, int: 16}
 _MISSING: Final = object()
 
@@ -56,15 +56,15 @@ _Index = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
 
 
 class _Part(msgspec.Struct, array_like=True, omit_defaults=True):
-    """The parts that count, besides the class and the length. None, in place of a _Part, means the whole value."""
+    """The parts to hash, besides the class and the length. None, in place of a _Part, means the whole value."""
 
     attributes: dict[str, _Part | None] = {}
     keys: dict[bytes, _Part | None] = {}
     start: _Index = 0
     count: _Index = 0
-    """So many items count, from the index ``start`` on. The index of an entry of a dict is its rank in the order of the dict."""
+    """The number of items to hash, from the index ``start`` on. A dict's entries are indexed in iteration order."""
     items: dict[int, _Part] = {}
-    """The items in this range that count only in part, numbered from 0. A key and its value are two items."""
+    """The items in this range that are hashed only in part, numbered from 0. A key and its value are two items."""
 
 
 _decode: Final = msgspec.msgpack.Decoder(_Part).decode
@@ -89,7 +89,7 @@ def take(machine: StateMachine, chosen: bytes) -> int | None:
     """Returns a checksum of 32 bits for the sample that ``chosen`` names. Equal states never give different checksums.
 
     The state may have changed since :func:`choose`. Returns None if the sample has grown too large, or has a key of a class that
-    this state lacks. Then the sample is not compared. That is also so if this function raises an exception, as it does for
+    this state lacks. Then the sample is not compared. Nor is it compared if this function raises an exception, as it does for
     bytes that name no sample.
     """
     root = serving(machine)
@@ -122,7 +122,7 @@ def _has_own_digest(root: StateMachine) -> bool:
 
 
 def _is_in_attributes(root: StateMachine) -> bool:
-    """A class with its own checkpoints may have other attributes after a restore, and yet the same state."""
+    """Whether the attributes are the state. With custom snapshots, a restore may give the same state different attributes."""
     return (
         type(root).snapshot is Replicated.snapshot and type(root).restore is Replicated.restore and not has_marks(root)
     )
@@ -136,7 +136,7 @@ def _length(value: Any, base: Any) -> int:
 
 
 def _items(walk: ChecksumWalk, value: Any, base: Any, start: int, count: int) -> list[Any]:
-    """Returns some neighbouring items, or pieces of a flat value. The first item follows the last one. Raises TooLarge."""
+    """Returns some neighbouring items, or pieces of a flat value. The range wraps around at the end. Raises TooLarge."""
     length = _length(value, base)
     start, count = min(start, length), min(count, length)
     if start + count > length:
@@ -267,7 +267,7 @@ class _Chooser:
         if has_items and self._goes_on:
             # Usually many items get a few steps each. Sometimes a few items get many steps, to cover large items sooner.
             share = steps if self._dives else max(_SMALL, steps >> self._random.randrange(8))
-            # Only an index shows the order of a dict, and reaches the keys that have no name.
+            # Sometimes sample a dict by index: only that checks the order, and reaches the keys that `_name` cannot encode.
             by_keys = base is defaultdict or (issubclass(base, dict) and self._random.randrange(8) > 0)
             used = self._keys(value, part, steps - cost, share, depth + 1) if by_keys else 0
             if not part.keys and base is not defaultdict:
@@ -303,7 +303,7 @@ class _Chooser:
         return cost
 
     def _neighbours(self, mapping: dict[Any, Any], count: int) -> list[tuple[Any, Any]]:
-        """Returns up to ``count`` entries from a random position on. The first entry follows the last one."""
+        """Returns up to ``count`` entries from a random position on. The range wraps around at the end."""
         walk, length = self._walk, dict.__len__(mapping)
         count, left = min(count, length), walk.left
         found: list[Any] = []
@@ -341,7 +341,7 @@ class _Chooser:
         return cost
 
     def _name(self, mapping: dict[Any, Any], key: object) -> tuple[bytes | None, int]:
-        """Returns the bytes by which each node finds a key, or None; and the steps for it."""
+        """Returns the encoded key (None if nodes could not look it up), and its cost in steps."""
         steps = _NAME
         if self._walk.cost(key, _SMALL) is None:
             return None, steps

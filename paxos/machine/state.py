@@ -87,7 +87,7 @@ class StateSpec:
         return tuple([vars(base).get(name) for base, name in self._in_classes])
 
     def check_class_values(self, before: tuple[object, ...]) -> None:
-        """Raises TypeError if one of these values is not the one from an earlier call of :meth:`class_values`."""
+        """Raises TypeError if a class attribute was reassigned since :meth:`class_values` returned ``before``."""
         for (base, name), old, new in zip(self._in_classes, before, self.class_values(), strict=True):
             if old is not new:
                 raise TypeError(
@@ -240,7 +240,7 @@ def _check_abstract(state: StateSpec) -> None:
 
 
 def _check_nested(state: StateSpec) -> None:
-    """Raises TypeError if the state may hold a state machine with events or a timer. No node would serve these."""
+    """Raises TypeError if the state may hold a state machine with events or a timer. Nodes ignore both when it is nested."""
     owner = state.rules.owner
     for kind in state.stored.in_state:
         if kind is not owner and issubclass(kind, StateMachine):
@@ -254,14 +254,14 @@ def _check_nested(state: StateSpec) -> None:
 
 
 def _check_subclasses(rules: ClassRules) -> None:
-    """Raises TypeError if a parameter of a command has a class, but the command would refuse one of its subclasses.
+    """Raises TypeError if a command's parameter is annotated with a class, but the command would refuse one of its subclasses.
 
-    Arguments cannot get subclasses as the state does: the stored schema alone decides whether a node accepts a command.
+    Subclasses are implied for the state, but not for arguments: the stored schema alone decides whether a node accepts a command.
     """
     for kind, site in rules.logged.in_commands.items():
-        # The author of a query that names a subclass has another use for it.
+        # Skip the subclasses that a query names: they are probably not meant for commands.
         unnamed = unnamed_subclasses(kind, {**rules.logged.classes, **rules.asked.classes}, rules.owner)
-        # A function or pydantic makes some classes while the program runs. They must not decide whether a node opens.
+        # A function or pydantic makes some classes while the program runs. Skip those: they must not keep a node from opening.
         found = [each for each in _implementing(kind, unnamed) if each.__qualname__.replace(".", "").isidentifier()]
         if names := list(dict.fromkeys(each.__name__ for each in found)):
             raise TypeError(
@@ -275,7 +275,7 @@ def _check_subclasses(rules: ClassRules) -> None:
 def _check_constructors(state: StateSpec) -> None:
     """Raises TypeError if ``__init__`` of a class in the state annotates an attribute with what a checkpoint would refuse.
 
-    Python drops such an annotation, and a new state machine may have no object of the class yet. Only the source shows it.
+    This reads the source: Python drops annotations inside methods, and a new state machine may hold no object of the class yet.
     """
     owner = state.rules.owner
     for name, text in [each for base in own_classes(owner) for each in _dropped_annotations(base)]:
@@ -291,7 +291,7 @@ def _check_constructors(state: StateSpec) -> None:
                 what, trial = f"{base.__name__}.{name}", state.stored.copy()
                 try:
                     hint = resolved(text, base.__module__, {}, what)
-                except TypeError:  # such a name may be local, or exist only for type checkers
+                except TypeError:  # the unresolved name may be local, or exist only for type checkers
                     continue
                 trial.shape(hint, AnnotationSite(what, True))
                 if new := [each for each in trial.classes if each not in state.stored.classes and _is_data(each)]:
@@ -304,7 +304,7 @@ def _check_constructors(state: StateSpec) -> None:
 def _names_table(text: str, owner: type) -> bool:
     try:
         return "Table[" in text and is_table(resolved(text, owner.__module__, {}, owner.__name__))
-    except TypeError:  # such a name may exist only for type checkers
+    except TypeError:  # the unresolved name may exist only for type checkers
         return False
 
 
@@ -323,7 +323,7 @@ def _dropped_annotations(kind: type) -> Iterator[tuple[str, str]]:
 
 
 def _implementing(kind: type, classes: Iterable[type]) -> list[type]:
-    """Returns the classes whose objects fit a protocol or an abstract class. Of a protocol, only the methods count."""
+    """Returns the classes whose objects fit a protocol or an abstract class. For a protocol, only methods are checked."""
     concrete = [each for each in classes if not (inspect.isabstract(each) or getattr(each, "_is_protocol", False))]
     if not getattr(kind, "_is_protocol", False):
         return [each for each in concrete if issubclass(each, kind)]
@@ -364,7 +364,7 @@ def _or_replace(kind: type, owner: type) -> str:
 
 
 def _undeclared(owner: type, annotations: Annotations) -> Iterator[type]:
-    """Yields the classes for data that the module of a state machine has, but that no annotation names."""
+    """Yields the data classes in the module of a state machine that no annotation names."""
     for kind in _classes_beside(owner):
         if kind in annotations.classes or not _is_data(kind):
             continue
@@ -394,7 +394,7 @@ def _check_caches(owner: type) -> None:
 
 
 def _class_attributes(kind: type) -> Iterator[tuple[type, str]]:
-    """Yields the data in the bodies of a class and its bases, except for what is annotated as no part of an object."""
+    """Yields the data in the bodies of a class and its bases, except for class constants and transient attributes."""
     if issubclass(kind, enum.Enum) or is_foreign(kind):
         return
     apart = class_constants(kind) | describe(kind).transient | _OF_LIBRARIES

@@ -21,7 +21,7 @@ class SnapshotWriter(Protocol):
     """The object that :meth:`StateMachine.snapshot` writes the state to."""
 
     def write(self, data: bytes, /) -> object:
-        """Appends all of ``data`` to the snapshot. Empty data tells the node that a long preparation makes progress."""
+        """Appends all of ``data`` to the snapshot. Empty data tells the node that a slow snapshot is still making progress."""
 
 
 #: The guarantee of a read; see :meth:`paxos.Group.read`.
@@ -121,7 +121,7 @@ class StateMachine:
 
     The node then calls :meth:`apply_batch`, ``digest``, :meth:`snapshot` and :meth:`restore` on other
     threads. So a slow method delays only its own group. All other methods still run on the thread of the node. Two methods of
-    one group never run at the same time. Leave this off for a fast ``apply``, because each change of the thread takes time. On
+    one group never run at the same time. Leave this off for a fast ``apply``, because each thread switch takes time. On
     the other threads, do not call a :class:`paxos.Node`.
 
     This attribute works in every group, including the first one, but ``open`` waits for the ``restore`` of the first group.
@@ -211,12 +211,12 @@ class StateMachine:
         """Checks a value before it is proposed. Returns None to keep the value, or ``bytes`` to propose in its place.
 
         If this method raises an exception or returns something else, nothing is proposed, and the caller gets
-        :exc:`InvalidValue`. The limit ``max_value`` holds for both values. A :class:`paxos.Replicated` may return a command
+        :exc:`InvalidValue`. The limit ``max_value`` applies before and after. A :class:`paxos.Replicated` may return a command
         or its bytes, but only the same command with other arguments. :meth:`paxos.Command.decode` reads the bytes.
 
         This method is optional. It runs only on the node where the value is proposed, on the thread of the caller. So
-        it must not use the state, but it may use clocks and random numbers. The key of ``execute`` belongs to the value of
-        the caller, so a repeated call gets the first result even if this method returns other bytes then.
+        it must not use the state, but it may use clocks and random numbers. The key of ``execute`` is tied to the caller's
+        original value. So a retry gets the first result, even if this method returns different bytes for the retry.
 
         This method helps the caller, but it does not protect ``apply``. Another node may run an older release of your
         code, with another ``validate``. So ``apply`` must still return errors for values that are not valid.
@@ -237,17 +237,17 @@ class StateMachine:
         proposes an empty instance. The rules for ``apply`` hold for this method, too. Its changes belong to the
         transaction of the instance, which :meth:`commit_instance` ends.
 
-        In a :class:`Replicated`, an exception here or in ``wake_at`` counts like that of a command. The next call then comes
+        In a :class:`Replicated`, an exception here or in ``wake_at`` is handled as in a command. The next call then comes
         after a pause that doubles, from 1 s to 5 minutes.
         """
 
     def local_status(self) -> tuple[Mapping[str, float], str | None]:
         """Returns figures and a warning about this copy of the state. Both may differ between nodes. This is optional.
 
-        The figures appear by name in the metric ``paxos_state_figure``. Those of several state machines in a group are added.
-        The warning describes a problem and the way out. It raises the alarm ``state-warning``, once until it is None again.
+        The figures appear by name in the metric ``paxos_state_figure``. They are summed over the state machines of a group.
+        The warning describes a problem and its remedy. It raises the alarm ``state-warning`` once; None resets the alarm.
 
-        The node calls this method between two instances, about once in a second while the group applies values, and else every
+        The node calls this method between two instances, about once a second while the group applies values, and otherwise every
         10 s. So it must be quick.
         """
         return {}, None
@@ -264,7 +264,7 @@ class StateMachine:
     def _paxos_start(
         self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
     ) -> None:
-        """Gets a timer of the node, and a way to propose what only this node sees. Use both on the applying thread."""
+        """Receives the node's timer, and a function to propose local observations. Use both on the applying thread."""
 
     def _paxos_limits(self) -> Sequence[tuple[str, int, int]]:
         """Returns the limits that only this state machine knows; see :mod:`paxos.node.status.limits`."""
@@ -283,7 +283,7 @@ class StateMachine:
         return []
 
     def _paxos_refuse(self, value: bytes) -> None:
-        """Raises InvalidValue or VersionRefused if the class takes only commands, and ``value`` is none of them."""
+        """Raises InvalidValue or VersionRefused if the class takes only commands, and ``value`` is not a command."""
 
     def last_applied(self) -> int:
         """Returns the last instance that this state machine has applied, or -1 if it has applied none.
@@ -324,7 +324,7 @@ class StateMachine:
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
         """Ends the transaction of an instance. The node calls it after ``wake`` and ``apply_batch``, and after a restore.
 
-        Store ``mark`` under the number ``instance``, in place of a mark that is there. Delete the marks below ``oldest``.
+        Store ``mark`` under the number ``instance``, replacing any mark with that number. Delete the marks below ``oldest``.
         Commit this in one transaction with all that the instance has changed. Callers get results and events only afterwards.
 
         The commit need not wait for the disk. But a loss of power may only take away whole transactions, and only the newest
@@ -335,7 +335,7 @@ class StateMachine:
     def marks(self) -> Iterable[tuple[int, bytes]]:
         """Returns the stored marks with their instances, in the order of the instances. No marks: the state is empty.
 
-        The marks tell the node how far the state is, and whether it belongs to this log. They also have the results and events
+        The marks tell the node how recent the state is, and whether it belongs to this log. They also hold the results and events
         of their instances. So keys and subscriptions work across a restart, although the node does not replay this state.
         """
         return ()
@@ -379,10 +379,10 @@ class StateMachine:
         """Replaces the whole state with the state in a snapshot.
 
         Another node or an older release may have written the snapshot. If the state machine has
-        :meth:`last_applied`, that must afterwards return the last instance of the checkpoint. If the data cannot be read,
+        :meth:`last_applied`, that method must then return the last instance of the checkpoint. If the data cannot be read,
         raise an exception. The node then stops using this object.
 
-        If the state machine stores its own state, the node restores it on another thread, also without :attr:`own_thread`. No
+        If the state machine stores its own state, the node restores it on another thread, even without :attr:`own_thread`. No
         other method runs meanwhile. ``reader.read`` raises if the node closes.
         """
         raise NotImplementedError(f"{type(self).__name__} has no restore()")
@@ -431,7 +431,7 @@ def share_hook(machine: StateMachine) -> Callable[[Path], list[Path]]:
 
 
 def command_check(machine: StateMachine) -> Callable[[bytes], None]:
-    """Returns the function that refuses a value which is no command."""
+    """Returns the function that refuses any value other than a command."""
     return machine._paxos_refuse
 
 
@@ -473,7 +473,7 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
                 f"state_machine= made a {type(machine).__name__} for id {id_}; it must be a paxos.StateMachine"
             )
         if read_without_node(machine):
-            # A value that it has kept would be wrong, and a context that it has kept would never change.
+            # The object got a placeholder context: its values are wrong, and the node will never update it.
             raise ConfigError(
                 f"{type(machine).__name__}.__init__ reads self.paxos, or other code does so before the node has the object. "
                 "The node sets it only afterwards, so read it in the methods that the node calls"
@@ -481,7 +481,7 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
         machine._paxos_check()
     own = [type(machine) for machine in machines.values() if not (machine.commands_of or of_library(type(machine)))]
     if len(set(map(known_versions, own))) > 1:
-        # If a state machine got its versions later, its new rules would hold at once, and also for old values.
+        # If a state machine got its versions later, its new rules would apply at once, even to old values.
         names = " and ".join(kind.__name__ for kind in own)
         raise ConfigError(f"the state machines of a group share one version, so give {names} the same `versions`")
     return machines

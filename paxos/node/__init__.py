@@ -1,6 +1,6 @@
 """A node: it runs groups that share one log, one set of connections and one applying thread. Read `runtime.py` first.
 
-`open_node.py` opens a real node. `assemble.py` builds its parts, and those of a simulated node; `platform.py` has what differs.
+`open_node.py` opens a real node. `assemble.py` builds the parts of real and simulated nodes; `platform.py` has their differences.
 Each part exists once in a node. The parts that exist once in each group are in `paxos.group`.
 
     cluster       follows what all nodes agree on: the table of groups, their members, and the versions of the code

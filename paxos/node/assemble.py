@@ -256,7 +256,7 @@ class _GroupBuilder:
         rate = platform.policy.fetch_rate
         fetcher = Fetcher(engine, peers, upkeep, tasks, applier, checkpoints, recovery, rate, alarms)
         diverged = applier.failures.diverge
-        # Each node has the first group, so its comparison is the one that never rests. An idle named group has no timer.
+        # Each node has the first group, so only that group compares on a timer. An idle named group has no timer.
         divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.self_repair, timed=not id_)
         skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, checkpoints, diverged)
         leadership = Leadership(alarms)

@@ -40,14 +40,14 @@ class Renewal(ABC):
         self.expiry: CertificateExpiry | None = used.judge(node)
         #: The texts of the alarms that are due now. Any thread may read this, and ``expiry``.
         self.troubles: list[str] = []
-        self._refusal: str | None = None  # why the last step has not taken the files
+        self._refusal: str | None = None  # why the last step refused the files
 
     @abstractmethod
     def _take(self, found: Credentials) -> None:
         """Makes the port use new credentials, or raises ConfigError."""
 
     def step(self, read: Callable[[], Credentials | None]) -> None:
-        """Takes the credentials that ``read`` returns, if they are new and usable. Updates ``troubles``."""
+        """Switches to the credentials that ``read`` returns, if they are new and usable. Updates ``troubles``."""
         troubles = []
         try:
             if (found := read()) is not None and found != self._used:

@@ -79,7 +79,7 @@ class Sockets:
 
 
 def refuse_half_moved(path: str | os.PathLike[str]) -> None:
-    """Raises StorageError if a move into ``removed/`` is not finished. Its next step would move the data of this run, too."""
+    """Raises StorageError if a move into ``removed/`` is not finished. Finishing it later would move this run's data, too."""
     if os.path.exists(Path(path, "removed/moving")):
         raise StorageError(
             f"{os.fspath(path)}: the node was stopped while it moved its old data to removed/. Start it with join=, "
@@ -119,7 +119,7 @@ def has_joined(
                 MembershipTable.decode(data) if (data := newest(folder)) else MembershipTable()
             )  # this reads the whole log
             row = table.find(node)
-        # Only a log that has been a member makes a copy. If the row has no incarnation now, the id was added again.
+        # Only a node that has been a member copies the table. If the row has no incarnation now, the id was added again.
         if row is not None and (row.incarnation or copy is None):
             present = {each.node for each in table.rows if each.address in ("", joined.addresses.get(each.node))}
             if joined.addresses.keys() - present:
@@ -162,7 +162,7 @@ def _check_port(address: tuple[str, int]) -> None:
 def _ask_all(
     contacts: Iterable[str], node: int, address: str, signature: str, options: Options, tell: bool, sockets: Sockets
 ) -> JoinAnswer | None:
-    """Asks at each IP address of each contact, until a member decides. A name may also lead to strangers."""
+    """Asks at each IP address of each contact, until a member decides. A name may also resolve to non-members."""
     credentials, silent = Sources(options).read(), []
     refusals: list[Exception] = []
     hopeful = False  # whether a member may be at an address that has given no final answer
@@ -278,7 +278,7 @@ def _write(top: Path, joined: _Joined) -> None:
 
 
 def _set_aside(top: Path) -> None:
-    """Moves the data of a removed node into ``removed/``. After a crash, the next start goes on."""
+    """Moves the data of a removed node into ``removed/``. After a crash, the next start finishes the move."""
     moving = top / "removed/moving"
     moving.mkdir(parents=True, exist_ok=True)
     sync_directory(moving.parent)

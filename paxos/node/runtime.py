@@ -46,7 +46,7 @@ VALUES_OF_ONE: Final = 2048
 VALUES_OF_MANY: Final = 256
 #: The largest number of events of one group that are handled at once. Each event of the first group may make groups.
 PIECE: Final = 64
-#: ns between two checks which group should make a checkpoint.
+#: ns between two checks for a group that should make a checkpoint.
 CHECK_EVERY: Final = 50_000_000
 #: A close says what it waits for after this many seconds.
 LONG_CLOSE: Final = 1.0
@@ -132,7 +132,7 @@ class NodeRuntime:
         self._active: dict[int, None] = {}  # groups with events in this second, except on the fast path
         self._written: dict[int, None] = {}  # groups that have applied values on the fast path in this second
         self._check_at = 0
-        self._ended = False  # whether nobody waits for the applying thread any more, so that it must handle no events
+        self._ended = False  # True: nobody waits for the applying thread any more, so that thread must handle no events
 
     def start(self) -> None:
         """Restores the state of the first group, and starts the engine. May be called on any thread."""

@@ -47,7 +47,7 @@ class Stop:
         idle = not runtime.tasks.awaited() and not any(
             group.proposals.under_way() or group.reads.waiting for group in runtime.groups.snapshot().values()
         )
-        # One look could miss a call that is between two of its steps, for example in a batch that is not sent yet.
+        # Require two idle checks in a row. One check could miss a call between two steps, for example in an unsent batch.
         done, self._was_idle = idle and self._was_idle, idle
         return not done and time.monotonic() < self._answers_until
 

@@ -40,7 +40,7 @@ class Upkeep:
 
     The kinds have equal shares of the budget, so cheap work never waits for expensive work. An unused share goes to the others.
 
-    It reads the clock of the engine, so simulations repeat. Only :meth:`charge` costs something there.
+    Time comes from the engine's clock, so simulations are repeatable. In a simulation, only :meth:`charge` uses up budget.
     """
 
     def __init__(self, engine: NodeEngine, running: Mapping[int, GroupRuntime], background: Background) -> None:

@@ -26,7 +26,7 @@ _PEM: Final = serialization.Encoding.PEM
 
 
 def _write(path: Path, data: bytes, *, private: bool = False, replace: bool = False) -> None:
-    """Writes a file durably. A running node never sees a part of it."""
+    """Writes a file durably. A running node never sees a partly written file."""
     with tempfile.TemporaryDirectory(dir=path.parent) as scratch:
         with open(Path(scratch, path.name), "wb") as file:
             os.fchmod(file.fileno(), 0o600 if private else 0o644)

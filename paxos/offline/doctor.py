@@ -65,7 +65,7 @@ class DoctorFinding(NamedTuple):
 
 
 def passed_on(check: str, text: object, level: Level = "problem") -> DoctorFinding:
-    """Makes one sentence of an error or a warning that a node would give."""
+    """Turns an error or a warning that a node would give into a one-sentence finding."""
     return DoctorFinding(
         check, level, re.sub(r"\. ([A-Z](?=[a-z ]))?", lambda end: f"; {(end[1] or '').lower()}", str(text))
     )
@@ -239,7 +239,7 @@ class Doctor:
                 yield DoctorFinding("certificates", "ok", f"{expiry}, and {who} can use it until then")
 
     def addresses(self, node: int, cluster: Mapping[int, str], bind: str | None) -> Iterator[DoctorFinding]:
-        """Checks the own address, measures the round trips to the other nodes, and makes the handshake with them."""
+        """Checks this node's address, measures the round trips to the other nodes, and tries a handshake with them."""
         book = parse_cluster(node, cluster)
         join = self._options.join
         others = {f"node {other}": book[other] for other in sorted(book) if other != node}
@@ -300,11 +300,11 @@ class Doctor:
             self._round_trip = sorted(trips)[needed]
 
     def _runs_at(self, node: int, address: tuple[str, int]) -> bool:
-        """Whether this node answers there. If it has no log yet, the same id belongs to a node of another cluster."""
+        """Whether this node answers at ``address``. If this node has no log yet, any answer is from another cluster."""
         return has_log(self._data) and any(one.level == "ok" for one in self._handshake(node, f"node {node}", address))
 
     def _handshake(self, node: int, name: str, address: tuple[str, int]) -> Iterator[DoctorFinding]:
-        """Checks TLS, the release and the id. The HELLO is for nobody, so it cannot displace a running node ``node``."""
+        """Checks TLS, the release and the id. The HELLO has no addressee, so it cannot displace a running node ``node``."""
         who = f"{name} at {address_text(*address)}"
         try:
             if (credentials := Sources(self._options).read()) is not None:
@@ -330,7 +330,7 @@ class Doctor:
                 yield passed_on("handshake", f"{who} says: {said}")
 
     def latency(self, trial: Mapping[int, str], apart: bool) -> Iterator[DoctorFinding]:
-        """Predicts a write. ``trial`` has free addresses for the nodes that share this machine; ``apart``: there are more."""
+        """Predicts write latency. ``trial`` has free addresses for the nodes on this machine. ``apart``: others run elsewhere."""
         if not self._may_write:
             return
         if apart and self._round_trip is None:

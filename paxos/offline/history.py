@@ -48,9 +48,9 @@ class HistoryEntry:
     """When the leader has proposed the instance, in seconds since 1970. None: the instance has no timestamp."""
     machine: int
     command: str | None
-    """None: the value is no command that could be decoded."""
+    """None: the value could not be decoded as a command."""
     arguments: dict[str, object] | None
-    """None: they could not be decoded."""
+    """None: the arguments could not be decoded."""
     value: bytes
     notes: list[str]
     """The known reasons why the command may have had no effect, or why it is not decoded."""
@@ -100,7 +100,7 @@ def history(
 
 @dataclass(slots=True)
 class _Caller:
-    """Has only the batches from the watermark on, because a log may have millions."""
+    """Keeps only the batches from the watermark on, because a log may have millions."""
 
     watermark: int
     batches: dict[int, tuple[int, int]]
@@ -108,7 +108,7 @@ class _Caller:
 
 
 class _Values:
-    """Takes the values of users out of the records of the library."""
+    """Extracts the users' values from the records of the library."""
 
     def __init__(self) -> None:
         self._parts = PartTable()

@@ -92,8 +92,8 @@ _Path: TypeAlias = "tuple[_Path, object] | None"
 def to_json(value: object, depth: int = DEEPEST, rows: int | None = None) -> object:
     """Returns a value as dicts, lists, texts and numbers. Parts below ``depth`` levels are only counted.
 
-    An object that is in several places appears at the highest one, and the others name that place. Objects that refer to each
-    other may have more paths than any machine can print. Of each table, only the first ``rows`` are decoded and shown.
+    An object that is in several places appears only at the highest one, and the others name that place. Otherwise objects that
+    refer to each other could give more paths than any machine can print. Of each table, only the first ``rows`` are decoded.
     """
     top = [value]
     seen: dict[int, tuple[object, _Path]] = {}  # keeps the objects alive, so that their ids are not reused
@@ -165,7 +165,7 @@ def _row(table: Table[Any, Any], step: str, problem: str) -> object:
 
 
 def _parsed_key(key_type: Any, text: str) -> object:
-    """Reverses :func:`_key`. A search among millions of keys would take long."""
+    """Reverses :func:`_key`, to avoid a slow search among millions of keys."""
     if not isinstance(key_type, int):
         parts = json.loads(text)
         types = key_type[:1] * len(parts) if key_type[-1] == DOTS else key_type

@@ -12,10 +12,10 @@ from paxos.group.system.agreed import wall_of
 from paxos.group.system.epochs import epoch_at
 from paxos.offline.replay import GroupSource
 
-#: An instance, or a time with a zone. The state before a time ends before the first instance whose timestamp has reached it.
-#: That timestamp does not count if a later one is below the time again: the clocks were ahead, and ``reset_time`` has followed.
+#: An instance, or a time with a zone. A time stands for the first instance whose timestamp is at or after that time.
+#: That timestamp is ignored if a later one is below the time again: the clocks were ahead, and ``reset_time`` was called.
 Moment = int | datetime
-#: A timestamp within this many ns of the given time always counts, because the user has probably copied it from the history.
+#: A timestamp within this many ns of the given time is never ignored: the user probably copied it from the history.
 SHOWN: Final = 10**6
 
 _1970: Final = datetime.fromtimestamp(0, UTC)
@@ -26,7 +26,7 @@ class TooEarly(StorageError):
 
 
 def wall_at(time: datetime) -> int:
-    """Returns a time in ns since 1970. It is above 0, which stands for no timestamp. A float would not be exact."""
+    """Returns a time in ns since 1970. The result is at least 1, because 0 means no timestamp. A float would not be exact."""
     return max((time - _1970) // timedelta(microseconds=1) * 1000, 1)
 
 
@@ -46,7 +46,7 @@ def has_reached(moment: Moment, instance: int, wall: int) -> bool:
 
 
 def require_past(moment: Moment | None, location: object = "") -> None:
-    """Raises ConfigError for a time in the future. The state before it would still have the mistake to undo."""
+    """Raises ConfigError for a time in the future. The state before that time would still contain the mistake to undo."""
     is_real = isinstance(location, str | PathLike)  # a simulated archive has another clock
     if is_real and isinstance(moment, datetime) and wall_at(moment) > (now := wall_at(datetime.now(UTC))):
         raise ConfigError(

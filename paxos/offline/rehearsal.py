@@ -103,7 +103,7 @@ class _Replay:
             self._compare(tail)
 
     def _compare(self, check: Check) -> None:
-        """A node only needs to know whether a checksum differs. A rehearsal must also know whether there was one."""
+        """Compares checksums as a node does, but also counts the instances and samples that had a checksum to compare."""
         state, report = self._copy.state, self._report
         if check.revision != state.results.revision:
             report.other_revisions = sorted({*report.other_revisions, check.revision})
@@ -117,7 +117,7 @@ class _Replay:
                     continue
                 if pair[0] != pair[1]:
                     report.difference = Difference(what, mine.first, mine.end - 1, inside, self._checkpoint)
-                    state.compare(self._copy.next, check)  # raises the error of a node
+                    state.compare(self._copy.next, check)  # raises the error that a node would raise
                 if what == "state":
                     self._samples.add(mine.key)
                 else:
@@ -165,7 +165,7 @@ def _replay(
             raise StorageError(
                 f"the node has deleted instance {copy.next} from its log meanwhile. Try again, or read a backup"
             )
-        copy.state.agreed.check_values(())  # without a value after it, a schema that differs has raised no error yet
+        copy.state.agreed.check_values(())  # a differing schema would otherwise raise its error only at the next value
         if (failed := copy.state.system.failed_calls.first_error()) is not None:
             instance, what, error = failed
             report.problem = f"{what} at instance {instance}, perhaps only in this process: {raised_at(error)}"

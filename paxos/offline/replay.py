@@ -92,7 +92,7 @@ class OfflineReplica:
         self.next = 0
 
     def restore(self, store: CheckpointStore, manifest: Manifest, what: str = "") -> None:
-        """Restores a checkpoint, which errors call ``what``. Raises PaxosError."""
+        """Restores a checkpoint. ``what`` names it in error messages. Raises PaxosError."""
         with self._blaming(f"restore {what or f'checkpoint {manifest.instance}'}"):
             restore_machines(store, manifest, self.state.machines)
             self._commit(manifest.instance - 1)
@@ -183,7 +183,7 @@ def replica(
 
 
 def machines_of(factory: StateMachineFactory) -> Mapping[int, StateMachine]:
-    """Returns new state machines that no file belongs to. Raises ConfigError."""
+    """Returns new state machines that own no files. Raises ConfigError."""
     for make in factory.values() if isinstance(factory, Mapping) else [factory]:
         _refuse_own_storage(make)  # even its __init__ may open the files of a node
     with _users_code(
@@ -259,7 +259,7 @@ class GroupSource(ABC):
         return "" if self.row is None else self.row.kind
 
     def earliest(self) -> tuple[int, int] | None:
-        """Returns the instance and the wall time in ns from which on this location has each state. None: it has no state."""
+        """Returns the instance and the wall time in ns of the earliest state that this source can build, or None."""
         return earliest_state(self.store, self.checkpoints, self.first)
 
     def limit(self, start: int, end: int) -> None:
@@ -288,7 +288,7 @@ class GroupSource(ABC):
 
 
 class StoredGroup(GroupSource):
-    """The group ``name`` in the directory of a stopped node. Named groups may share its ``first`` group.
+    """The group ``name`` in the directory of a stopped node. Pass ``first`` to reuse a first group that is already read.
 
     :raises StorageError: the log is damaged.
     :raises UnknownGroup: the cluster has no such group, or this node does not hold it.

@@ -211,7 +211,7 @@ class StoppedNode:
     def outcome(self) -> str:
         """The outcome of ``read()``, but ``good`` if only the old bytes of a recycled file follow the end of the log.
 
-        Recovery calls all bytes after the end torn, because it must erase them in any case (rule 14).
+        Recovery classifies all bytes after the end as torn, because it must erase them in any case (rule 14).
         """
         found = self.read()
         if found.outcome != "torn" or found.drop or found.cut is None:
@@ -324,7 +324,7 @@ class StoppedNode:
         return self._is_dropped(group)
 
     def numbered(self, group: int, progress: Progress = silent) -> Iterator[tuple[int, Record]]:
-        """The records of a group in log order, each with its number. The first group also has those of the node."""
+        """The records of a group in log order, each with its number. The first group also gets the node-wide records."""
         found, numbers = self.read(), self._of_groups().get(group, array("Q"))
         for done, number in enumerate(numbers):
             if done % 4096 == 0:

@@ -249,7 +249,7 @@ class _LogCheck:
 
 
 class _CheckpointsCheck:
-    """Checks the checkpoints of a group, and the other files with their names."""
+    """Checks the checkpoints of a group, and the other files that have the group's prefix."""
 
     def __init__(self, node: StoppedNode, report: Report, progress: Progress, group: int) -> None:
         self.node = node

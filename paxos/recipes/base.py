@@ -46,7 +46,7 @@ class Recipe(Replicated):
     def upgrade_items(self, convert: Callable[[Any], object]) -> None:
         """Replaces each stored value, job and effect with ``convert(item)``. Call it in ``upgrade_from``.
 
-        Only a rename, a removal or a new type in the class of the items needs it. No watch hears of the change.
+        You need this only after a rename, a removal or a change of type in the class of the items. Watches are not notified.
         """
         for recipe in _recipes(type(self), "_upgrade_items"):
             recipe._upgrade_items(self, convert)

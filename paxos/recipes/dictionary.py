@@ -1,4 +1,4 @@
-"""A dict that is replicated on all nodes, and that tells what changes (rule 51)."""
+"""A dict that is replicated on all nodes, and that reports its changes (rule 51)."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Page:
 class Dict(Recipe, Generic[V]):
     """A state machine that is a dict. Keys are strings of up to 1,000 characters. ``None`` means that there is no value.
 
-    Values are plain data, such as numbers, strings, bytes, dates, tuples, lists and dicts. They come back exactly. Name classes
+    Values are plain data, such as numbers, strings, bytes, dates, tuples, lists and dicts. They are read back as is. Name classes
     of your own in a subclass, so that the nodes know them: ``class Settings(Dict[Theme | Limits])``.
 
     :meth:`on` returns the dict of a group. The commands of a subclass may call ``self.set``, ``self.get`` and so on.
@@ -121,7 +121,7 @@ class Dict(Recipe, Generic[V]):
         self._set_deadline(key, ttl)
         fits = self._item_bytes(value) <= LARGEST_IN_EVENT
         self.emit(_TOPIC + key, KeyChanged("set", self._newest, value if fits else None))
-        self._expire(2)  # an instance may bring more keys than its `wake` removes
+        self._expire(2)  # also expire keys here: an instance may add more keys than its `wake` removes
 
     @command
     def delete(self, key: Key) -> bool:
@@ -269,7 +269,7 @@ class AsyncDict(_DictHandle, Generic[V]):
         return await self._execute(self._kind.compare_and_set(key, expected, value, ttl), idempotency_key)
 
     async def touch(self, key: str, ttl: float | None) -> bool:
-        """Lets a key expire ``ttl`` seconds from now, or never. Returns whether it has a value. No watch hears of this."""
+        """Lets a key expire ``ttl`` seconds from now, or never. Returns whether it has a value. Watches are not notified."""
         return await self._execute(self._kind.touch(key, ttl))
 
     async def items(
@@ -328,7 +328,7 @@ class _Listing:
     """A position among the present values of a watch.
 
     The first page fixes ``start`` and ``newest``. Later pages leave out what has changed since then, because the events after
-    ``start`` bring it. So no change comes twice, and no key goes back to an older value.
+    ``start`` report those changes. So no change comes twice, and no key goes back to an older value.
     """
 
     start: str
@@ -382,7 +382,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
     def cursor(self) -> str | None:
         """The position before the next change, for ``after`` of ``watch``. None: the watch has not begun.
 
-        It also advances while only other keys change. So a watch of quiet keys can continue after a long time.
+        It also advances while only other keys change. So the cursor stays usable even if the watched keys rarely change.
         """
         if self._events is None or self._present or self._listing is not None or self._event is not None:
             return self._cursor
@@ -400,7 +400,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
             if self._start is None:
                 page, self._start = await self._read_with_cursor(self._kind.page(self._prefix))
                 self._take(page, self._start, page.newest)
-            elif self._events is None:  # before the pages, so that a bad cursor gives no values
+            elif self._events is None:  # subscribe first, so that a bad cursor fails before any value is returned
                 events = self._subscribe(self._kind, _TOPIC + self._prefix, self._start)
                 self._events = await events.__aenter__() if isinstance(events, Subscription) else events
             elif self._present:
@@ -418,7 +418,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
                 self._event = None
                 if change is not None:
                     return change
-        self.close()  # the subscription may have begun after the first call
+        self.close()  # the subscription may have begun after the caller's `close`
         return None
 
     def _take(self, page: Page, start: str, newest: int) -> None:

@@ -56,7 +56,7 @@ def wait_limit(timeout: float | None) -> float:
 class Handle:
     """Makes calls of the state machine ``machine`` in ``group``. Each call may take ``timeout`` seconds.
 
-    Its coroutines also serve threads; see :mod:`paxos.recipes.loop_or_thread`.
+    Its coroutines also work on threads; see :mod:`paxos.recipes.loop_or_thread`.
     """
 
     def __init__(self, group: AnyGroup, machine: int | None, timeout: float) -> None:

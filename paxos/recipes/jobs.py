@@ -2,7 +2,7 @@
 
 A worker names each request for a job with a random *ticket*. The ticket gets a job, or it joins its queue's wait list. A new
 job *calls* one ticket with an event, and its worker asks again. Nothing is reserved for a called worker, because it may be dead.
-If the job stays, more and more tickets are called.
+If nobody takes the job, more and more tickets are called.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from paxos.recipes.base import Recipe
 
 T = TypeVar("T", default=Any)
 
-#: The prefix of the topic that calls a ticket. The ticket follows it.
+#: The prefix of the topic that calls a ticket. The rest of the topic is the ticket.
 CALLS: Final = "queues/"
 #: Called workers have this many seconds to take a job. After that, twice as many workers are called.
 ANSWER: Final = 0.2
@@ -55,7 +55,7 @@ class Job(Generic[T]):
     added: float
     """The agreed time at which the item was added, in seconds since 1970."""
     ticket: str = field(repr=False)
-    """Tells this attempt from all others."""
+    """Uniquely identifies this attempt."""
 
 
 @dataclass(frozen=True)
@@ -183,7 +183,7 @@ class JobMachine(Recipe, Generic[T]):
         if self.paxos.paused:
             store.plan((_RESUME, name), now)  # this timer runs as soon as the pause ends
         else:
-            self._handle_timers(2)  # an instance may bring more timers than its `wake` handles
+            self._handle_timers(2)  # also handle timers here: an instance may add more than its `wake` handles
         queue, found = store.queue(name), None
         if queue.ready and not self.paxos.paused:
             id_, _ = queue.ready.popitem(last=False)
@@ -253,7 +253,7 @@ class JobMachine(Recipe, Generic[T]):
 
     @command
     def retry_job(self, name: Name, job: int) -> bool:
-        """Gives a dead letter all its attempts again. Returns False if the job is no dead letter of this queue."""
+        """Gives a dead letter all its attempts again. Returns False if the job is not a dead letter of this queue."""
         found = name in self._jobs.queues and job in self._jobs.queues[name].dead
         if found:
             self._detach(job).attempts = 0

@@ -52,7 +52,7 @@ def run_on_leader(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0
 
 
 def _check_job(job: object, threads: bool) -> None:
-    """A wrong job would otherwise fail only when this node becomes the leader."""
+    """Checks the job's signature early. A wrong job would otherwise fail only when this node becomes the leader."""
     wanted = "def job(token, stop)" if threads else "async def job(token)"
     if not callable(job):
         if inspect.iscoroutine(job):
@@ -148,7 +148,7 @@ class _Term:
     def _stop(self) -> None:
         if not self._stopped:  # a second cancellation would interrupt the clean-up of the job
             self._stopped = True
-            if self._stop_job() is False:  # its task has ended before, so its result counts
+            if self._stop_job() is False:  # the job had already finished, so keep its result
                 self._stopped = False
 
     async def _confirm(self) -> bool:

@@ -55,7 +55,7 @@ RECENT: Final = 5.0
 BRIEF: Final = 0.1
 #: For this many seconds, a caller tries to withdraw a claim, and the lock refuses a claim that was withdrawn.
 WITHDRAWAL: Final = 600.0
-#: A caller that is cancelled waits at most this many seconds for its withdrawal. Then the withdrawal goes on without it.
+#: A caller that is cancelled waits at most this many seconds for its withdrawal. The withdrawal then continues in the background.
 FAREWELL: Final = 0.25
 #: A command gets at least this many seconds, even if ``wait`` is over earlier. A first one may need six round trips.
 ROUND_TRIP: Final = 4.0
@@ -73,7 +73,7 @@ class LockBusy(PaxosError, TimeoutError):
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """Tells a waiter that it has the lock, with a lease from its ``acquire`` with this ``number``.
+    """Tells a waiter that it has the lock. The lease began at the waiter's ``acquire`` call with this ``number``.
 
     Without a token, the waiter must call ``acquire`` again.
     """
@@ -89,9 +89,9 @@ class _Entry:
     lease: float
     heard: float  # the time of its last `acquire`
     number: int = 0  # the number of that `acquire`
-    until: float | None = None  # the time at which it ends; None: it waits, and owes no answer
-    asked: bool = False  # whether it owes an answer
-    called: bool = False  # whether it owes that answer to a roll call
+    until: float | None = None  # when the claim expires; None: it waits, and need not confirm
+    asked: bool = False  # whether the claim must confirm by calling `acquire` again
+    called: bool = False  # whether a roll call (a check of all waiters) has asked for that confirmation
 
 
 @dataclass(slots=True)
@@ -102,7 +102,7 @@ class _Line:
     token: int = 0  # 0 is lower than the tokens of any epoch
     since: float = 0.0
     waiters: OrderedDict[bytes, None] = field(default_factory=OrderedDict)
-    roll: OrderedDict[bytes, None] = field(default_factory=OrderedDict)  # the same; a roll call rotates this one
+    roll: OrderedDict[bytes, None] = field(default_factory=OrderedDict)  # the waiters again; a roll call rotates them
 
 
 def _topic(claim: bytes) -> str:
@@ -113,7 +113,7 @@ class Lock(Recipe):
     """A state machine with any number of locks. :meth:`on` returns one of them."""
 
     emits: ClassVar[Any] = Grant
-    _paxos_upkeep = True  # the holders in a copy never release their locks
+    _paxos_upkeep = True  # leases must expire even in a paused copy, where the holders never release their locks
 
     _lines: dict[str, _Line]
     _entries: dict[tuple[str, bytes], _Entry]
@@ -138,7 +138,7 @@ class Lock(Recipe):
         """Takes a lock for ``lease`` seconds from now. Returns its fencing token, or None if another claim holds the lock.
 
         With ``wait``, the claim then joins the queue. You may repeat the call: the claim keeps its token, or its place.
-        ``number`` tells these calls apart. The event about the grant of the claim names the last one.
+        ``number`` tells these calls apart. The claim's ``Grant`` event carries the number of the last call.
         """
         if claim in self._withdrawn:
             return None
@@ -362,7 +362,7 @@ class _Claim(Handle):
         self._process = os.getpid()
         self._now = asyncio.get_running_loop().time if isinstance(terms.group, Group) else self._runner.now
         self.user = user
-        #: Names the call of the function that has the block, if that is known.
+        #: Identifies the stack frame that contains the ``with`` block, if that frame is known.
         self.frame_key: object = None
         self.token = 0
         #: The time until which the lock is certainly held.
@@ -583,7 +583,7 @@ class _AnyLock:
         """Returns the claim of the innermost block around the caller.
 
         The task or thread cannot identify a block: generators share them, and a block may have helpers. A caller in no block
-        gets the oldest claim, so it never relies on a later holder. If it ``leaves``, a block without a function goes first.
+        gets the oldest claim, so it never relies on a later holder. With ``leaves``, a claim with no known frame is preferred.
         """
         claims = self._claims[:]
         if len(claims) < 2:

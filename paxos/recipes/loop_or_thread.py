@@ -121,7 +121,7 @@ class _OnThreads:
 
 
 def runner_for(group: Group | SyncGroup) -> Runner:
-    """Returns the runner for the callers of a group. Raises TypeError if it is no group."""
+    """Returns the runner for the callers of a group. Raises TypeError for anything but a group."""
     if isinstance(group, Group):
         return _InLoop()
     if isinstance(group, SyncGroup):

@@ -51,7 +51,7 @@ _TIMEOUT: Final = 5.0
 #: groups hold up nobody for long.
 _VISITS: Final = 32
 _SLOW: Final = 0.1
-#: A finished effect waits up to this many seconds, until this share of the effects under way in its group has finished.
+#: Finished effects are deleted together: after _GATHER seconds, or once _SHARE of the group's running effects have finished.
 _GATHER, _SHARE = 0.05, 1 / 4
 #: The most effects that one search takes.
 _MOST_TAKEN: Final = 256
@@ -81,14 +81,14 @@ class Outbox(JobMachine[T]):
     """
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
-        # As classes of events they are in the schema, so all nodes agree on what `add_effect` takes.
+        # Declaring the effect classes as events puts them in the schema, so all nodes agree on what `add_effect` accepts.
         cls.emits = (*choices_of(vars(cls).get("emits", ())), *named_classes(cls, JobMachine))
         super().__init_subclass__(**kwargs)
 
     def add_effect(self, item: T, *, delay: float = 0.0) -> None:
         """Records a copy of a side effect, to be carried out after ``delay`` seconds. Call it in a command or in ``wake``.
 
-        A delay that is not above 0 is over already. If the class of ``item`` is not declared, nothing is recorded, and the
+        A delay of 0 or less means no delay. If the class of ``item`` is not declared, nothing is recorded, and the
         caller of the command gets :exc:`paxos.EventRefused`. In a query, this method raises TypeError.
 
         In a class with a table, a command that raises records no effect, and an undeclared class raises TypeError.
@@ -97,12 +97,12 @@ class Outbox(JobMachine[T]):
 
     @command
     def _add_effect(self, item: Any, delay: float) -> None:
-        """Is a command, so that a query cannot call it. The effect would exist on one node only."""
+        """This is a command so that a query cannot call it: an effect added by a query would exist on one node only."""
         if any(type(item) in choices_of(vars(base).get("emits", ())) for base in type(self).__mro__):
-            # Nothing may fail after a commit. So a delay that is no number must fail here.
+            # Nothing may fail after a commit. So a delay that is not a number must fail here.
             self._paxos_defer(partial(self._add_job, _NAME, copy.deepcopy(item), max(min(delay, 1e9), 0) + 0.0), item)
         else:
-            self.emit(_TOPIC, item)  # an exception would leave half a change, and the item would break each checkpoint
+            self.emit(_TOPIC, item)  # `emit` refuses the item. Raising would leave half a change; storing would break checkpoints
 
     def _became_ready(self) -> None:
         self.emit(_TOPIC, JobReady())
@@ -142,7 +142,7 @@ def run_outbox(
 ) -> Coroutine[Any, Any, None] | None:  # fmt: skip
     """Calls ``handler`` for the side effects of all groups, until the node or the client is closed. With asyncio, await it.
 
-    Groups may come and go. A client serves all groups, and a node those that it holds. Any number of processes may call this
+    Groups may come and go. A client covers all groups, a node only those it holds. Any number of processes may call this
     function; they share the work. Each effect is carried out at least once, and effects have no order. If the handler raises an
     exception, the function logs it, and the effect gets another attempt. It also logs the errors of a group, and tries again.
 
@@ -328,7 +328,7 @@ class _Delivery:
         self._looked(tenant, True)
 
     def _succeeded(self, tenant: _Tenant, worker: Worker, job: Job[Any]) -> None:
-        """Collects finished effects. They are deleted in one write, and the next look fills their slots in one write."""
+        """Collects finished effects. They are deleted in one write, and the next search fills their slots in one write."""
         _, jobs = self._finished.setdefault(worker, (tenant, []))
         jobs.append(job)
         if (enough := len(jobs) >= _SHARE * len(tenant.running)) or len(jobs) == 1:

@@ -21,7 +21,7 @@ T = TypeVar("T", default=Any)
 class Queue(JobMachine[T]):
     """A state machine with any number of queues. Names have up to 1,000 characters. :meth:`on` returns one queue.
 
-    Items are plain data, and they come back exactly. Name classes of your own in a subclass, so that the nodes know them:
+    Items are plain data, and workers get exact copies. Name classes of your own in a subclass, so that the nodes know them:
     ``class Mails(Queue[Welcome | Invoice])``. The commands of a subclass may call ``self.put``.
     """
 
@@ -56,8 +56,8 @@ class Queue(JobMachine[T]):
         :param pause: seconds until the next attempt, after an exception in the block of ``job()``. The pause doubles with each
             attempt, up to 10 minutes.
         :param machine: the id of the state machine; see :meth:`paxos.Group.execute`.
-        :param timeout: seconds that each call may take. A waiting worker gets :exc:`paxos.NotAvailable` if no node with a
-            leader has served it for so long.
+        :param timeout: seconds that each call may take. A waiting worker gets :exc:`paxos.NotAvailable` after this long without a
+        node that knows a leader.
         :raises InvalidValue, ConfigError: the name or an option is not valid.
         """
         rules = Rules(visibility, attempts, pause)
@@ -109,7 +109,7 @@ class AsyncQueue(_QueueHandle, AsyncJobs[T]):
         return await self._worker.take(wait_limit(timeout))
 
     async def ack(self, job: Job[T]) -> bool:
-        """Deletes an item, because its work is done. Late work counts, too. Returns False if the item was gone."""
+        """Deletes an item, because its work is done. A late ack works, too. Returns False if the item was gone."""
         return await self._worker.ack(job)
 
     async def nack(self, job: Job[T], *, delay: float = 0.0, error: str = "") -> bool:
@@ -139,7 +139,7 @@ class SyncQueue(_QueueHandle, SyncJobs[T]):
     extend = blocking(AsyncQueue.extend)
 
     def job(self) -> SyncJobBlock[T]:
-        """Waits for a job, and keeps it while a block runs; see :meth:`AsyncQueue.job`. A thread gives the job more time."""
+        """Waits for a job, and keeps it while a block runs; see :meth:`AsyncQueue.job`. A thread keeps extending the job."""
         return SyncJobBlock(self._worker)
 
     @overload

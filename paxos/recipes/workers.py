@@ -1,4 +1,4 @@
-"""The calls of a worker at a queue or an outbox, and those of an operator. They serve asyncio and threads."""
+"""The calls of a worker at a queue or an outbox, and those of an operator. They work with asyncio and with threads."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ logger: Final = logging.getLogger("paxos")
 LONGEST_PAUSE: Final = 600.0
 #: Seconds for which a clean-up may hold up a cancellation or an error. It then goes on in the background.
 CLEAN_UP: Final = 1.0
-#: The shortest pause of a job that a worker cannot read, in seconds. The same worker would take it again at once.
+#: The minimum retry delay of an unreadable job, in seconds. Without it, the same worker would take the job again at once.
 UNREADABLE_PAUSE: Final = 0.1
 
 _renewed: Final[dict[str, Flag]] = {}  # by ticket: the jobs in the blocks of this process. The flag ends the renewals
@@ -184,7 +184,7 @@ class Worker(Jobs):
         id_, attempt = held
         logger.warning("attempt %d at job %d has failed: %s", attempt, id_, error)
         pause = replace(self.rules, pause=max(self.rules.pause, UNREADABLE_PAUSE)).pause_after(attempt)
-        # During a deployment, no worker may be able to read the job until the upgrade.
+        # `spare` prevents a dead letter: during a deployment, the job may be unreadable for all workers until the upgrade.
         await self._execute(self._kind.nack_job(ticket, pause, _short(str(error)), spare=True))
         return id_
 
@@ -296,7 +296,7 @@ class Worker(Jobs):
                 return
 
     async def end(self, job: Job[Any], error: BaseException | None, *, stopped: bool) -> None:
-        """Ends the block of a job. An exception of the block is a failed attempt. ``stopped``: it came from outside."""
+        """Ends the block of a job. An exception of the block is a failed attempt. ``stopped``: the worker was interrupted."""
         if error is None:
             if job.ticket in _renewed:
                 await self.ack(job)

@@ -10,14 +10,14 @@ _Root: TypeAlias = tuple[int, int, int]
 
 @disjoint_base
 class Trees:
-    """Reads the trees of a file, and verifies all against their roots. One thread at a time may use it.
+    """Reads the trees of a file, and verifies each page against its root. One thread at a time may use it.
 
     Its methods raise ``DamagedState``, or the ``OSError`` of the file.
     """
 
     def __init__(self, file: StoreFile) -> None: ...
     def use(self, file: StoreFile | None) -> None:
-        """Goes on with another descriptor, or with none. Empties the cache."""
+        """Switches to another descriptor, or to none. Empties the cache."""
     def read(self, root: _Root, first: int, count: int) -> bytes:
         """Returns the requested pages, or fewer at the end of the tree."""
     def path(self, root: _Root, number: int) -> list[int]:
@@ -27,7 +27,7 @@ class Trees:
     def release(self) -> None:
         """Ends the pin of :meth:`look`."""
     def pins(self, before: int = ...) -> list[int]:
-        """Returns the generations that other descriptors have pinned, the newest first. Ends early if they are many."""
+        """Returns the generations that other descriptors have pinned, the newest first. Stops early if there are many."""
     def is_pinned_before(self, generation: int) -> bool: ...
     def look(self) -> tuple[bool, int, bytes, _Root]:
         """Pins the published state. Returns whether it is served, its position, its base and its root."""

@@ -57,14 +57,14 @@ cdef extern from *:
 cdef enum:
     HEADS = 3               # the first slots
     CACHED = 61             # inner blocks
-    FEW = 32                # this few dropped slots are not worth a search for pins
+    FEW = 32                # fewer dropped slots than this are not worth a search for pins
     MISFIT = 3
     # The bounds for the pins of other processes (rule 59).
     MOST_PINS = 1000
-    RESERVE = 8192          # slots that they may hold besides one copy of the store
-    SEARCH = 20_000         # microseconds for finding them
+    RESERVE = 8192          # slots that pins may hold in addition to one copy of the store
+    SEARCH = 20_000         # microseconds for one search for pins
 
-cdef struct Entry:          # of a write, as it travels
+cdef struct Entry:          # describes one page in a write command
     uint32_t number, checksum
 
 cdef struct Batch:
@@ -78,7 +78,7 @@ cdef struct Lifetime:
     uint32_t holders        # the roots and the blocks that link to it
 
 cdef struct Dropped:
-    int64_t slot, died      # the first generation without it
+    int64_t slot, died      # `died` is the first generation without the slot
 
 
 def hash64(bytes data not None, uint64_t seed):
@@ -141,7 +141,7 @@ cdef tuple fields_of(Root root):
 
 
 cdef int64_t end_after(const Batch *batch, int64_t end, int64_t last) noexcept nogil:
-    """Returns the size of a tree with the added pages, or -1 unless all ascend from `last` and leave no hole."""
+    """Returns the tree's size after the batch, or -1 unless the page numbers ascend from `last` and leave no hole."""
     cdef int at
     for at in range(batch.count):
         if not last < batch.entries[at].number <= end:
@@ -210,7 +210,7 @@ cdef class Trees:
         return 0
 
     cdef int verified(self, TreeLink link, int level, int64_t first, void *into) noexcept nogil:
-        """Each page and each inner block comes through here (rules 55 and 59)."""
+        """Reads a slot and checks its hash. All pages and inner blocks are read this way (rules 55 and 59)."""
         cdef int code = self.transfer(False, <uint32_t>link.location, into, PAGE)
         self.wrong = first
         if code:
@@ -219,7 +219,7 @@ cdef class Trees:
         return DAMAGED if found.hash != link.hash or found.location != link.location else 0
 
     cdef int block(self, TreeLink link, int level, int64_t first, Block **found) noexcept nogil:
-        """The next call may overwrite the block."""
+        """Points `found` to an inner block in the cache. The next call may overwrite that block."""
         cdef int code = 0
         if self.cache == NULL:
             self.cache = <Cached *>calloc(CACHED, sizeof(Cached))
@@ -272,12 +272,12 @@ cdef class Trees:
         return [number for number in range(first, min(first + FAN, root[2]))
                 if max(self.path(root, number)[0 if number == first else height(root[2]):]) >= limit]
 
-    # -- A pin is a shared lock on the byte whose offset is the generation. The node only asks for such locks.
+    # -- A pin is a shared lock on the byte whose offset is the generation. The node tests for these locks, but takes none.
 
     cdef int read_head(self, Head *head) noexcept nogil:
         cdef int code
         self.wrong = -1
-        for _ in range(3):  # the node may be writing it
+        for _ in range(3):  # retry, because the node may be writing the head
             code = self.transfer(False, 0, head, sizeof(Head))
             if code or head.hash == xxh64(head, sizeof(Head) - 8, self.name):
                 return code
@@ -325,7 +325,7 @@ cdef class Trees:
         return found
 
     cdef any_lock(self, int64_t first, int64_t end):
-        """The kernel walks its list of all locks on the file, which a reader can make long."""
+        """Finds a lock, and times the search: the kernel walks all locks on the file, and a reader can create many."""
         begun = thread_time()
         lock = find_lock(self.descriptor, first, end - first)
         if self.direct:         # a simulation must not depend on a clock. The cap keeps one pause from evicting a reader
@@ -562,7 +562,7 @@ cdef class Slots(Trees):
             if born <= generation < each.died:
                 return True
         for generation in durable:
-            if 0 <= born <= generation < each.died:     # -1: the starting node has not found the slot below the durable head
+            if 0 <= born <= generation < each.died:     # born is -1 if the durable head did not use the slot at startup
                 return True
         return False
 
@@ -590,7 +590,7 @@ cdef class Slots(Trees):
             else:
                 self.taken[each.slot], self.lowest = False, min(self.lowest, each.slot)
         self.dropped_count, self.largest = left, min(self.largest, self.used + left)
-        # After a slow search, more commits share the cost of the next one.
+        # After a slow search for pins, delay the next search, so that its cost is spread over more commits.
         self.collect_at = left + left // 16 + FEW + self.searched // 1000 * FAN
 
     def cut(self, int64_t most):

@@ -18,7 +18,7 @@ class Summary:
     def noted(self) -> dict[str, None]: ...
     def names(self) -> set[str]: ...
     def authorize(self, callback: Callable[..., int], action: int, *arguments: str | None) -> int:
-        """Notes an action, and asks the program's authorizer. SQLite has room for only one."""
+        """Notes an action, and asks the program's authorizer. SQLite allows only one authorizer per connection."""
 
 @disjoint_base
 class Pages:
@@ -27,10 +27,10 @@ class Pages:
     SQLite calls the methods of the subclass ``DatabaseFile``. Their exceptions go to its ``failed``. ``False`` means "busy".
     """
 
-    #: Until this time of ``time.monotonic``, a read may begin without ``start_reading``, if one of the next four allows it.
+    #: Until this ``time.monotonic``, a read may skip ``start_reading`` if one of the next four attributes allows that.
     trusted_until: float
     stale: bool
-    #: Whether a statement runs that can be repeated, and that neither a read nor a commit has confirmed yet.
+    #: Whether a repeatable statement is running on a state that neither a read nor a commit has confirmed yet.
     ahead: bool
     #: What ``request_block.reached`` has returned before the last read, or None.
     reached: object
@@ -74,7 +74,7 @@ class Pages:
     def begin(self, position: int) -> int:
         """Begins to read. Returns SQLITE_BUSY if the store is not serving, or has not reached the position.
 
-        Returns SQLITE_MISMATCH if it has another epoch than the last state that this object has seen.
+        Returns SQLITE_MISMATCH if the store's epoch differs from that of the last state that this object has seen.
         """
     def changes(self, number: int) -> tuple[list[tuple[int, bytes, bytes]], int, int]:
         """Returns some changed pages from this number on, the number at which it has stopped, and the code of that page."""
@@ -101,9 +101,9 @@ class ConnectionGate:
         """Keeps a dying blob until the present call has ended, as :func:`finalize` keeps a cursor."""
 
 def finalize(cursor: sqlite3.Cursor) -> None:
-    """Keeps a dying cursor until the present call of its connection has ended. Its reset could repeat a commit.
+    """Keeps a dying cursor alive until its connection's current call ends, because resetting it could repeat a commit.
 
-    If its reset commits its own statement, the next call raises the error of that commit.
+    If the reset commits the cursor's own statement and that commit fails, the next call raises the error.
     """
 
 def guarded(method: _F, gate_of: Callable[[Any], ConnectionGate]) -> _F:

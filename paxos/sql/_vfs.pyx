@@ -1,6 +1,6 @@
-"""The file system layer (VFS) below SQLite: all that runs without the GIL. ``file.py`` has what talks to the node.
+"""The file system layer (VFS) below SQLite: all that runs without the GIL. ``file.py`` talks to the node.
 
-A connection sees one state of the node's store, and its own changes above it.
+A connection sees one state of the node's store, overlaid with the connection's own changes.
 """
 
 import functools
@@ -54,7 +54,7 @@ cdef extern from *:
     }
     """
     void **routines "paxos_routines"
-    int depth "paxos_depth"     # of the calls from SQLite into Python on this thread
+    int depth "paxos_depth"     # the nesting depth of the calls from SQLite into Python on this thread
     bint joint "paxos_joint"    # this thread has made a super-journal after its last lock
     void *acquire "paxos_acquire"(void **address) nogil
     void release "paxos_release"(void **address, void *value) nogil
@@ -144,7 +144,7 @@ cdef struct Spool:
     char *memory
     int64_t room, size
     UsualFile *file
-    int forks               # a child shares the file with its parent, so it must not use it
+    int forks               # detects a forked child, which must not use the file that it shares with its parent
 
 
 cdef int spool_write(void *file, const char *data, int amount, int64_t offset) noexcept nogil:
@@ -246,7 +246,7 @@ cdef class Summary:
     cdef dict running           # the writes of the statement that runs, or None
     cdef dict remembered        # the same for earlier statements, by the hash of their text; the oldest comes first
     cdef bint compiled          # the authorizer has named a write of the statement that runs
-    cdef bint expected          # a change of a row is no surprise now
+    cdef bint expected          # a row may change now without making the summary incomplete
     cdef bint incomplete        # this connection has made writes that are not noted
 
     def __cinit__(self):
@@ -287,7 +287,7 @@ cdef class Summary:
         finally:
             self.running, self.compiled, self.expected = outer, compiled, expected
             if key is not None and writes:
-                self.noted.update(writes)   # also after an error, because OR FAIL leaves the rows so far
+                self.noted.update(writes)   # also after an error, because OR FAIL keeps the rows that were already changed
                 self.remembered[key] = writes
                 if len(self.remembered) > REMEMBERED:
                     del self.remembered[next(iter(self.remembered))]
@@ -353,7 +353,7 @@ cdef class Pages:
     cdef Entry **blocks
     cdef int64_t block_count
     cdef readonly int64_t changed   # the number of pages that the open transaction has written
-    cdef int early          # the code of a commit in phase one, or NOTFOUND
+    cdef int early          # the result code if the commit was made in phase one, else NOTFOUND
     # Python runs during a commit. If it resets a statement of this connection, SQLite commits once more (rule 60).
     cdef bint committing, repeated, broken
     # What SQLite has cached.
@@ -425,7 +425,7 @@ cdef class Pages:
             code = BUSY
         else:
             if memcmp(head.base, self.state, BASE) != 0:
-                self.cache_is_old = self.has_read   # SQLite would ask at its second read, and then raise data_version
+                self.cache_is_old = self.has_read   # else SQLite's second read would increment data_version
                 memcpy(self.state, head.base, BASE)
             self.has_read = True
             self.position, self.root, self.size, self.old_size = head.position, head.root, head.root.size, head.root.size
@@ -540,10 +540,10 @@ cdef class Pages:
         cdef char page[PAGE]
         cdef int64_t number = offset // PAGE
         cdef int start = offset % PAGE, code
-        if self.level == LOCK_NONE:     # SQLite only takes a hint from the header when it opens a file
+        if self.level == LOCK_NONE:     # SQLite reads the header without a lock at open, but only as a hint
             return short_read(into, 0, amount)
         if offset == 24 and amount == 16:
-            # SQLite asks whether its cache is still good. `base` knows that without a read. No header has these bytes.
+            # SQLite reads these bytes to validate its cache. If the base has changed, answer with bytes that no header has.
             memcpy(into, self.version, 16)
             if self.cache_is_old:
                 memset(into, 0xFE, 16)
@@ -569,7 +569,7 @@ cdef class Pages:
             return self.call(b"refuse_page_size")
         if offset:
             return self.keep(offset // PAGE, data)
-        # Each commit raises the change counter and its copy. `base` does their work. So they stay 0, and most commits need
+        # Each commit would increment the change counter and its copy. `base` replaces them: they stay 0, so most commits need
         # not send this page. `data` is the page in the cache of SQLite, which must have the same bytes as the store.
         memset(<char *>data + 24, 0, 4)
         memset(<char *>data + 92, 0, 4)
@@ -614,7 +614,7 @@ cdef class Pages:
             self.linearizable = False
             code = self.check_age() if now.tv_sec + now.tv_nsec * 1e-9 < self.trusted_until and self.forks == forks else BUSY
             if code == BUSY or (code == OK and self.look(self.position)):
-                # A pragma without a schema holds for all files, but SQLite shows it only to the main one.
+                # Refuse a plain main file: a pragma without a schema affects all files, but only the main file sees it.
                 if self.connection == NULL or not is_replicated(api.db_filename(self.connection[0], b"main")):
                     return self.call(b"refuse_plain_main")
                 code = IOERR if self.gave_up else self.call(b"start_reading")
@@ -626,7 +626,7 @@ cdef class Pages:
                     self.unlock(LOCK_NONE)
         elif level >= LOCK_RESERVED and self.level < LOCK_RESERVED:
             code, self.early = self.call(b"start_writing"), NOTFOUND
-            if code == IOERR:   # a signal may have raised after the write lock had come
+            if code == IOERR:   # a signal handler may have raised after the write lock was acquired
                 self.call(b"stop_writing")
         if code == OK:
             self.level = max(self.level, level)
@@ -637,9 +637,9 @@ cdef class Pages:
         if self.committing:     # SQLite unlocks again after the outer commit
             return OK
         if self.level >= LOCK_RESERVED:
-            self.linearizable = False   # an open SELECT takes this state into the next transaction
+            self.linearizable = False   # an open SELECT carries this state into the next transaction
             self.settle(False)
-            if self.call(b"stop_writing") != OK:    # a signal that came earlier raises in the first line of Python
+            if self.call(b"stop_writing") != OK:    # retry: a pending signal raises in the first line of Python
                 self.call(b"stop_writing")
         if level == LOCK_NONE:
             for block in range(self.block_count):
@@ -695,7 +695,7 @@ cdef class Pages:
         return NOTFOUND
 
     cdef int pragma(self, char **words) noexcept nogil:
-        """Answers pragmas that have no effect. Programs check their journal mode, so it is echoed: no mode guarantees more."""
+        """Answers pragmas that have no effect. Echoes the journal mode, since programs check it. All modes are equally safe."""
         cdef const char *answer
         cdef int mode
         if strcasecmp(words[1], b"journal_mode") == 0:
@@ -878,7 +878,7 @@ cdef int layer_sleep(Vfs *vfs, int microseconds) noexcept nogil:
 
 # -- Calls into Python. SQLite can only pass on a code, so an exception waits until SQLite has returned.
 
-cdef int64_t failures = 0   # in all threads. If it has not risen during a call, the call needs no closer look.
+cdef int64_t failures = 0   # counted over all threads. If the count is unchanged after a call, the layer has not failed
 cdef object interruption = None     # KeyboardInterrupt or SystemExit on the main thread
 cdef long interrupted_thread = 0
 
@@ -902,7 +902,7 @@ cdef int call(object target, const char *method, tuple arguments) noexcept:
                 code = FULL     # SQLite drops its cache after this code, too
             if hooks.failed(target, error, failures):
                 interruption, interrupted_thread = error, PyThread_get_thread_ident()
-        except Exception:   # such as RecursionError. If it left this function, SQLite would get 0, which means success.
+        except Exception:   # such as RecursionError. If it escaped, SQLite would get 0, which means success.
             pass
         except BaseException as second:
             interruption, interrupted_thread = second, PyThread_get_thread_ident()
@@ -1025,7 +1025,7 @@ cdef recover(ConnectionGate gate, user):
 
 
 cdef end_readers(db, ConnectionGate gate):
-    """SQLite keeps the pages of a failed commit until its last cursor or blob has ended."""
+    """Ends all open cursors and blobs, because SQLite keeps the pages of a failed commit until the last one has ended."""
     for blob in list(db._paxos_blobs):
         blob._blob.close()
     sqlite3.Connection.interrupt(db)    # no open statement returns another row, not even that of a plain cursor
@@ -1125,7 +1125,7 @@ cdef void in_child() noexcept nogil:
 # -- registration
 
 cdef void find_by_symbols():
-    """Asks the library that has the code of the module sqlite3, or the libraries that this one needs."""
+    """Looks for the symbols of SQLite in the shared library of the module sqlite3, and in its dependencies."""
     cdef Dl_info found
     if not dladdr(<void *>(<PyTypeObject *>sqlite3.Row).tp_dealloc, &found):
         return

@@ -1,4 +1,4 @@
-"""Lone writes of one process that build on each other, and travel as one commit (rule 70)."""
+"""Lone writes of one process that build on each other, and are sent as one commit (rule 70)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from paxos.sql.protocol import Change
 
 
 class CommitChain:
-    """The pending pages. The connection with the write lock invites one guest after the other, and then sends all."""
+    """The pending pages. The connection with the write lock invites others (guests) to add writes, then commits all."""
 
     def __init__(self, base: bytes, size: int, changes: Sequence[Change], names: set[str]) -> None:
         self.base, self.size, self.pages = base, size, {change[0]: change for change in changes}
@@ -18,7 +18,7 @@ class CommitChain:
         self.names = names
         #: The connection that may add its changes now.
         self.guest: object = None
-        #: The new base, or the error of all guests.
+        #: The new base, or the error that every guest raises.
         self.outcome: bytes | sqlite3.Error = NotCommitted("not committed: the write before this one was interrupted")
 
     def invite(self, guest: object) -> None:

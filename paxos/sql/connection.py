@@ -24,15 +24,15 @@ T = TypeVar("T")
 Reads = Literal["linearizable", "lease", "request", "stale"]
 _WRITES = re.compile(r"\s*(insert|update|delete|replace)\b", re.IGNORECASE).match
 _PRAGMA = re.compile(r"\s*pragma\b", re.IGNORECASE).match
-#: SQLite names the column after the answer if the layer answers a pragma. These statements give the usual result.
+#: If the layer answers a pragma, SQLite uses the answer as the column name. These statements restore the usual result.
 _ANSWERS = {
     mode: f"SELECT '{mode}' AS journal_mode" for mode in ("delete", "persist", "off", "truncate", "memory", "wal")
 }
 _ANSWERS |= {"normal": "SELECT 'normal' AS locking_mode", "4096": ""}
-#: Parameters of other types need an adapter, which may have effects.
+#: Parameters of other types need an adapter, which may have side effects.
 _VALUES = frozenset({type(None), bool, int, float, str, bytes})
 _PRAGMAS = ("foreign_keys", "recursive_triggers")
-#: The connections whose statements may run code of the program that has effects.
+#: The connections whose statements may run callbacks with side effects.
 with_callbacks: WeakSet[Connection] = WeakSet()
 #: The positional parameters of sqlite3.connect.
 _ARGUMENTS = (
@@ -51,17 +51,17 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
     """The name of a replicated database for ``sqlite3.connect(name, uri=True)``, or for an ORM.
 
     Call it in each process that uses the name, because it also registers the layer below SQLite. It does not connect.
-    For the errors of such a connection, call :func:`last_error`. It is refused with ``check_same_thread=False`` or under
+    :func:`last_error` explains a plain connection's errors. That connection is refused with ``check_same_thread=False`` or under
     gevent, and cannot write with ``autocommit=False``. Close each cursor that has rows left, or the garbage collector may make
     a call hang. Its ``timeout`` does not extend the wait for a node. ``factory=paxos.sql.Connection`` lifts these limits.
-    ``ATTACH`` takes the name, too, if the main database is a replicated one. For a library that expects a path, use ``redirect``.
+    ``ATTACH`` also accepts the name if the main database is replicated. For a library that expects a path, use ``redirect``.
 
     :param address: the option ``serve`` of a node on this machine: ``unix:PATH`` or ``HOST:PORT``.
     :param group: the name of a group whose state machine is a :class:`Database`.
     :param reads: with ``"linearizable"``, a transaction sees all commits that have returned before its start, at any node.
         ``"lease"`` promises the same if the clocks keep their rate. A leader with a lease then asks no other node.
         ``"request"`` asks only once in a block of :func:`request`, and is linearizable outside.
-        With ``"stale"``, it sees the state of this node, and only asks once a second whether the node runs. It still sees
+        With ``"stale"``, a transaction sees this node's state; the node is only checked once a second. It still sees
         the commits of its own connection, and never an older state than before. Writes are always serializable.
         After a failed commit or "database is locked", the next read is linearizable.
     :param options: ``lock_timeout`` is the time in seconds for which a transaction may keep other processes waiting. It
@@ -152,7 +152,7 @@ def _can_repeat(db: Connection, sql: str, parameters: Any) -> bool:
     values = tuple(parameters.values()) if type(parameters) is dict else parameters
     if type(values) not in (tuple, list) or not _VALUES.issuperset(map(type, values)):
         return False
-    # No base guards a write to a temporary or an attached file. With count_changes, each statement returns a row.
+    # The base check does not cover temporary or attached files. With count_changes, each statement returns a row.
     ask = sqlite3.Cursor(db).execute
     return len(ask("PRAGMA database_list").fetchall()) == 1 and ask("PRAGMA count_changes").fetchall() != [(1,)]
 
@@ -241,7 +241,7 @@ class Connection(sqlite3.Connection):
 
     def __new__(cls, *arguments: Any, **keywords: Any) -> Self:
         self = super().__new__(cls)
-        # A subclass may set attributes before it calls __init__, or may only call that of sqlite3.Connection.
+        # A subclass may set attributes before it calls __init__, or may call only sqlite3.Connection.__init__.
         vars(self).update(
             _paxos_gate=ConnectionGate(), _paxos_blobs=WeakSet(), _paxos_runners={}, _paxos_definitions={}
         )
@@ -304,7 +304,7 @@ class Connection(sqlite3.Connection):
             super().deserialize(data, name=name)
 
     def close(self) -> None:
-        """Closes the connection, after the functions of :meth:`run` that are waiting. An open transaction is rolled back."""
+        """Closes the connection, once the functions queued by :meth:`run` have ended. Rolls back an open transaction."""
         try:
             self._paxos_close()
         finally:
@@ -322,12 +322,12 @@ class Connection(sqlite3.Connection):
         first call.
 
         The function must not commit or roll back. If it does, it fails, and commits nothing. Then each of the others is
-        run again alone, as also after a violation of a deferred foreign key. So a function may be called twice, and should
+        run again alone. A violated deferred foreign key has the same effect. So a function may be called twice, and should
         change only the database. A call that is cancelled before its transaction begins has no effect. Later it may commit.
 
         :raises NotCommitted: the commit has failed, or the function has ended the transaction.
         :raises MayBeCommitted: the outcome of the commit is not known.
-        :raises sqlite3.OperationalError: "database is locked": the write lock did not come within ``timeout``.
+        :raises sqlite3.OperationalError: "database is locked": the write lock was not acquired within ``timeout``.
         """
         return await asyncio.wrap_future(self.submit(function, *arguments))
 
@@ -368,13 +368,13 @@ def _set_authorizer(db: Any, /, *arguments: Any, **keywords: Any) -> None:
         return
     if callback is None:
         file.watch_statements()
-    else:  # the report of an exception names the function
+    else:  # keep the callback's name, because the report of an exception shows it
         both = functools.wraps(callback, updated=())(lambda *action: file.summary.authorize(callback, *action))
         sqlite3.Connection.set_authorizer(db, both)
 
 
 def _shared(name: str) -> Callable[..., None]:
-    """Returns a method whose definition, such as a collation, also applies to the connection of ``run``."""
+    """Wraps a method such as ``create_collation``, so that each call also applies to the connection of ``run``."""
     method = _set_authorizer if name == "set_authorizer" else getattr(sqlite3.Connection, name)
 
     @functools.wraps(method)

@@ -47,16 +47,16 @@ class _Lease(msgspec.Struct, array_like=True):
     owner: int
     seconds: float
     until: float
-    """The steady time at which it drops out of the queue. Infinite for a holder that has not been asked."""
+    """The steady time at which the process drops out of the queue. Infinite while nobody has asked the holder for the lock."""
     limit: float
     name: str
     site: str = ""
     serial: int = 0
-    """The serial of the owner's last command, or of the hand-over to it. Earlier reports of its node do not count."""
+    """The serial at which the owner last sent a command or got the lock. A ``leave`` with an older serial is ignored."""
     lingers: bool = False
     held_at: float = math.inf
     wanted_at: float = math.inf
-    """When its present transaction first kept another process waiting."""
+    """When the owner's current transaction first kept another process waiting."""
     overtaken: bool = False
     """Whether there has been a commit since this process joined the queue."""
 
@@ -126,14 +126,14 @@ class Database(paxos.Replicated):
         self._opener: Opener = StoreFile  # the simulator has its own
         self._closed_at = Path(), 0  # the last store, and its durable generation
         self._watcher: Watcher | None = None
-        self._folders: list[str] = []  # those in which processes show their presence
+        self._folders: list[str] = []  # the folders in which processes show their presence
         self._stops_at: int | None = None  # the position when the node began to close
         self._forget()
 
     def _forget(self) -> None:
         self._state = _State()
         self._located = b""  # the answer of `locate`, until the next instance
-        self._spent = 0  # of the budget of this instance
+        self._spent = 0  # the part of _BUDGET that this instance has used
         self._restored = False
 
     def _opened(self) -> PageStore:
@@ -148,10 +148,10 @@ class Database(paxos.Replicated):
     def take(self, owner: int, seconds: float, limit: float = LEASES[1], name: str = "", site: str = "") -> WriteLock:
         """Gives ``owner`` the write lock, or a place in the queue.
 
-        :param seconds: it loses both if nobody renews them for so long.
+        :param seconds: the owner loses the lock or its place after this long without a renewal.
         :param limit: the seconds for which a transaction may keep others waiting.
-        :param name: its process and host, for people.
-        :param site: the folder in which it shows its presence. The node of that folder speaks for it.
+        :param name: the owner's process and host, for messages.
+        :param site: the folder in which the owner shows its presence. That folder's node renews or releases the lock.
         """
         with self._changing(owner) as state:
             sound = 0 < owner < 1 << 63 and all([LEASES[0] <= each <= LEASES[1] for each in (seconds, limit)])
@@ -176,13 +176,13 @@ class Database(paxos.Replicated):
 
     @paxos.command
     def leave(self, owner: int, serial: int | None = None) -> WriteLock:
-        """Hands the write lock on, or leaves the queue. It does nothing if ``owner`` has come back after ``serial``."""
+        """Releases the lock, or leaves the queue. Ignored if ``owner`` sent a command or got the lock after ``serial``."""
         with self._changing():
             self._remove(lambda lease: lease.owner == owner and (serial is None or lease.serial <= serial))
         return self._write_lock()
 
     def _hear(self, owner: int, lingers: bool, site: str = "") -> None:
-        """Notes a command of the owner itself."""
+        """Records that the owner itself, and not its node, has sent a command."""
         for lease in self._state.line:
             if lease.owner == owner:
                 lease.serial, lease.wanted_at = self._state.serial + 1, math.inf
@@ -194,7 +194,7 @@ class Database(paxos.Replicated):
         for at, lease in enumerate(state.line):
             if lease.owner == owner:
                 wanted = len(state.line) > 1 or state.upload is not None or lease.wanted_at < math.inf
-                # A lone writer delays nobody. On a slow network, its renewals queue behind the next part of its upload.
+                # A lone writer delays nobody, so it gets a longer lease: on a slow network, renewals queue behind its upload.
                 seconds = lease.seconds if len(state.line) > 1 else max(lease.seconds, PART_TIME)
                 lease.until = self.paxos.steady + seconds if wanted else math.inf
                 state.busy = state.busy if at else busy and wanted
@@ -255,7 +255,7 @@ class Database(paxos.Replicated):
         self._watch()
 
     def _paxos_stop(self, proposing: bool, late: bool) -> bool:
-        """Lets short transactions end. Then gives up the places of this node's processes, because nobody will speak for them."""
+        """Lets short transactions end. Then removes this node's processes from the queue: nobody will renew their leases."""
         if self._stops_at is None:
             self._stops_at = self._state.position
         owners = local_owners(self._folders, {lease.owner: lease.site for lease in self._state.line})
@@ -282,7 +282,7 @@ class Database(paxos.Replicated):
 
     @paxos.query
     def holder(self) -> str:
-        """Describes the holder of the write lock for people. Empty if there is none."""
+        """Returns a readable description of the holder of the write lock. Empty if there is none."""
         if not (line := self._state.line):
             return ""
         return f"{line[0].name} has had the write lock for {self.paxos.steady - line[0].held_at:.1f} s"
@@ -305,7 +305,7 @@ class Database(paxos.Replicated):
             self._remove(lambda _: True)
 
     def wake_at(self) -> float | None:
-        line = self._state.line  # the node asks twice in each instance
+        line = self._state.line  # keep this fast: the node calls it twice per instance
         due = line[0].until if len(line) == 1 else min([lease.until for lease in line], default=math.inf)
         return None if due == math.inf else due
 
@@ -378,7 +378,7 @@ class Database(paxos.Replicated):
         if not self._located:
             if not self._state.serial:  # a new group has its epoch before its first instance
                 self._follow_epoch()
-            # After a start, readers may come only now, because the node answers only from a state that it trusts.
+            # After a start, admit readers only now: the node runs a query only once it trusts its state.
             self._opened().serve(self._state.position, self._state.base)
             self._located = msgspec.msgpack.encode((os.fsencode(self._store.path), self._write_lock()))
             self._seat.rest()
@@ -406,7 +406,7 @@ class Database(paxos.Replicated):
         return max(self._state.end(), 1) * PAGE
 
     def local_status(self) -> tuple[dict[str, float], str | None]:
-        with contextlib.suppress(OSError, DamagedState):  # the next instance meets the same error
+        with contextlib.suppress(OSError, DamagedState):  # the next instance raises the same error
             self._store.tend(self._opened)
         self._seat.rest()
         self._seat.age()
@@ -462,12 +462,12 @@ class Database(paxos.Replicated):
         self._watch()
 
     def digest(self) -> str:
-        """Returns the state without its pages. It has the hash of their tree."""
+        """Returns the state without its pages. The state includes the root hash of the pages."""
         return self._state.encoded().hex()
 
     def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], None]:
         encoded, reader = self._state.encoded(), self._opened().reader()
-        self._store.sync_soon()  # the node may then delete the log that a starting node would need
+        self._store.sync_soon()  # after a checkpoint, the node may delete the log of the unsynced commits
         self._seat.rest()
 
         def write() -> None:

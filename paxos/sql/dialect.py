@@ -41,7 +41,7 @@ class Dialect(SQLiteDialect_pysqlite):
         if (level := options.pop("isolation_level", "SERIALIZABLE").upper()) not in _LEVELS:
             raise ArgumentError(f"isolation_level must be one of {', '.join(_LEVELS)}, not {level!r}")
         given = {key: kind(options.pop(key)) for key, kind in _OF_SQLITE3.items() if key in options}
-        options.pop("check_same_thread", None)  # many URLs of plain files have it, but a pool passes connections on
+        options.pop("check_same_thread", None)  # common in URLs, but a pool moves connections between threads
         address = options.pop("address")
         name = uri(address, url.database or "", user=url.username or None, password=url.password, **options)
         return [name], {**given, "uri": True, "check_same_thread": False, "isolation_level": _LEVELS[level]}
@@ -72,7 +72,7 @@ class Dialect(SQLiteDialect_pysqlite):
         self.get_driver_connection(dbapi_connection).paxos_read_uncommitted = level == "READ UNCOMMITTED"
 
     def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
-        """The pool must make new connections, because the old ones do not move on to a restored database."""
+        """Makes the pool reconnect after :exc:`Unavailable`, because an old connection cannot use a restored database."""
         return isinstance(e, Unavailable) or bool(super().is_disconnect(e, connection, cursor))
 
 

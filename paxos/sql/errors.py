@@ -7,13 +7,13 @@ import sqlite3
 
 
 def reason(error: Exception) -> str:
-    """Returns the text of a client's error, for a program that has only its one node."""
+    """Returns the text of a client's error, reworded for a program that uses only one node."""
     text = re.sub(r"the thread that applies values did not answer.*", "the node is down or hangs", str(error))
     return re.sub(r"no node could be reached in time(?=.*(No such file|Connection refused))", "the node is down", text)
 
 
 class _Explained(sqlite3.OperationalError):
-    # Handlers may expect these in each error that SQLite has reported.
+    # Exception handlers may expect these attributes in each error that SQLite has reported.
     sqlite_errorcode = sqlite3.SQLITE_IOERR
     sqlite_errorname = "SQLITE_IOERR"
 

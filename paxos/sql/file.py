@@ -32,7 +32,7 @@ from paxos.sql.store_file import StoreFile
 #: The options of a session.
 OPTIONS: Final = ("lock_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
 READS: Final = ("linearizable", "lease", "request", "stale")
-#: Stale readers and waiting writers ask their node after this many seconds, because the store does not show a killed node.
+#: Stale readers and waiting writers contact their node after this many seconds: the store cannot show that the node died.
 _TRUSTED: Final = 1.0
 _AGAIN: Final = "A connection stays in its history, so make a new one"
 _FACTORY: Final = "Give factory=paxos.sql.Connection to sqlite3.connect, or use paxos.sql.connect"
@@ -145,7 +145,7 @@ class DatabaseFile(Pages):
         self._behind = False  # a stale reader knows that there may be a later state
         self._refused = False
         self._waited = False  # whether the next lock is a new attempt of the busy handler
-        self._interruption: BaseException | None = None  # the busy handler cannot fail, so the next lock does
+        self._interruption: BaseException | None = None  # caught in the busy handler; the next lock raises it
         self._commits = True
         self._checked = self._asked = self._due = 0.0
         self._progress: Callable[[int, int], None] | None = None
@@ -163,7 +163,7 @@ class DatabaseFile(Pages):
         self._session.interrupt()
 
     def admit_plain(self, db: sqlite3.Connection) -> None:
-        def try_it() -> None:  # no attribute tells check_same_thread. With gevent, this runs in a greenlet.
+        def try_it() -> None:  # no attribute shows check_same_thread. With gevent, this runs in a greenlet.
             try:
                 sqlite3.Connection.cursor(db)
             except sqlite3.ProgrammingError as error:
@@ -231,7 +231,7 @@ class DatabaseFile(Pages):
             _close_inherited()
             self._process = os.getpid()
         now = time.monotonic()
-        # The busy handler tries about ten times in 0.2 s. The reads of many waiting writers would slow the holder down.
+        # Skip the read: the busy handler tries about ten times in 0.2 s, so many waiting writers would slow the holder down.
         if waited and now < self._asked + _TRUSTED and self._session.is_refused():
             self._refused, self.ahead = True, False  # a second run would wait once more
             return False
@@ -239,8 +239,8 @@ class DatabaseFile(Pages):
         least = states.get((self._address, self._group)) if states else None
         stale, code = (self.stale or self.ahead or least is not None) and not self._behind, sqlite3.SQLITE_BUSY
         lease = self._reads == "lease" and not (stale or self._behind)
-        self.trusted_until = 0  # until all is set
-        self.watermark = self._watermark(now) if lease else 0  # before the read, which then covers it
+        self.trusted_until = 0  # in case the rest of this method fails
+        self.watermark = self._watermark(now) if lease else 0  # taken first, so the read is at least as new
         while code != sqlite3.SQLITE_OK:
             try:
                 path, position = self._session.locate(stale, lease)
@@ -256,14 +256,14 @@ class DatabaseFile(Pages):
                 self._let_go()
                 raise Unavailable(f"the database {self._group!r} was dropped or restored. {_AGAIN}") from error
             except (PaxosError, OSError) as error:
-                self._session.release_write_lock()  # a stopping node must not take this wait for a transaction
+                self._session.release_write_lock()  # a stopping node must not mistake this wait for a transaction
                 if not self._session.pause(now, error):
                     raise _sql_error(f"cannot read the database {self._group!r}", error, self._address) from error
                 continue
             # A node that has lost its disk catches up from an older state.
             code = code or self.begin(max(position, self.position))
             if code == sqlite3.SQLITE_MISMATCH and stale:
-                stale = False  # that older state may be from before the epoch
+                stale = False  # that older state may be from an earlier epoch
             elif code == sqlite3.SQLITE_MISMATCH:
                 raise Unavailable(f"the database {self._group!r} was restored or made anew. {_AGAIN}")
             elif code != sqlite3.SQLITE_OK:
@@ -417,7 +417,7 @@ class DatabaseFile(Pages):
         self._commits = allowed
 
     def watch_commits(self, progress: Callable[[int, int], None]) -> None:
-        """Lets each commit tell the number of the page that it has reached, and the number of all pages."""
+        """Makes each commit call ``progress`` with the current page number and the total number of pages."""
         self._progress = progress
 
     def commit(self) -> None:
@@ -442,13 +442,13 @@ class DatabaseFile(Pages):
             self._behind, self.trusted_until = True, 0
             self.ahead = ahead and isinstance(error, NotCommitted)
             self.void_block_reads()
-            # sqlite3 drops the error if a cursor commits in its finalizer.
+            # Log the error, because sqlite3 drops it if a cursor commits in its finalizer.
             if isinstance(error, sqlite3.Error) and not self.ahead:
                 _logger.warning("a commit in the database %s has failed: %s", self._group, str(error))
             raise
 
     def commit_failed(self) -> None:
-        """Open cursors would go on with the pages of the transaction."""
+        """Makes the open cursors end. Otherwise they would keep reading the pages of the failed transaction."""
         if (main := _plain.get(self.owner)) is not None and main.plain is not None:
             sqlite3.Connection.interrupt(main.plain)
         else:
@@ -497,7 +497,7 @@ class DatabaseFile(Pages):
         if file is None or not file._refused:
             return False
         try:
-            # SQLite adds up the times that it has asked for, beginning with 1 ms. But attempts take time, and waits end early.
+            # SQLite sums the requested sleeps, starting at 1 ms. Track that sum, because attempts take time and waits end early.
             now, file._refused, file._waited = time.monotonic(), False, True
             file._due = (file._asked if seconds <= 0.001 or file._due < now - 1 else file._due) + seconds
             file._session.wait_for_write_lock(max(file._due - now, 0))
@@ -510,7 +510,7 @@ class DatabaseFile(Pages):
 
     @staticmethod
     def name_holder(error: sqlite3.Error) -> None:
-        """Adds the holder to "database is locked", unless that is about an attached file."""
+        """Adds the holder to "database is locked", unless the locked database is an attached file."""
         if (file := _writer.get(None)) is None or not file._refused:
             return
         file._refused = False
@@ -521,12 +521,12 @@ class DatabaseFile(Pages):
 
     @staticmethod
     def failed(target: object, error: BaseException, number: int) -> bool:
-        """Keeps an exception. Returns whether it must reach the program even through a plain connection."""
+        """Records an exception. Returns whether it must reach the program even through a plain connection."""
         cause: BaseException | None = error if isinstance(error, sqlite3.Error) else None
         while cause is not None:  # a traceback would keep the cursors of the caller alive, and with them their locks
             cause.__traceback__ = cause.__context__ = None
             cause = cause.__cause__
-        # A call of another connection may enclose this one, and must not take the error for its own.
+        # A call of another connection may enclose this one, and must not mistake the error for its own.
         _failure.set(_Failure(error, 0 if isinstance(target, DatabaseFile) and target.owner in _plain else number))
         return (
             isinstance(error, KeyboardInterrupt | SystemExit) and threading.current_thread() is threading.main_thread()

@@ -1,4 +1,4 @@
-"""Keeps few stores open in a process, so that a node may have more databases than descriptors.
+"""Limits the number of open stores in a process, so that a node may have more databases than descriptors.
 
 A store between transactions may lose its descriptors, and reopens them at its next use. No use is ever refused, so the limit of
 one process cannot decide the result of a command.
@@ -53,7 +53,7 @@ class Seat:
             _open[self] = None
 
     def rest(self) -> None:
-        """Says that the store has no open transaction."""
+        """Marks the store as having no open transaction, so that it may be released."""
         self._in_use = False
 
     def age(self) -> None:

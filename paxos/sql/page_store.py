@@ -1,6 +1,6 @@
 """The file in which a node keeps the pages of a database. docs/internals/sql-format.md describes it.
 
-A commit writes only free slots, and waits for no disk: the log of the node can repeat it. ``_tree.pyx`` has the trees and the
+A commit writes only free slots, and does not sync: the node can replay it from the log. ``_tree.pyx`` has the trees and the
 slots. This module decides when a state becomes durable, and when the file shrinks.
 """
 
@@ -33,14 +33,14 @@ _FORMAT: Final = 1
 _DURABLE: Final = struct.Struct("<13Q")
 _MARK: Final = struct.Struct("<qQ")  # its instance and its length
 _DUE: Final = 4000  # a sync begins after this many pages and instances
-#: Startup repeats what is not synced, and in a large store each page of that is a read from the disk. So `tend` syncs such a
-#: store much earlier: from this many slots on, and after this many pages and instances.
+#: Startup replays the unsynced commits, and in a large store each replayed page costs a disk read. So `tend` syncs a large
+#: store (at least _LARGE slots) much earlier: after _DUE_IF_LARGE pages and instances.
 _LARGE, _DUE_IF_LARGE = 32768, 250
 _CUT: Final = 8192  # the most slots to truncate in one step, because truncating gigabytes is slow
 _SPARE: Final = 8  # slots that are not worth a move
-_ROUNDS: Final = 3  # readers and commits may hold the last slots during one round of shrinking
+_ROUNDS: Final = 3  # rounds of shrinking. One may not be enough: readers and commits may hold the last slots
 _TRIES: Final = 100  # steps for which a move waits for the end of an instance
-_AT_A_TIME: Final = 16  # idle stores that shrink. Each takes a thread and a descriptor, and a node may have thousands
+_AT_A_TIME: Final = 16  # idle stores, of maybe thousands, that shrink at once. Each needs a thread and a descriptor
 
 _shrinking: Final[WeakSet[Iterator[None]]] = WeakSet()
 logger = logging.getLogger("paxos.sql")
@@ -53,7 +53,7 @@ def _sealed(path: Path, head: bytes) -> bytes:
 
 
 def create(directory: Path, opener: Opener) -> None:
-    """Makes an empty, durable store. Its name is new, so no reader takes it for an earlier one."""
+    """Makes an empty, durable store. Its name is new, so no reader mistakes it for an earlier store."""
     path = directory / f"{secrets.token_hex(8)}.new"
     with contextlib.closing(opener(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)) as file:
         file.write(0, bytes(PAGE) + 2 * _sealed(path, bytes([_FORMAT])))
@@ -62,7 +62,7 @@ def create(directory: Path, opener: Opener) -> None:
 
 
 class PageReader(Trees):
-    """Has a descriptor and a cache of its own. So it sees what is in the file, and may outlast the :class:`PageStore`."""
+    """A reader with its own descriptor and cache. So it sees what is in the file, and may outlast the :class:`PageStore`."""
 
     pages = upload = notes = EMPTY
 
@@ -85,7 +85,7 @@ class PageReader(Trees):
 
 
 class PageStore:
-    """The one writer of a store. Its changes count from :meth:`commit` on. Only :meth:`step` may run beside other calls."""
+    """The only writer of a store. Changes take effect at :meth:`commit`. Only :meth:`step` may run during other calls."""
 
     def __init__(self, path: Path, opener: Opener = StoreFile) -> None:
         self.path, self._opener = path, opener
@@ -146,7 +146,7 @@ class PageStore:
     # -- an instance
 
     def patch(self, entries: bytes, differences: bytes, last: int | None, size: int | None) -> bool:
-        """Applies a write, or returns False if it does not fit sound pages (rule 55).
+        """Applies a write, or returns False if the stored pages are intact but the write does not fit them (rule 55).
 
         With ``last``, it continues the upload after that page. Without ``size``, the result is the new upload.
         """
@@ -279,7 +279,7 @@ class PageStore:
                 return True
         except Exception as error:  # after a failed sync, a second one would prove nothing
             self._failure = error
-            # An idle database may have no commit for days.
+            # Log the error now, because the next commit, which raises it, may be days away.
             logger.warning("the store %s cannot be synced or shrunk: %s", self.path, str(error))
         self._work = None
         return False
@@ -291,7 +291,7 @@ class PageStore:
             head = _DURABLE.pack(_FORMAT, generation, *pages, *upload, *self._notes, self._marks_end, len(self.state))
             self.durable.append(generation)
         yield
-        self._file.sync()  # the slots come before their head
+        self._file.sync()  # the slots must be durable before the head that points to them
         older = 3 - self._durable_head(self._file)[1]
         self._file.write(older * PAGE, _sealed(self.path, head))
         yield
@@ -301,7 +301,7 @@ class PageStore:
             self._slots.collect(self.durable)
 
     def _write_notes(self) -> None:
-        """Appends the new marks to the third tree, and then the state. Begins anew if old marks must go."""
+        """Appends the new marks to the third tree, and then the state. Rewrites the tree if old marks must be dropped."""
         marks, end = (self._marks, self._marks_end) if self._oldest == self._stored_oldest else (self._all_marks(), 0)
         added = b"".join([_MARK.pack(instance, len(mark)) + mark for instance, mark in marks])
         data = self._slots.read(self._notes, end // PAGE, 1)[: end % PAGE] + added + self.state
@@ -320,7 +320,7 @@ class PageStore:
         return self._slots.end - self._slots.used * 9 // 8 - 2 * _SPARE
 
     def tend(self, open_it: Callable[[], object]) -> None:
-        """Lets the file shrink if much of it is free, and keeps the replay of a large one short. Call this at intervals."""
+        """Shrinks a file with much free space, and syncs a large store to keep its replay short. Call this at intervals."""
         before, self._tended = self._tended, self._slots.generation
         idle = before == self._tended and len(_shrinking) < _AT_A_TIME
         if self._waste() <= 0:
@@ -364,7 +364,7 @@ class PageStore:
                 return False
             slots, old = self._slots, self._notes if notes else self.pages
             if slots.first_free() < limit and (numbers := slots.beyond(old, first, limit)):
-                # One call, because each one may have to wait for the GIL while commits wait for the lock.
+                # Read all pages at once, because each call may have to wait for the GIL while commits wait for the lock.
                 data = memoryview(slots.read(old, numbers[0], numbers[-1] + 1 - numbers[0]))
                 pages = b"".join([data[(number - numbers[0]) * PAGE :][:PAGE] for number in numbers])
                 new = slots.put(old, numbers, pages, old[2])
@@ -377,7 +377,7 @@ class PageStore:
     # -- the descriptor
 
     def release(self) -> bool:
-        """Closes the file until :meth:`resume`, unless a thread works on it. Readers go on."""
+        """Closes the file until :meth:`resume`, unless background work is running. Readers are not affected."""
         if self._work is not None:
             return False
         with contextlib.suppress(Exception):  # the caller is another store; the next commit raises the error
@@ -404,7 +404,7 @@ class PageStore:
         self._file.close()
 
     def close(self) -> None:
-        """Discards an open instance, sends the readers away, and makes the commits durable."""
+        """Discards an open instance, stops admitting readers, and makes the commits durable."""
         self._closing = True
         self._join()
         try:

@@ -13,13 +13,13 @@ from typing import Final
 from paxos.errors import ConfigError
 from paxos.kernel import sync_data
 
-#: SQLite quotes this name of a table in its error, in each driver and each language.
+#: This text is stored as a table name. So SQLite quotes it in its error, whatever the driver or language.
 _NOTE: Final = (
     "this file stands for a replicated database. Only sqlite3.connect reaches it, in a Python under `paxos sql exec`. "
     "Put other wrappers before that command, keep PYTHONPATH, and avoid -I, -E and -S. `paxos sql export` makes a real file"
 )
 _PLACEHOLDER_BYTES: Final = 512
-_WRITE_VERSION: Final = 18  # the offset in the header. SQLite writes no file that has more than 2 there
+_WRITE_VERSION: Final = 18  # an offset in the header. SQLite refuses to write a file if this byte is above 2
 
 
 def is_placeholder(path: str) -> bool:
@@ -56,7 +56,7 @@ def put_placeholder(path: str, group: str) -> None:
             with open(draft, "r+b", 0) as file:
                 os.pwrite(file.fileno(), b"\xff", _WRITE_VERSION)
                 os.fchmod(file.fileno(), 0o644)  # programs of other users check it, too
-                sync_data(file.fileno())  # after a loss of power, SQLite would take an empty file for a database
+                sync_data(file.fileno())  # after a loss of power, SQLite would mistake an empty file for a database
             with contextlib.suppress(FileExistsError):
                 os.link(draft, path)  # unlike a rename, it replaces nothing
     except (OSError, sqlite3.Error) as error:

@@ -1,7 +1,7 @@
 """Lets a node see which processes on its machine need the write lock, so that it can renew or release the lock for them.
 
 A process locks one byte of the database's folder while it writes or waits. The byte's offset is its owner number. The kernel
-keeps that lock while the interpreter is busy, and ends it with the process. It needs no process id and no right to write.
+keeps that lock while the interpreter is busy, and frees it when the process ends. No process id or write access is needed.
 Processes that see only a shared folder lock a byte there.
 """
 
@@ -20,7 +20,7 @@ from paxos.kernel import boot_name, byte_is_locked, share_byte
 # All times are seconds. None of them matters for safety.
 GRACE: Final = 0.002  # the longest allowed absence of a holder
 LINGER: Final = 0.02  # the same for a waiter, and for a holder that has announced another commit
-LONG: Final = 0.05  # after this time, those who wait hear that a transaction is long
+LONG: Final = 0.05  # after this time, the waiters are notified that a transaction is long
 _MOST_WORK: Final = (
     0.02  # the limit for one check of the locks. Only a process with a flood of locks makes a check this slow
 )
@@ -36,7 +36,7 @@ def _site(folder: int | str) -> str:
 
 
 def local_owners(folders: Iterable[str], sites: dict[int, str]) -> dict[int, bool]:
-    """Takes the site of each owner. Returns whether each owner of these folders is present."""
+    """Returns, for each owner whose site is one of ``folders``, whether the owner is present."""
     with contextlib.suppress(OSError):  # the owners then expire, like those of a dead node
         own = {_site(folder): folder for folder in folders}
         return {owner: byte_is_locked(own[site], owner) for owner, site in sites.items() if site in own}
@@ -61,7 +61,7 @@ class Presence:
         self.site = ""
 
     def show(self, folder: str) -> None:
-        """Opens the folder anew, because a node with a new disk has another one."""
+        """Locks the owner's byte. Reopens the folder each time, because a node with a new disk has a new folder."""
         self.hide()
         _descriptors[self] = descriptor = os.open(folder, os.O_RDONLY)
         share_byte(descriptor, self._owner, True)
@@ -82,7 +82,7 @@ class WatchedOwner(NamedTuple):
     site: str
     seconds: float
     grace: float
-    #: Whether others wait for it, and have not heard that its transaction is long.
+    #: Whether others wait for this owner, and do not know yet that its transaction is long.
     awaited: bool
 
 

@@ -16,7 +16,7 @@ from paxos.sql._tree import differences
 
 PAGE: Final = 4096
 ZEROS: Final = bytes(PAGE)
-#: The pages in one value. They bound the memory and the time of a command.
+#: The most pages in one value. This limit bounds the memory and the time of a command.
 MOST_PAGES: Final = 240
 #: The processes that may wait for the write lock in order. Others try again later.
 MOST_WAITERS: Final = 256
@@ -36,7 +36,7 @@ Change = tuple[int, bytes, bytes]
 
 
 class _Zstd(threading.local):
-    """Reusable zstd objects, because creating them takes longer than a small commit uses them. Threads must not share them."""
+    """Reusable zstd objects, because creating them costs more than compressing a small commit. Threads must not share them."""
 
     def __init__(self) -> None:
         self.compressor, self.decompressor = zstandard.ZstdCompressor(1), zstandard.ZstdDecompressor()
@@ -71,7 +71,7 @@ class WriteLock:
     asked: bool
     """Whether the holder's lease is counting down. Its node must then renew the write lock, or give it up."""
     busy: bool
-    """Whether the node of the holder has said that it is in a long transaction."""
+    """Whether the node of the holder has reported that the holder is in a long transaction."""
 
     def order(self) -> tuple[int, int]:
         """Returns a key that is higher for a later write lock. A restore sets ``serial`` back, but raises the epoch."""
@@ -102,7 +102,7 @@ def unpack(packed: bytes) -> tuple[bytes, bytes] | None:
             return None
         data = _zstd.decompressor.decompress(frame)
     except zstandard.ZstdError as error:
-        if "Allocation" in str(error):  # other nodes have the memory, so this must not become a result
+        if "Allocation" in str(error):  # other nodes may have enough memory, and results must not differ
             raise MemoryError(str(error)) from error
         return None
     return (packed[_COUNT.size : start], data) if len(data) == count * PAGE else None
@@ -119,7 +119,7 @@ def pack_summary(names: Iterable[str]) -> bytes:
 def summary_of(packed: bytes) -> list[str]:
     """Returns the kinds of statements and the tables that the writer has named."""
     stream = _zstd.decompressor.decompressobj()
-    if (changes := unpack(packed)) is not None:  # it bounds the memory
+    if (changes := unpack(packed)) is not None:  # `unpack` checks the size, which bounds the memory
         stream.decompress(packed[_COUNT.size + len(changes[0]) :])
     return (stream.unused_data.decode(errors="replace") or UNKNOWN).split("\0")
 

@@ -1,6 +1,6 @@
 """Gives an unchanged program a replicated database wherever it opens a certain file (rule 71).
 
-``sqlite3.connect`` gets other arguments for that path. All other ways to the path find a placeholder.
+The arguments of ``sqlite3.connect`` are rewritten for that path. Any other access to the path finds a placeholder.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from paxos.sql.startup.sitecustomize import FOLDER, VARIABLE, install
 def redirect(path: str | os.PathLike[str], address: str, group: str, *, create: bool = False, **options: Any) -> None:
     """Makes ``sqlite3.connect`` return a connection to a replicated database wherever it is given this path.
 
-    That holds until the process ends, in all its threads, and in the Python programs that it starts. Call this function before
+    The redirection lasts until the process ends. It covers all threads and child Python programs. Call this function before
     you import the modules that use the file. It leaves a small placeholder at the path, so that any other access fails.
 
     ``address``, ``group`` and the options are those of :func:`uri`. With ``create``, a missing database is made.
@@ -29,7 +29,7 @@ def redirect(path: str | os.PathLike[str], address: str, group: str, *, create: 
     :raises ConfigError: a real file is at the path, or the placeholder cannot be created. Nothing was changed.
     :raises Unavailable: no node answers at the address, or the database does not exist.
     """
-    # The program may change its directory.
+    # Make the paths absolute, because the program may change its working directory.
     given = os.path.join(os.getcwd(), os.fsdecode(path))
     path = os.path.realpath(given)
     address = f"unix:{os.path.abspath(address[5:])}" if address.startswith("unix:") else address

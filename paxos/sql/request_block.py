@@ -33,7 +33,7 @@ _blocks: Final[ContextVar[tuple[_Block, ...]]] = ContextVar("paxos-sql-blocks", 
 def request() -> Iterator[None]:
     """A block in which connections with ``reads="request"`` ask the leader only once for each database.
 
-    They see all commits that have returned before the block began, and those of the block itself. They may miss what others
+    The block sees all commits that returned before it began, and its own commits. It may miss what others
     commit meanwhile. So begin the block after the request has arrived. A nested block asks anew.
 
     The block is a context variable. Tasks and ``asyncio.to_thread`` inherit it, until it ends. Other threads and
@@ -55,12 +55,12 @@ def reached() -> Reached | None:
 
 
 def note_commit(address: str, group: str, location: Location | None) -> None:
-    """Makes the blocks see a commit. They must ask again at other nodes, and also at this one if the outcome is None."""
+    """Records a commit in the open blocks. They must read anew at other nodes, and at this node too if ``location`` is None."""
     for block in [block for block in _blocks.get() if block.process == os.getpid()]:
         with block.lock:
             states = {key: each for key, each in block.reached.copy().items() if key[1] != group}
             position = math.inf if location is None else location.position
-            if position >= block.written.get(group, 0):  # threads may come in another order than their commits
+            if position >= block.written.get(group, 0):  # threads may report their commits out of order
                 block.written[group] = position
                 if location is not None:
                     states[address, group] = location

@@ -69,7 +69,7 @@ def _full(why: str) -> NotCommitted:
 
 
 def _candidates(path: str, socket: str) -> list[str]:
-    """Returns where a store may be for this process: at a tail of its path below the folder of the socket, or at that path.
+    """Returns the paths at which this process may find a store: each suffix of ``path`` in the socket's folder, then ``path``.
 
     The socket is that of the running node, so its folder comes first. The path itself may lead to an old copy.
     """
@@ -126,7 +126,7 @@ class _Shared:
 
     @property
     def folder(self) -> str:
-        """The folder for the presence. In a shared folder, only the folder of the store can be opened."""
+        """The folder in which this process shows its presence. Under a shared folder, it can open only the store's folder."""
         inner = os.path.dirname(self._last[1].path)
         outer = os.path.dirname(inner)
         return inner if outer == os.path.dirname(self._socket) else outer
@@ -138,7 +138,7 @@ class _Shared:
                 _LOCATE.data, consistency="stale" if stale else "lease" if lease else "linearizable"
             )
         except UnknownGroup:
-            if stale:  # a node with a new disk knows no group at first, so only the cluster can tell of a drop
+            if stale:  # a node with a new disk knows no group at first, so only the cluster can confirm a drop
                 return self._ask(False)
             self.gone = True
             raise
@@ -225,7 +225,7 @@ class _Process:
             client.close()
 
 
-# By process id, because a server that is written in C may fork without telling Python. It is made at the first use, because a
+# By process id, because a server that is written in C may fork without telling Python. An entry is made at first use, because a
 # worker of gunicorn loads gevent after its fork.
 _process: Final[dict[int, _Process]] = {}
 
@@ -243,7 +243,7 @@ def disconnect() -> None:
 
 @atexit.register
 def _at_exit() -> None:
-    """Keeps the clients, because later exit handlers of the program may commit. Python 3.12 would start no new thread then."""
+    """Releases idle write locks, but keeps the clients: later exit handlers may commit, when Python 3.12 can start no thread."""
     process = _process.get(os.getpid())
     for shared in list(process.databases.values()) if process else ():
         if shared.write_locks.active is None:
@@ -311,7 +311,7 @@ class SqlSession:
         return again
 
     def _patiently(self, call: Callable[..., T], *arguments: object) -> T:
-        """Repeats a call while the node is away. It also repeats an unknown outcome, so the call must change no page."""
+        """Retries a call while the node is unavailable, even after an unknown outcome. So the call must change no page."""
         since = time.monotonic()
         while True:
             try:
@@ -322,7 +322,7 @@ class SqlSession:
 
     def _find(self) -> _Shared:
         process = _process.get(os.getpid()) or _process.setdefault(os.getpid(), _Process())
-        if process.has_greenlets != has_greenlets():  # the locks from before gevent would stop all greenlets
+        if process.has_greenlets != has_greenlets():  # locks made before gevent would block all greenlets
             process = _process[os.getpid()] = _Process()
         return process.database(*self._arguments)
 
@@ -347,7 +347,7 @@ class SqlSession:
         """Returns whether this connection has the write lock, and ``base`` names the newest state.
 
         It gets the write lock from an idle holder, but does not wait for a long transaction.
-        After False it has a place in the queue.
+        If the result is False, the connection has a place in the queue.
         """
         self._used = True
         return self._patiently(self._live().write_locks.take, self, base, self.node_timeout)
@@ -360,11 +360,11 @@ class SqlSession:
         self._live().write_locks.wait(self, seconds, self._lone)
 
     def is_refused(self) -> bool:
-        """Whether the last wait has ended in vain. That counts like a refusal by :meth:`take_write_lock`, but needs no read."""
+        """Whether the last wait ended without the lock. True acts as a refusal by :meth:`take_write_lock`, but needs no read."""
         return self._live().write_locks.refuses(self)
 
     def holder(self) -> str:
-        """Describes the holder of the write lock for people. Empty if there is none."""
+        """Returns a readable description of the holder of the write lock. Empty if there is none."""
         return self._shared.write_locks.holder()
 
     def release_write_lock(self) -> None:
@@ -375,7 +375,7 @@ class SqlSession:
     def commit(
         self, base: bytes, size: int, changes: Iterable[Change], written: int = 0, names: Iterable[str] = ()
     ) -> bytes:
-        """Commits changed pages, which come in ascending order. Returns the new base, after the node's store has it.
+        """Commits changed pages, which come in ascending order. Returns the new base, once the commit is in the node's store.
 
         :param written: the approximate number of changes.
         :param names: the summary for the history.
@@ -394,13 +394,13 @@ class SqlSession:
             waiting: list[Change] = []
             onto = base
             frees = size < write_lock.size
-            # An upload asks before each part, because other databases take room meanwhile.
+            # An upload checks the free space before each part, because other databases use up space meanwhile.
             asks = written > UNASKED or size // UNASKED > write_lock.size // UNASKED
             timeout = max(PART_TIME if written > UNASKED else 0, self.node_timeout)
             while True:
                 waiting += islice(pages, max(shared.most_pages + 1 - len(waiting), 0))
                 if not waiting and size == write_lock.size:
-                    # Nothing is proposed, so no node checks the base. But the same statements might change a newer state.
+                    # No node checks the base of an empty commit. Check it here: the same statements might change a newer state.
                     self._patiently(shared.locate, False)
                     if write_locks.write_lock.base != base:
                         raise NotCommitted(f"not committed: {_REFUSALS[WriteOutcome.OUTDATED]}")
@@ -444,7 +444,7 @@ class SqlSession:
     def allow_chains(self, allowed: bool) -> None:
         """Only the first run of a lone write may begin or join a chain.
 
-        Greenlets have no chains, because the time limit of the sender would leave the outcome of all its guests unknown.
+        Greenlets have no chains, because a timeout in the sending greenlet would leave the outcome of all its guests unknown.
         """
         self._lone = allowed and not has_greenlets()
 
@@ -460,7 +460,7 @@ class SqlSession:
         return self._lone and written < UNASKED and self._shared.write_locks.next_guest() is not None
 
     def commit_chain(self, chain: CommitChain) -> bytes:
-        """Like :meth:`commit`, with the waiting lone writes. They get the outcome when the write lock is released."""
+        """Like :meth:`commit`, but includes the waiting lone writes. They get the outcome when the write lock is released."""
         self._shared.write_locks.gather(chain)
         chain.note(MayBeCommitted("may be committed: the connection that sent this write was interrupted"))
         try:
@@ -481,7 +481,7 @@ class SqlSession:
             raise
 
     def is_outdated(self, read: Location) -> bool:
-        """Whether the node still has this store, but a later state."""
+        """Whether the node still uses the store of ``read``, but has reached a later position."""
         try:
             now = self._live().locate(True)
         except PaxosError:
@@ -489,7 +489,7 @@ class SqlSession:
         return now.path == read.path and now.position > read.position
 
     def report_damage(self, number: int) -> bool:
-        """Makes the node verify a page, and repair itself. Returns whether it is sound. -1 stands for the head, or the file."""
+        """Makes the node verify a page (-1: the head or the file) and repair any damage. Returns whether the page is intact."""
         try:
             self._live().group.read(Database.verify(number), consistency="stale")
         except PaxosError as error:

@@ -1,4 +1,4 @@
-"""All that a store asks of the operating system. The simulator has a subclass with faults, and without threads."""
+"""The system calls of a store. The simulator has a subclass with faults, and without threads."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Final
 from paxos.errors import DamagedState
 from paxos.kernel import sync_data, sync_path
 
-_PAUSE: Final = 0.001  # seconds between two steps, in which the applying thread can get the store
+_PAUSE: Final = 0.001  # seconds between two steps, in which the applying thread can lock the store
 
 
 class StoreFile:

@@ -37,22 +37,22 @@ _SLICE: Final = (
 #: A commit checks for disk space if it has more pages than this, or if the database grows past a multiple of this number.
 UNASKED: Final = 64
 # All times are seconds. None of them matters for safety.
-_ROUND: Final = 0.25  # for the slices of all processes in the queue together
-#: A process is busy if it begins its next transaction sooner than a hand-over would take. That time is within these bounds.
+_ROUND: Final = 0.25  # the limit for the sum of the time slices of all queued processes
+#: A process is busy if it begins its next transaction sooner than a hand-over would take. These bound the hand-over time.
 _LINGER: Final = 0.005, LINGER
 _GATHER: Final = 0.02  # the longest time that a commit waits for the statements of its guests
 _SILENT: Final = 0.25  # if a holder's node is silent for this long, the holder is assumed to be in a transaction
-_GONE: Final = 0.05  # a connection that was refused, and does not wait, keeps its place so long
-_COMING: Final = 0.5  # a connection that has waited keeps its place so long
+_GONE: Final = 0.05  # how long a refused connection keeps its place if it does not wait
+_COMING: Final = 0.5  # how long a connection keeps its place after a wait
 _ATTEMPT: Final = 0.25  # the time limit for releasing the write lock at exit; the network delay is added
-_LEASE: Final = 2.0  # a process whose node is silent keeps its place so long, or for a thirtieth of its limit
+_LEASE: Final = 2.0  # how long a process keeps its place if its node is silent; lock_timeout / 30 if that is longer
 _SUBSCRIBED: Final = 10.0  # a subscription stays open for this long after the last wait
 
 logger = logging.getLogger("paxos.sql")
 
 
 class SharedDatabase(Protocol):
-    """What the sessions of a process share of one database; see :mod:`paxos.sql.session`."""
+    """The state that the sessions of a process share for one database; see :mod:`paxos.sql.session`."""
 
     title: str
     group: paxos.SyncGroup
@@ -70,7 +70,7 @@ class _Place:
     """A connection that wants the write lock."""
 
     until: float = math.inf
-    #: Whether it waits, or has just waited. Otherwise it may have given up, so others may pass it.
+    #: Whether the connection is waiting, or has just waited. If not, it may have given up, so others may overtake it.
     coming: bool = False
     waited: bool = False
     #: Whether a commit of another process has caused its last refusal.
@@ -80,7 +80,7 @@ class _Place:
 
 
 class WriteLocks:
-    """The place of a process in the queue of a database, and the queue of its own connections."""
+    """Manages two queues for a write lock: this process waits among other processes, and its connections wait in turn."""
 
     def __init__(self, shared: SharedDatabase, limit: float) -> None:
         self._shared, self._limit = shared, limit
@@ -91,19 +91,19 @@ class WriteLocks:
         self._places: dict[object, _Place] = {}
         #: The connection that acts on behalf of the process.
         self.active: object = None
-        self._chain: CommitChain | None = None  # that of the active connection
+        self._chain: CommitChain | None = None  # the chain of the active connection
         self._presence, self._site = Presence(self.owner), ""  # the site is that of the last `take`
-        self._grace = 0.0  # the node overlooks one absence of this length
+        self._grace = 0.0  # the node tolerates one absence of this length
         self._back_by = -math.inf
         self._missed = False  # whether the node may have seen an absence, and may be giving the place up
-        self._asked_at = math.inf  # since when others wait for this holder
+        self._asked_at = math.inf  # when other processes began to wait for this one
         self._begun_at = self._ended_at = self._waited_at = -math.inf
         self._quick = False  # whether the last transaction has begun soon after the one before it
         self._linger = _LINGER[0]
         # The shortest time of a `take`, or 0. A read or the answer of a far node may need twice as long.
         self._quickest = 0.0
         self._events: paxos.SyncSubscription | None = None
-        self._listener: object = None  # the connection that takes the events for all
+        self._listener: object = None  # the connection that receives the events for all waiters
         self._timer: threading.Timer | None = None
 
     def _holds(self) -> bool:
@@ -125,7 +125,7 @@ class WriteLocks:
             self._asked_at = min(self._asked_at, monotonic()) if self._holds() and write_lock.queue else math.inf
 
     def _first(self) -> object:
-        """Returns the first connection that is coming for the write lock, or None."""
+        """Returns the first connection that is waiting or has just waited for the write lock, or None."""
         now = monotonic()
         for who, place in self._places.copy().items():  # a finalizer may remove a place at any moment
             if place.until < now:
@@ -144,7 +144,7 @@ class WriteLocks:
         if self._first() is None and self.active is None:
             if self._presence.shown:
                 self._back_by = monotonic() + self._grace
-                if self._holds():  # the node could take two short absences for a long one
+                if self._holds():  # use the grace only once: the node could mistake two short absences for a long one
                     self._grace = 0.0
             self._presence.hide()
 
@@ -184,7 +184,7 @@ class WriteLocks:
         with self._lock:
             self._show()
         if self._missed and (self._holds() or self._queued()):
-            self._shared.locate(True)  # from now on the node sees this process. So far, it has only looked if asked
+            self._shared.locate(True)  # the node can have noticed the absence only if `asked` is set
             self._missed = self.write_lock.asked
         if self._ended_at > self._asked_at and not self._in_slice(0):  # no commit has handed the write lock on
             self._leave(timeout)
@@ -216,7 +216,7 @@ class WriteLocks:
         self.learn(self._shared.group.propose(Database.leave(self.owner, self.write_lock.serial), timeout=timeout))
 
     def _await(self, who: object, has_come: Callable[[], bool], until: float) -> None:
-        """One of the waiting connections takes the events itself, so a hand-over needs no other thread."""
+        """Waits for ``has_come``. One of the waiting connections receives the events, so a hand-over needs no extra thread."""
         while True:
             try:
                 with self._lock:
@@ -268,7 +268,7 @@ class WriteLocks:
 
         with self._lock:
             place = self._places.setdefault(who, _Place())
-            # SQLite begins with very short waits, but a hand-over takes some time.
+            # Extend the first wait: SQLite begins with waits that are too short for a hand-over.
             until = monotonic() + (seconds if place.waited else max(seconds, LONG))
             round_ends = monotonic() + _ROUND if place.overtaken and not place.waited else until
             place.until, place.coming, place.waited, place.lone = until + _COMING, True, True, lone
@@ -279,7 +279,7 @@ class WriteLocks:
             self._await(who, has_come, until)
             self._await(who, lambda: has_come() or self.write_lock.busy, round_ends)
         finally:
-            place.until = monotonic() + _COMING + self._delay()  # SQLite reads before it comes
+            place.until = monotonic() + _COMING + self._delay()  # SQLite reads before it tries to lock again
 
     def invitation(self, who: object) -> CommitChain | None:
         return chain if (chain := self._chain) is not None and chain.guest is who else None
@@ -357,7 +357,7 @@ class WriteLocks:
             return f"the node does not name the holder: {error}"
 
     def _tidy_later(self) -> None:
-        """Call it without the lock. ``Thread.start`` waits for the new thread, on which a finalizer may call :meth:`end`."""
+        """Do not hold ``_lock`` here: ``Thread.start`` waits for the new thread, where a finalizer may call :meth:`end`."""
         timer = None
         try:
             with self._lock:
@@ -396,7 +396,7 @@ class WriteLocks:
 
     def give_back(self) -> None:
         if self._holds() and not self._shared.gone:
-            with contextlib.suppress(PaxosError):  # this only saves time if the node ends, too
+            with contextlib.suppress(PaxosError):  # leaving only saves time, in case the node stops too
                 self._leave(_ATTEMPT + self._quickest)
 
 

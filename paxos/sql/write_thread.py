@@ -91,7 +91,7 @@ class WriteThread:
         return self._db
 
     def _attempt(self, db: sqlite3.Connection, file: DatabaseFile, calls: list[_Call]) -> list[_Call]:
-        # Otherwise a function could commit the changes of the other functions, which would then be applied twice.
+        # Forbid commits: a function could commit the changes of the other functions, which would then be applied twice.
         file.allow_commits(False)
         for call in calls:
             if not self._in_savepoint(db, call):

@@ -31,7 +31,7 @@ from paxos.native.engine.engine_events import UNKNOWN, EngineEvent, Settled
 
 T = TypeVar("T")
 
-#: A mirror exists so that the node does not pause. So the node takes a sample for it only if that costs less than this, in ns.
+#: A mirror exists so that the node does not pause. So the node samples its state for a mirror only below this cost, in ns.
 QUICK_SAMPLE: Final = 25_000_000
 
 LEFT_BEHIND: Final = (
@@ -112,7 +112,7 @@ class Applier(Receiver):
         done: Callable[[T | None, BaseException | None], object],
         progress: Callable[[], int] = int,
     ) -> None:
-        """Like ``run``, for work that replaces the whole state. It does not hang as long as ``progress()`` changes."""
+        """Like ``run``, for work that replaces the whole state. No hang is reported as long as ``progress()`` changes."""
         self.run(work, done)
 
     def when_idle(self, call: Callable[[], object]) -> None:
@@ -156,7 +156,7 @@ class Applier(Receiver):
     # -- a state on disk
 
     def go_to_marks(self, *, at_start: bool = False) -> None:
-        """Continues where the stored states are, after they were opened."""
+        """Sets the applied position to the marks of the stored states. Call this after opening them."""
         last = self.machines.last.values()
         self.applied, self.chained = min(last), False
         self._claimed = max(last) if at_start else min(self._claimed, max(last))
@@ -168,7 +168,7 @@ class Applier(Receiver):
             self.restores += 1
 
     def readable(self) -> int:
-        """Returns the number of instances that a read may count on. -1: the read must wait."""
+        """Returns the number of instances that are visible to a read. -1: the read must wait."""
         waits = self.failed_calls.doubt is not None or self.machines.agreed.typed.waits
         return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
 
@@ -291,7 +291,7 @@ class Applier(Receiver):
         return self.failed_calls.sure(self.applied + 1)
 
     def _has_calls(self, instance: int) -> bool:
-        """Returns False if only records of the library wait for an instance. A repair may need their answers."""
+        """Returns False if only records of the library await answers. A repair may need those, so they are not withheld."""
         return bool(self.withheld.takers_since(instance) & {ANY_NODE, self.state.node_id})
 
     def withhold(
@@ -319,7 +319,7 @@ class Applier(Receiver):
 
     @property
     def table_applied(self) -> int:
-        """The last instance whose records the table of groups has."""
+        """The last instance whose records were applied to the table of groups."""
         return self.applied if self.state.table_at is None else self.state.table_at
 
     def _not_applied(self, instance: int, error: BaseException, settled: Settled) -> None:
@@ -368,8 +368,8 @@ class Applier(Receiver):
     def unproven(self) -> bool:
         """Returns whether checksums or a verdict may still prove the state wrong (rules 19, 64). Any thread may ask.
 
-        After a crash, the log may not say that its last record was chosen. A leader knows. But stale reads and checkpoints need
-        no other node, so they wait for a leader only for ``GRACE``.
+        After a crash, the log may not say that its last record was chosen. A leader can confirm that. But stale reads and
+        checkpoints must work without other nodes, so they wait at most ``GRACE`` for a leader.
         """
         if self.failed_calls.doubt is not None or (self.marked is not None and self._lacks_goal()):
             return True

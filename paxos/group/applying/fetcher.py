@@ -1,9 +1,9 @@
 """Gets checkpoints from other nodes, and answers their requests. A group fetches a checkpoint in three cases:
 
-- No log has the instances that it needs. If no checkpoint has them either, see ``unapplied_transfer``. This also holds for a
-  failed group, which could otherwise not vote.
-- It cannot make one, and holds back the log of the other groups. For example, ``snapshot`` raises, or a method hangs.
-- It has failed, and a checkpoint brings it past that instance (rule 17). The other nodes may have skipped the value while this
+- No log has the instances that it needs. If no checkpoint has them either, see ``unapplied_transfer``. A failed group also
+  fetches in this case, because it could not vote otherwise.
+- It cannot make a checkpoint, so the shared log cannot be trimmed. For example, ``snapshot`` raises, or a method hangs.
+- It has failed, and a checkpoint covers the failed instance (rule 17). The other nodes may have skipped the value while this
   node was down. Or the instance needs old rules that the code of this node no longer has. The node does not ask the others to
   make a checkpoint for this. So if only a minority could apply a value, the operator usually has time to skip it.
 
@@ -77,7 +77,7 @@ class Fetcher:
         checkpoints.when_unable(self._replace_making)
 
     def close(self) -> None:
-        """Ends the fetch that is under way. Close the manager first, so that no other one begins."""
+        """Ends the fetch that is under way. Close the manager first, so that no new fetch begins."""
         if self._catching_up is not None:
             self._catching_up.cancel()
 
@@ -180,7 +180,7 @@ class Fetcher:
     async def _fetch(self, needed: Callable[[], int], urgent: bool = True) -> bool:
         """Fetches and installs a checkpoint of instance ``needed()`` or later. Returns False if no node has a useful one.
 
-        If ``urgent``, another node may make one.
+        If ``urgent``, another node may make a checkpoint for this request.
         """
         transfer = self._transfer(needed)
         self._checkpoints.note_fetching(True)
@@ -228,7 +228,7 @@ class Fetcher:
         def covered() -> int:
             return unapplied.end(
                 self._checkpoints.newest
-            )  # this node's log does not count, because the installation replaces it
+            )  # ignores this node's log, which the installation will replace
 
         if applier.differs or not (
             offer.copied > engine.chosen() or covered() < engine.first_instance() <= offer.copied
@@ -238,7 +238,7 @@ class Fetcher:
             manifest = self._unless_skipped(await self._transfer(lambda: offer.instance).run([source], None))
             if manifest is None or applier.differs:
                 return False
-            applier.suspend()  # so the checkpoint counts at once, however long its restore takes
+            applier.suspend()  # so that the checkpoint is adopted at once, however long its restore takes
             self._install(manifest)
         try:
             while (first := covered()) < offer.copied:

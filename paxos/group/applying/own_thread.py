@@ -4,10 +4,10 @@ Only ``apply_batch``, and the methods that write or restore a snapshot, run ther
 callbacks of its group wait until it has returned. So no other code of the group uses its state machines, keys and
 results at the same time. The other groups go on.
 
-Time limits hold meanwhile. Only the applier notices that its state machine is slow. So the applier tells the engine when to
+Calls still time out meanwhile. Only the applier notices that its state machine is slow. So the applier tells the engine when to
 pause the delivery of values.
 
-After ``stuck_limit``, the method *hangs*. The group then does the work of a failed group until the method returns: it leads
+After ``stuck_limit``, the method *hangs*. The group then behaves like a failed group until the method returns: it leads
 only as a last resort, follows changes of the members, and frees the log. See :mod:`paxos.group.applying.recovery` for the way
 back. A restore hangs only after ``stuck_limit`` without progress.
 
@@ -42,9 +42,9 @@ T = TypeVar("T")
 
 #: The largest number of state machines that run at the same time. The methods of further ones wait for a thread.
 MOST: Final = 32
-#: A method that has run for this many seconds does not count for ``MOST``, because it may never return.
+#: A method that has run for this many seconds no longer counts towards ``MOST``, because it may never return.
 LONG: Final = 0.1
-#: A group that has not applied this number of bytes gets no more values from the engine.
+#: The engine stops delivering values to a group once more than this many bytes wait to be applied.
 DEFERRED_BYTES: Final = 16 << 20
 #: Each event counts as this many bytes, in addition to its values.
 EVENT_BYTES: Final = 4096
@@ -55,7 +55,7 @@ LOOKS: Final = 10
 
 
 class WorkerThreads:
-    """The threads of one node that run methods of state machines. ``background`` leads back to the applying thread.
+    """The threads of one node that run methods of state machines. ``background`` passes results to the applying thread.
 
     A method may hang for ever. So these threads do not keep the process alive, and a slow method keeps no other one waiting.
     A group runs one method and one copy of its state at a time, so there are at most two threads for each group.
@@ -74,7 +74,7 @@ class WorkerThreads:
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Runs ``work`` on a thread. Then runs ``done(result, None)`` or ``done(None, error)`` on the applying thread.
 
-        If the system refuses a new thread, ``work`` waits for another one. If there is none, ``done`` gets the error.
+        If the system refuses a new thread, ``work`` waits for an existing one. If none exists, ``done`` gets the error.
         """
         with self._lock:
             self._busy += 1
@@ -224,7 +224,7 @@ class ThreadApplier(Applier):
         def returned(result: T | None, error: BaseException | None) -> None:
             self.applying, self._progress = False, None
             if self.state.closed:
-                # The checksum may have the results of an instance that `applied` will never count. No replay would match it.
+                # The checksum may include an instance that `applied` will never reach, so no replay could reproduce it.
                 self.machines.results.void()
                 return
             try:
@@ -346,7 +346,7 @@ class StoringApplier(ThreadApplier):
     _behind = False  # whether `admit` gives the waiting events in pieces
 
     def admit(self, events: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
-        """Returns the waiting events in pieces. A restore may leave hours of values, which would block the node."""
+        """Returns the waiting events in pieces. Applying the whole backlog of a long restore would block the node."""
         if self._behind and not (self._deferred or self.applying):
             self._behind = False
             self._end_pause()

@@ -68,10 +68,10 @@ class GroupRecovery:
         self._next = 0  # the instance after the last one that was taken from `_values`
         #: The version whose schema this named group waits for, because it is ahead of the first group. 0: none.
         self.awaited = 0
-        #: The chosen watermark of the log at the start. The status of the engine has none before its first step.
+        #: The chosen watermark of the log at the start. The engine's status reports it only after the engine's first step.
         self.chosen_at_start = 0
         self._warns_at: int | None = None
-        self._unopened_at: int | None = None  # where the log began when a full disk broke off the start
+        self._unopened_at: int | None = None  # where the log began when a full disk interrupted the startup
 
     # -- startup
 
@@ -82,7 +82,7 @@ class GroupRecovery:
             try:
                 marked.open_all(wrong)
             except Exception as error:
-                # Only a starting node sets a wrong state aside.
+                # A wrong state is set aside only at startup. So a suspect state must fail the start, and not wait for room.
                 suspect = wrong is not None or marked.skips.stored_in(sys.maxsize) is not None
                 if not is_full_disk(error) or suspect or marked.has_memory:
                     raise
@@ -126,7 +126,7 @@ class GroupRecovery:
             return None  # these state machines only stand in for those that could not be made, or restored
         # Restoring a checkpoint is faster than replaying the whole log. But the restore is unnecessary if a state
         # machine stores its own state, and the log has all instances after that state.
-        # If all such states are as new as the checkpoint, only the state in memory is restored.
+        # If all stored states are as new as the checkpoint, only the state in memory is restored.
         older = [id_ for id_, instance in last.items() if instance < chosen.instance - 1]
         if (
             not needed
@@ -182,7 +182,7 @@ class GroupRecovery:
         self.restore(self._retention.newest, lambda error: None)
 
     def older(self, manifest: Manifest) -> list[int]:
-        """Returns the state machines that need a checkpoint. One that stores its own state may be newer, and keeps it."""
+        """Returns the state machines that need a checkpoint. A stored state that is at least as new is kept."""
         return [id_ for id_, instance in self._applier.last().items() if instance < manifest.instance - 1]
 
     def restore(self, manifest: Manifest, then: Callable[[BaseException | None], object]) -> None:
@@ -227,7 +227,7 @@ class GroupRecovery:
             if error is not None and ends_process(error):
                 raise error
 
-        if self._applier.restores_apart:  # it may take minutes, so another node should lead
+        if self._applier.restores_apart:  # the restore may take minutes, so another node should lead
             self._state.change(StateChange.LOSE_STATE)
         self._applier.run_apart(work, done, progress)
 
@@ -275,7 +275,7 @@ class GroupRecovery:
     # -- a suspension
 
     def advance(self, read_records: ReadRecords) -> None:
-        """Does the next step of a suspended group. No method of its state machines may run."""
+        """Does the next step of a suspended group. Call this only while no method of its state machines is running."""
         applier = self._applier
         if self.awaits_schema():
             return
@@ -293,7 +293,7 @@ class GroupRecovery:
                 return
             self.restore_newest()
         elif not self.apply_piece(read_records):
-            # A file that is being verified or fetched is about to replace a part of the log, so the end waits for it.
+            # A file that is being verified or fetched will replace a part of the log. Stay suspended until it is done.
             if self._checkpoints.unapplied.stop_copying():
                 self._end()
             return

@@ -52,7 +52,7 @@ class Repair:
             )
             return
 
-        # The table of groups goes on while the group is stopped, and must not go back.
+        # The table of groups advances even while the group is stopped, and must not be rewound. So use the last chosen instance.
         seen = max(applier.applied, self._engine.chosen() - 1)
 
         def work() -> BaseException | None:

@@ -65,7 +65,7 @@ def _copy(
         data = rest = read(size)
         while rest:
             written = out.write(rest)
-            rest = rest[written:] if isinstance(out, io.RawIOBase) else b""  # only raw streams may take a part
+            rest = rest[written:] if isinstance(out, io.RawIOBase) else b""  # only raw streams make partial writes
         unsynced += len(data)
         if unsynced >= SYNC_BYTES:
             unsynced = 0

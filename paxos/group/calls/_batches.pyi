@@ -23,9 +23,8 @@ class FastSender:
     - ``send(batch)`` makes all attempts of a batch whose first attempt needs more than the usual work.
     - ``keyed_chunk(batch, lifetime_start, expiry)`` returns the values to propose for a batch with keys.
       The first one is the record.
-    - ``resume(batch, ticket, lifetime_start, expiry, proposed_at)`` returns the completion for a first attempt that has
-      not brought all
-      results. A batch with keys has no ticket.
+    - ``resume(batch, ticket, lifetime_start, expiry, proposed_at)`` returns the completion for a first attempt that did not
+      return all results. A batch with keys has no ticket.
     - ``fail(batch, error)`` ends the calls of a batch.
     """
 
@@ -56,7 +55,7 @@ class Together:
     def forms(self) -> list[_Form]: ...
     @property
     def requests(self) -> list[Request]:
-        """Only a batch with keys has them."""
+        """The key and the value of each call. Only a batch with keys has requests."""
     @property
     def timeout(self) -> float: ...
     @property
@@ -81,7 +80,7 @@ class CallCollector:
         """``shared``: threads may share a batch. This needs a Python that keeps the GIL while it changes a list."""
     @property
     def sender(self) -> FastSender | None:
-        """The one that :meth:`add_checked` has got."""
+        """The sender that was last passed to :meth:`add_checked`."""
     def add(self, completion: Completion, value: object, timeout: float, machine: int) -> bool:
         """Begins a call, if it needs no checks in Python. Returns whether it has begun."""
     def add_keyed(self, completion: Completion, value: object, key: object, timeout: float, machine: int) -> bool:

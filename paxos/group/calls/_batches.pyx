@@ -1,7 +1,7 @@
 # cython: language_level=3
 """The usual path of a call of ``execute``: its batch is applied at the first attempt. See the stub _batches.pyi.
 
-Threads share these objects. No method runs Python code, or makes an object that the garbage collector counts, while it
+Threads share these objects. No method runs Python code, or makes an object that the garbage collector tracks, while it
 changes their fields. So each change is atomic.
 """
 cimport cython
@@ -32,8 +32,8 @@ cdef object PAUSE = 0.0001              # a thread waits this many seconds for t
 
 cdef enum:
     LONGEST_KEY = 1024              # see group/system/keys.py
-    # Unless batches take less than SLOW ns, they get only SHORT bytes. A node passes on only whole batches. So with long ones,
-    # a thin link from the leader would be idle while the link to the leader is busy.
+    # A batch is limited to SHORT bytes unless batches finish within SLOW ns. Nodes forward only whole batches, so with large ones
+    # a slow link from the leader would be idle while the link to the leader is busy.
     SLOW = 50000000
     SHORT = 32768
     # If all callers were in one batch, Python would be idle during its round trip. So a batch takes only as many calls as Python
@@ -127,7 +127,7 @@ cdef class _Attempt:
     cdef Together batch
     cdef Ticket ticket              # None: the calls have keys
     cdef int64_t proposed_at, until, lifetime_start, expiry
-    cdef readonly int64_t gathered  # for this long, the first call has waited for other calls
+    cdef readonly int64_t gathered  # ns that the first call has waited for other calls
 
     cdef bytes record(self, uint32_t count, bytes value):
         cdef CallHead head
@@ -288,7 +288,7 @@ cdef class CallCollector:
         if earlier is None:
             completion.get_loop().call_soon(self.send)
         else:
-            earlier.send()          # its callback sends the new batch
+            earlier.send()          # the callback that is already scheduled will send the new batch
         return 0
 
     cdef int begin_on_thread(self, Together batch) except -1:
@@ -312,7 +312,7 @@ cdef class CallCollector:
                 calls = len(batch.values)
                 sleep(PAUSE)
                 if sender.now() - batch.opened >= GATHER:
-                    self.wary = WARY_CALLS      # beside a thread that computes, each pause loses the GIL for 5 ms
+                    self.wary = WARY_CALLS      # if another thread is CPU-bound, each pause loses the GIL for 5 ms
                     break
         finally:
             self.send_if_open(batch)

@@ -102,7 +102,7 @@ class WaitingReads:
         ``timeout`` and ``max_staleness`` are in seconds. ``at_once`` allows an answer within this call. Set it only on
         the applying thread, between two instances. Raises the same errors as :meth:`paxos.Node.read`.
 
-        ``count`` gets the answers in parts, as they are made. It may end the read with an error, before all take memory.
+        ``count`` gets the answers in parts, as they are made. It may end the read with an error before they fill the memory.
         """
 
     def ready(self) -> bool:

@@ -27,7 +27,7 @@ cdef enum:
     TIMER_SLACK = 50_000_000        # a read may exceed its deadline by this many ns, so that several reads can share a timer
 
 
-# Objects from the free list do not count for the garbage collector, which would otherwise run during each burst of reads.
+# Objects from the free list do not trigger the garbage collector, which would otherwise run during each burst of reads.
 @cython.final
 @cython.freelist(2048)
 cdef class Read:

@@ -36,7 +36,7 @@ HIGHEST: Final = 64
 SLOW: Final = 50_000_000
 #: A link is full if a part takes this many ns more than the quickest one. More parts would then only delay other values.
 QUEUED: Final = 10**9
-#: Seconds until a part is proposed again that was refused because too many proposals wait.
+#: Seconds before the retry of a part that was refused because too many proposals were waiting.
 AGAIN: Final = 0.05
 #: The time limit in ns of the record that removes the parts of an abandoned value.
 CLEANED: Final = 5 * 10**9
@@ -62,7 +62,7 @@ class LargeValueBudget:
         return BESIDE_OTHERS if len(self._groups) > 1 else AT_ONCE
 
     def take(self, size: int) -> None:
-        """Raises Overloaded if there is no room. One value always has room."""
+        """Raises Overloaded if there is no room. A value is always accepted if no other large value waits."""
         with self._lock:
             if self._bytes and self._bytes + size > self._most:
                 raise Overloaded(f"large values of {self._bytes} bytes wait at this node already: try again later")
@@ -176,7 +176,7 @@ class LargeValues:
         self._engine = engine
         self._lock = threading.Lock()
         self._queue: list[_Large] = []  # the first one is under way
-        # Parts that an earlier process has proposed may still arrive. Their values must have other numbers.
+        # Parts that an earlier process has proposed may still arrive. So each run starts at a different number.
         self._number = int.from_bytes(hashlib.blake2b(run_id.encode(), digest_size=8).digest(), "little")
         self._node_id = node_id
         self.budget = budget
@@ -334,7 +334,7 @@ class LargeValues:
         self._propose_next(self._end(large, error if isinstance(error, PaxosError) else OutcomeUnknown(repr(error))))
 
     def _end(self, large: _Large, error: PaxosError | None) -> _Large | None:
-        """Removes a value from the queue. Returns the value that must be proposed next because of this."""
+        """Removes a value from the queue. If it was under way, returns the next value to propose."""
         with self._lock:
             if large not in self._queue:
                 return None  # another record has ended the value already

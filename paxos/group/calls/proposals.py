@@ -67,7 +67,7 @@ class _Proposal(NamedTuple):
 
 @dataclass(slots=True)
 class _Held:
-    """The proposals that the engine has not got yet, by a name, and the bytes of their values."""
+    """The proposals that were not handed to the engine yet, by unique name, and the total size of their values."""
 
     proposals: dict[str, _Proposal] = field(default_factory=dict)
     size: int = 0
@@ -153,7 +153,7 @@ class Proposals(Callers):
         return bool(self.waiting or ((held := self._held) is not None and held.proposals))
 
     def follow_state(self) -> None:
-        """Opens or closes the fast path, which does not ask for the state of the group."""
+        """Opens or closes the fast path, because that path does not check the state of the group itself."""
         fast = self._state.serves and self._no_room is None and self._held is None and self._rider is None
         limit = min(self.max_value, self.large.above) if fast else -1
         self.batch_limit, self.fast_limit = limit, -1 if FREE_THREADED or self.machine in self._validating else limit
@@ -250,7 +250,7 @@ class Proposals(Callers):
         InOrder(self, many, values, ends, self._engine.now() + nanoseconds(timeout), machine).propose_next()
 
     def _sized(self, values: Sequence[bytes]) -> list[bytes]:
-        """Returns the values as bytes. Checks them all, because an error must not end a call that has submitted some."""
+        """Returns the values as bytes. Checks all sizes first, so that the call cannot fail after a partial submission."""
         values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
         for value in values:
             if len(value) > self._options.max_value:
@@ -366,7 +366,7 @@ class Proposals(Callers):
     def validate(self, values: Sequence[bytes], machine: int, head: int = 0) -> Sequence[bytes]:
         """Returns the values to propose: the state machine may replace them. Raises InvalidValue if it refuses one.
 
-        The record of ``execute`` will add ``head`` bytes to each value. Raises ValueTooLarge if a replacement has no room then.
+        The record of ``execute`` will add ``head`` bytes to each value. Raises ValueTooLarge if a value is then too large.
         """
         if machine not in self._validating:
             return values
@@ -445,7 +445,7 @@ class Proposals(Callers):
         return due
 
     def end_late(self, now: int) -> None:
-        """Ends proposals whose time limit has passed long ago. The engine does this in time, unless its disk hangs."""
+        """Ends proposals whose time limit has passed long ago. The engine ends them on time, unless its disk hangs."""
         # The copy is needed because `submit_one` adds callers without the lock. On free-threaded Python 3.14, the method
         # `copy` of a dict with many deleted keys waits for its own lock, and all callers would queue behind it.
         late = [seq for seq, entry in dict(self.waiting).items() if entry[1] + LATE <= now]

@@ -4,9 +4,9 @@ A linearizable read may be answered after this node has applied all instances th
 This node asks the leader for the number of these instances, the read index. Before the leader answers, it confirms with
 a quorum that it is still the leader. See ``native/protocol/_read_index.pyx``.
 
-Each question serves all reads that arrived before it. Later reads wait for the next question. If answers come quickly,
-the node sends it after the answer. Otherwise it spreads ``PIPELINED`` questions over the time that an answer takes. So
-with more load, each question serves more reads, and the number of questions does not grow.
+Each question covers all reads that arrived before it. Later reads wait for the next question. If answers come quickly,
+the node asks again after each answer. Otherwise it spreads ``PIPELINED`` questions over the time that an answer takes. So
+with more load, each question covers more reads, and the number of questions does not grow.
 
 ``max_staleness`` limits the age of the state for a stale read. After this node has applied all instances below a read
 index, its state contains everything that was chosen before the node asked for this index. So the age is measured from
@@ -33,10 +33,10 @@ if TYPE_CHECKING:
     from paxos.native.engine._node_engine import GroupEngine
 
 GRACE = 2.0  # seconds after a crash for which stale reads wait for a leader; see `Applier.unproven`
-#: Cancelled reads are forgotten after at most this many ns. Without a time limit, they would take room until a leader returns.
+#: Cancelled reads are forgotten after at most this many ns. Else those without a timeout would stay until a leader returns.
 LOOK = 10 * 10**9
 PIPELINED = 8  # questions in the time of one answer; at most twice as many are under way
-MIN_GAP = 10**6  # ns; between closer questions, the timers and heartbeats would cost more than they save
+MIN_GAP = 10**6  # ns; with a shorter gap between questions, the timers and heartbeats would cost more than they save
 
 
 class Reads(WaitingReads):
@@ -51,7 +51,7 @@ class Reads(WaitingReads):
     While ``unproven()``, stale reads wait, because the next instances may show that the state is wrong (rule 19). All other
     reads wait for these instances anyway.
 
-    ``callers`` hears of slow reads. ``failed`` gets the word "read" and the beginning of each read that has run out of time.
+    Slow reads are reported to ``callers``. ``failed("read", start_time)`` is called for each read that times out.
     """
 
     def __init__(
@@ -118,13 +118,13 @@ class Reads(WaitingReads):
                 self._engine.ask_read(self._token)
 
     def prompt(self) -> None:
-        """Asks for a read index without a read. The heartbeats for it tell all members at once what is chosen."""
+        """Asks for a read index without a read. The resulting heartbeats tell all members at once what is chosen."""
         with self._lock:
             if not self._asked:
                 self._ask()
 
     def readable(self, index: int, token: int) -> None:
-        """Handles the leader's answer to question ``token``. It also serves all earlier questions.
+        """Handles the leader's answer to question ``token``. That answer is also valid for all earlier questions.
 
         The reads that wait for this answer can be answered after this node has applied all instances below ``index``.
         """

@@ -20,7 +20,7 @@ from paxos.group.tasks.garbage import freeze_if_slow
 from paxos.native.engine._meter import Meter
 from paxos.native.engine._node_engine import NodeEngine
 
-#: For this long after a warning, a call is logged only if it is twice as slow.
+#: For this long after a warning, a call is logged only if it is twice as slow as the last logged call.
 QUIET: Final = 5 * 10**9
 #: A slow call or command stays in the record for this long.
 RECENT: Final = 300 * 10**9
@@ -97,11 +97,11 @@ class Slowness(Struct, frozen=True):
 
 
 class Course(NamedTuple):
-    """The times of a call that tell for what it has waited."""
+    """The timestamps of a call, which show where it spent its time."""
 
     #: When the engine had the outcome; see ``Meter.unpack``. 0: not known. None: the call has not waited for the engine.
     moment: int | None
-    #: When Python took it from the engine.
+    #: When Python took the outcome from the engine.
     taken: int
     #: When the state machine ran.
     begun: int
@@ -132,7 +132,7 @@ class SlowCalls:
         self._collections = deque([self._full_collections()], maxlen=2)  # at the last two calls of `end_quiet`
 
     def _full_collections(self) -> int:
-        """Counts the garbage collections that can delay a call. Timing them would change the collector of the program."""
+        """Counts the garbage collections that can delay a call. Timing them would need a hook in the program's collector."""
         return 0 if self._simulated or freeze_if_slow in gc.callbacks else int(gc.get_stats()[2]["collections"])
 
     def measure(self) -> Meter:
@@ -153,7 +153,7 @@ class SlowCalls:
     def end_quiet(self, usual: float) -> None:
         """Lets the next slow call log a warning, if the last warning is old enough. Call this once a second.
 
-        The distance between the nodes explains ``usual`` seconds, so a shorter call is not slow.
+        ``usual`` is the normal latency in seconds at this distance between the nodes. A shorter call is not reported.
         """
         self._collections.append(self._full_collections())
         if self._logged_at is None or self._engine.now() - self._logged_at >= QUIET:

@@ -1,4 +1,4 @@
-"""The answers that wait for a verdict, and the nodes that may have given such answers (rule 64)."""
+"""The answers that wait for a verdict, and the nodes that may already have answered their callers (rule 64)."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ class Withheld:
     def __init__(self, proposals: Proposals) -> None:
         self._proposals = proposals
         self._answers: list[tuple[int, Sequence[Sequence[object]], Settled]] = []
-        self._takers: dict[int, int] = {}  # by node: the last instance with a call that it has taken
+        self._takers: dict[int, int] = {}  # by node: the last instance with a call that was made at that node
 
     def note_takers(self, instance: int, nodes: Sequence[int]) -> None:
-        """Notes the nodes that have taken the calls of an instance. The fast path does so only if a call has failed."""
+        """Notes at which nodes the calls of an instance were made. The fast path does so only if a call has failed."""
         for node in nodes:
             if instance >= self._takers.get(node, 0):
                 self._takers[node] = instance

@@ -123,7 +123,7 @@ class CheckpointStore:
     def verify_data(
         self, manifest: Manifest, progress: Callable[[int, int], object] | None = None, without: Container[int] = ()
     ) -> None:
-        """Like :meth:`verify`, for a manifest that :meth:`list` has just read. Leaves out the state machines ``without``."""
+        """Like :meth:`verify`, for a manifest that :meth:`list` has just read. Skips the state machines in ``without``."""
         done, total = 0, manifest.stored
         for index in [index for index, entry in enumerate(manifest.entries) if entry.machine not in without]:
             with closing(self._piece_file(manifest, index)) as file:
@@ -196,7 +196,7 @@ class CheckpointStore:
         """Begins to receive a checkpoint, or continues an unfinished transfer of the same checkpoint.
 
         An unfinished transfer of another checkpoint with the same instance is removed. Raises DamagedCheckpoint if a file
-        is compressed more than any node does.
+        has a higher compression ratio than any node produces.
         """
         if (wrong := manifest.inflated()) is not None:
             raise DamagedCheckpoint(f"checkpoint {manifest.instance}: {wrong}")
@@ -212,7 +212,7 @@ class CheckpointStore:
 
     def prove(self, manifest: Manifest, progress: Callable[[int, int], object] | None = None) -> Manifest:
         """Reads a new checkpoint from the disk and verifies it. Returns its manifest. Removes the checkpoint if it is
-        damaged, or if ``progress`` breaks the work off. For ``progress``, see :meth:`verify`."""
+        damaged, or if ``progress`` aborts the work. For ``progress``, see :meth:`verify`."""
         try:
             self.verify(manifest, progress)
         except (DamagedCheckpoint, OSError, CheckpointFailed):
@@ -237,7 +237,7 @@ class CheckpointStore:
         """Returns the instances of the checkpoints to remove: the ``damaged`` ones, and all others except the newest
         ``kept``, the ``needed`` and the pinned ones. The ``unwanted`` ones are never among the ``kept``.
 
-        The checkpoints of closing nodes do not count for ``kept``, so that restarts push out no others.
+        Checkpoints made at a close do not count toward ``kept``. Otherwise restarts would displace the regular checkpoints.
         """
         listed = {each.instance: each.at_close for each in self.list()}
         there = {instance for instance, _ in self.damaged}.union(listed)
@@ -268,7 +268,7 @@ class CheckpointStore:
         self._idle(instance)
         self._busy.add(instance)
         try:
-            # The manifest comes last, because a starting node removes data files that have none.
+            # Rename the manifest last, because a starting node removes data files without a manifest.
             for text in sorted(found(self.files).get(instance, {}).values(), key=lambda text: MANIFEST in text):
                 self.files.rename(text, SUSPECT + text)
                 self.files.sync_directory()
@@ -291,8 +291,8 @@ class CheckpointStore:
     def clean(self, later: Callable[[Callable[[], None]], object] | None = None) -> builtins.list[str]:
         """Removes useless files that remain after a crash, and returns their names.
 
-        Call this method only while no other store writes to this directory. Unfinished checkpoints may be large. So ``later``,
-        if it is given, gets a function that removes each of them, and that may run on another thread.
+        Call this method only while no other store writes to this directory. Unfinished checkpoints may be large. So if ``later``
+        is given, it is called once for each of them, with a removal function that may run on another thread.
         """
         removed: list[str] = []
         for instance, there in found(self.files).items():
@@ -361,7 +361,7 @@ class CheckpointWriter:
         self._ended = False
 
     def stream(self, machine: int, path: str = "") -> StreamWriter:
-        """Opens the stream of a state machine, or a named one beside it. Close it after all data is written."""
+        """Opens the stream of a state machine, or its extra file ``path``. Close the stream after the last write."""
         self._usable()
         if (machine, path) in self._streams:
             raise StorageError(
@@ -490,7 +490,7 @@ class StreamWriter:
 
     def _stop_writing(self) -> None:
         self._open = False
-        # The checkpoint keeps this object until its end. A compressor takes more than 1 MiB.
+        # Free the compressor (over 1 MiB) now, because the checkpoint writer keeps this object to the end.
         self._frame = None
         self._pending = bytearray()
 

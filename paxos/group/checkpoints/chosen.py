@@ -37,7 +37,7 @@ class ChosenLog(Struct, frozen=True):
     pace: Callable[[], object] | None = None
 
     def oldest(self, first_instance: int) -> int:
-        """Returns the oldest instance that is there. The log itself begins with ``first_instance``."""
+        """Returns the oldest available instance. The log itself begins with ``first_instance``."""
         return reach(unapplied_in(self.files, self.incarnation)[0], first_instance)
 
     def since(self, first: int, oldest: int, checkpoints: Iterable[Manifest]) -> Iterator[tuple[int, Runs]]:
@@ -67,7 +67,8 @@ class ChosenLog(Struct, frozen=True):
                         first, chain = log.chosen, log.chain if log.chained else None
                 return
             except StorageError:
-                # The reader also passes segments that only other groups have needed. The node may delete those at any time.
+                # Retry if a segment was deleted. The reader also scans segments that only other groups needed, which may go at
+                # any time.
                 if _oldest_segment(self.directory) == oldest:
                     raise
 

@@ -42,10 +42,10 @@ Made = Callable[[Manifest | None, BaseException | None], object]
 SMALL: Final = 1 << 20
 #: and takes at most this number of bytes of memory now. One value may make a state large.
 SMALL_IN_MEMORY = 2 << 20
-#: A mirror applies the whole log once more. From this length of the log on, in bytes, that slows down a busy node for seconds.
+#: A mirror replays the whole log. If the log has at least this many bytes, the replay slows down a busy node for seconds.
 #: So the node first tries to take the snapshot into memory.
 LONG_LOG = 32 << 20
-#: It gives up after this many seconds of processor time, or this many bytes.
+#: The node abandons that attempt after this many seconds of processor time, or this many bytes.
 PAUSE = 0.05
 MOST_HELD = 32 << 20
 #: Objects of these types are not part of the state. Following their references would reach the whole program.
@@ -57,7 +57,7 @@ T = TypeVar("T")
 
 
 class AppliedState(Protocol):
-    """The state machines of a group, and how far they are. :class:`paxos.group.applying.applier.Applier` explains the members."""
+    """The state machines of a group, and their progress. :class:`paxos.group.applying.applier.Applier` explains the members."""
 
     applied: int
     applying: bool
@@ -107,15 +107,15 @@ class Maker:
     The mirror reads the values from the log, so the node continues to apply values. Without a mirror, the state
     machines write their state on the thread that applies values. The checkpoint is then completed and verified in the
     background. If the log is long, and the snapshot takes only a moment, a copy in memory takes the place of the mirror.
-    That also holds for tables of any size.
+    The same method works for tables of any size, because their rows are only pinned.
     A state machine may also only pin its state, and return a function that writes it. That function runs on ``workers``.
 
     ``factory`` creates the state machines of the mirror. None: no mirror. A mirror is also impossible if the state
     machines keep their state in files, or if another process cannot create them. ``rate`` limits the bytes per second
     that are written while the node applies values.
 
-    If the files of ``code`` have changed, the checkpoint fails with OtherCode, and later ones are made without a mirror. The
-    same holds for MirrorDiffers.
+    If the files of ``code`` have changed, the checkpoint fails with OtherCode, and later ones are made without a mirror. After
+    MirrorDiffers, too, no mirror is used.
     """
 
     def __init__(
@@ -212,7 +212,7 @@ class Maker:
     def _tries_memory(self, newest: Manifest | None) -> bool:
         may_fit = newest is None or newest.raw_size <= self._holdable
         return (
-            self._rate is None  # this limit would keep the copy in memory for long
+            self._rate is None  # a rate limit would keep the copy in memory for a long time
             and not self._engine.alone  # no other node checks the results and the state, so the mirror must
             and (self.only_pins() or (may_fit and self._engine.node.log_used() >= LONG_LOG))
             and can_be_held(self._applied.by_id)
@@ -286,7 +286,7 @@ class Maker:
         writing = self._writing = Writing(self._store, cut, copy)
 
         def finish(failure: BaseException | None = None) -> Manifest:
-            copy.limit(self._rate)  # only now, because values had to wait for `take`
+            copy.limit(self._rate)  # `take` ran at full speed, because it blocked new values
             with writing:
                 if failure is not None:
                     raise failure

@@ -1,7 +1,8 @@
 """Makes the checkpoints of a group when they are due, so that its log stays within the budget.
 
-Log is deleted only after a durable and verified checkpoint covers it (rule 26). A damaged checkpoint is replaced. If the group
-cannot make one, it fetches one (:mod:`paxos.group.applying.fetcher`), or copies its values out of the log (``unapplied``).
+A part of the log is deleted only after a durable and verified checkpoint covers it (rule 26). A damaged checkpoint is replaced.
+If the group cannot make one, it fetches one (:mod:`paxos.group.applying.fetcher`), or copies its values out of the log
+(``unapplied``).
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ CHECK_EVERY: Final = 0.05
 READ_AGAIN: Final = 2.0
 #: Seconds until the next attempt, if a checkpoint could not be made.
 MAKE_AGAIN: Final = 60.0
-#: A checkpoint that had no room is repeated sooner if its own size and this many more bytes have become free.
+#: A checkpoint that failed on a full disk is retried early once its size plus this many bytes have been freed.
 MORE_ROOM: Final = 8 << 20
 
 UNABLE: Final = "no checkpoint is possible: a state machine of this group has no snapshot() and restore()"
@@ -51,7 +52,8 @@ BLOCKED: Final = f"snapshot() has not returned for {HANGS:g} s. This node applie
 HUNG: Final = "a method of its state machine has not returned"
 SUSPENDED: Final = "its state machine still applies values that are not in the log any more"
 #: The price of a checkpoint, in ns: a fixed part, and a part for each byte of objects or of tables. It is about four times the
-#: work of writing and restoring. A measured time would include the replay in a mirror, and the waits for the disk.
+#: work of writing and restoring. It is an estimate, because a measurement would include the replay in a mirror, and the waits for
+#: the disk.
 PRICE, OBJECT_BYTE, TABLE_BYTE = 20_000_000, 200, 20
 
 
@@ -176,9 +178,9 @@ class CheckpointManager:
         return self._schedule.extra()
 
     def advance(self) -> tuple[int, int] | None:
-        """Returns the bytes in the checkpoint that is being made, and about how many it will have. Any thread may ask.
+        """Returns the bytes written so far and the estimated total for the running checkpoint. Safe on any thread.
 
-        None: no checkpoint advances. The bytes of a mirror are not known.
+        None: no checkpoint is making progress. The bytes of a mirror are not known.
         """
         newest, taken = self.retention.newest, self._maker.taken
         if not self._progress.running or self.stalls:
@@ -186,7 +188,7 @@ class CheckpointManager:
         return taken, max(taken + 1, 0 if newest is None else newest.raw_size)
 
     def obstacle(self) -> str | None:
-        """Returns why this group cannot make a checkpoint. None: the group can, perhaps after other groups."""
+        """Returns why this group cannot make a checkpoint. None: it can, though it may have to wait for other groups."""
         if self._state.suspended:
             return HUNG if self._state.hangs else SUSPENDED
         if (why := self.refusal() or self.failures.last or (None if self.able else UNABLE)) is not None:
@@ -223,7 +225,7 @@ class CheckpointManager:
         return first_instance
 
     def _found_damaged(self, manifest: Manifest, why: str) -> None:
-        """Handles damage in a checkpoint that the start has not read."""
+        """Handles damage in a checkpoint that was not read at startup."""
         if self._state.applied + 1 >= manifest.instance:
             self.on_damage(manifest.instance, why)  # the state can replace it
         else:
@@ -264,9 +266,9 @@ class CheckpointManager:
         return False
 
     def saving(self) -> float:
-        """Returns by how many ns the replay of this group would exceed the price of a checkpoint, or 0.
+        """Returns the ns that a checkpoint would save: replay time minus the checkpoint's cost, at least 0.
 
-        A node whose checkpoints come later than those of the others counts less.
+        The result is scaled down on a node whose turn for checkpoints comes later, so that the nodes do not all begin at once.
         """
         state, newest = self._state, self.retention.newest
         saving = state.busy - self._saved - PRICE
@@ -278,7 +280,7 @@ class CheckpointManager:
         return 0 if on_disk else saving / self._schedule.lateness()
 
     def stored_bytes(self) -> int:
-        """Returns the size of the states on disk, as far as they tell it. Any thread may ask."""
+        """Returns the size of the states on disk, as reported by the state machines. Safe on any thread."""
         return sum([unwrapped(each).stored_bytes() for each in self._state.by_id.values()])
 
     def follow_shrinking(self) -> None:
@@ -286,7 +288,7 @@ class CheckpointManager:
         newest = self.retention.newest
         if newest is None or self.closed or not (size := self.stored_bytes()) or not self.may_make():
             return
-        # A snapshot may always be larger than its state. So its size is only a guess, which costs at most one checkpoint.
+        # Snapshots can be larger than their state, so `raw_size` is only a guess. A wrong guess costs at most one checkpoint.
         then = self._begun[1] if self._begun[0] == newest.instance else newest.raw_size
         if self._state.applied >= newest.instance and is_oversized(newest, then, size):
             self.make(lambda manifest, error: None)
@@ -308,7 +310,7 @@ class CheckpointManager:
             and self.retention.proven
             and not self._fetching
             and not self._state.suspended
-            # While calls keep failing, the node is free of doubt only for moments. A postponed checkpoint begins then.
+            # While calls keep failing, the node is free of doubt only for moments. A postponed checkpoint uses these moments.
             and (not self._state.unproven() or self._state.machines.system.failed_calls.doubt is not None)
             and self.refusal() is None
         )
@@ -492,10 +494,10 @@ class CheckpointManager:
         """Tells the engine whether new values must wait for the checkpoint, and whether another node should lead.
 
         The log may exceed its budget as long as the disk has room for that, and for a checkpoint of the present size.
-        A checkpoint that makes no progress holds up nothing.
+        A checkpoint that makes no progress delays no values.
 
         The checkpoints of many small groups must keep up with the writes. So values also wait for a ``brief`` checkpoint if
-        the log is far above its budget. The next call of this method ends that, at the latest after a second.
+        the log is far above its budget. The next call of this method ends this wait, within a second.
         """
         stalls = self.stalls
         budget = self._schedule.budget()
@@ -572,7 +574,7 @@ class CheckpointManager:
     # -- if the group cannot make one
 
     def when_unable(self, fetch: Callable[[bool], bool]) -> None:
-        """Sets the fallback. ``fetch`` is told whether the group applies values, and returns False after a fruitless attempt."""
+        """Sets the fallback. ``fetch(applies)`` returns False after a failed attempt. ``applies``: the group applies values."""
         self._fetch_instead = fetch
 
     def note_fetching(self, fetching: bool) -> None:
@@ -580,11 +582,11 @@ class CheckpointManager:
         self._fetching = fetching
 
     def _free_log_without_checkpoint(self) -> None:
-        """Lets the engine delete old log if no new checkpoint of this node is needed for that, or none is possible."""
+        """Lets the engine delete old log when a new checkpoint is either unnecessary or impossible."""
         engine, state = self._engine, self._state
         if not self.retention.proven:
             return  # rule 26
-        # A mirror that stalls reads the copied values if it continues later.
+        # Do not wait for a stalled mirror: if it resumes, it can read the copied values.
         if self.running and not self.hangs and (state.applying or not self.stalls):
             return
         # If the group differs from other nodes, all its values may be needed to find out who is right.
@@ -592,7 +594,7 @@ class CheckpointManager:
         covered = self.unapplied.end(max(newest, first_instance))
         complete = covered >= engine.chosen()
         if first_instance < covered and (complete or covered > newest):
-            # The engine forgets the trim at a restart. It may also have kept these instances for other nodes.
+            # Trim again: the engine forgets a trim at a restart, and may also have kept these instances for other nodes.
             self.retention.trim_log(covered)
         used, budget = engine.node.log_used(), self._schedule.budget()
         if complete:
@@ -600,12 +602,12 @@ class CheckpointManager:
         elif state.suspended and used * 4 < budget * 3:
             return  # the method may only be slow
         elif state.hangs or (engine.node.oldest_log_user() is not None and self.obstacle() is not None):
-            # The engine names no group if the node has only one. Such a group holds up nobody, and keeps its log. But a group
-            # that hangs still takes values, so its share must limit them.
+            # `oldest_log_user` is None if the node has only one group. That group delays no others, so it keeps its log. But a
+            # hung group still accepts values, so its share must limit them.
             applies = not (state.stopped or state.suspended)
             fetches = not state.differs and (not applies or (self.able and self.failures.last is not None))
             if not (fetches and self._fetch_instead(applies)) and used >= budget:
-                # The values that a running group has not applied yet are not old. They may also take the fast path.
+                # A running group copies only applied values. The others are still recent, and may take the fast path.
                 self.unapplied.begin(newest, state.applied + 1 if applies else None)
 
     # -- the end

@@ -33,8 +33,8 @@ PIECE: Final = 1 << 20
 UNCOMPRESSED: Final = 0
 ZSTD: Final = 1
 MAX_MEMBERSHIP: Final = 16384
-#: A data file has at most ``INFLATES`` times as many bytes after decompression, and ``SMALL`` bytes more. The writer makes
-#: sure of this. So a few bytes of a faulty node cannot fill the memory or the disk of another one.
+#: The writer ensures that a data file decompresses to at most ``INFLATES`` times its size, plus ``SMALL`` bytes. So a few bytes
+#: from a faulty node cannot fill the memory or the disk of another one.
 INFLATES: Final = 1000
 SMALL: Final = 64 << 20
 

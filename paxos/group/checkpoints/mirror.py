@@ -88,7 +88,7 @@ class OtherCode(CheckpointFailed):
 
 
 class MirrorDiffers(CheckpointFailed):
-    """The child has computed other checksums than the node. The argument says which ones."""
+    """The child has computed checksums that differ from the node's. The argument says which ones."""
 
 
 class Tried(Struct, frozen=True):
@@ -401,7 +401,7 @@ def _make_checkpoint(job: MirrorJob) -> Manifest:
 def _try(job: MirrorJob, trial: Callable[[CodeInForce], object]) -> Tried:
     folder = DataDir(job.directory)
     state = replayed(job, job.files(folder))
-    outcome = tried(partial(trial, state.agreed.typed), time.process_time_ns)  # a child often waits for a processor
+    outcome = tried(partial(trial, state.agreed.typed), time.process_time_ns)  # CPU time omits waits for a core
     _check_code(job.code)
     return outcome
 
@@ -444,7 +444,7 @@ def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
 
 
 def replayed(job: MirrorJob, files: Files, step: Callable[[], object] = int) -> Machines:
-    """Builds the state of a job from a checkpoint and the log, and compares it. ``step`` may raise to end the work."""
+    """Builds the state of a job from a checkpoint and the log, and checks it against the node. ``step`` may raise to abort."""
     state, first, chain = _restore_newest(job, CheckpointStore(files), SkipList(files))
     log = ChosenLog(job.directory, job.node_id, job.incarnation, job.group, files, job.cut.instance, job.cut.chain)
     for instance, runs in log.instances(first, chain):

@@ -12,7 +12,7 @@ from paxos.group.checkpoints.manifest import Manifest
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 
-#: While the log exceeds its budget, the group that holds it acts again after this many ns, even if the log does not grow.
+#: While the log exceeds its budget, its oldest user retries freeing it after this many ns, even if the log has not grown.
 OVERDUE: Final = 2_000_000_000
 
 
@@ -57,7 +57,7 @@ class StoredSizes:
         self.told_small = False
 
     def note(self, group: int, newest: Manifest | None) -> None:
-        """Call this when a group has another checkpoint, or with None when it has closed."""
+        """Call this when a group has a new checkpoint, or with None when it has closed."""
         self.total -= self._groups.pop(group, 0)
         if newest is not None:
             self._groups[group] = newest.stored
@@ -94,7 +94,7 @@ class Schedule:
         self._ended_at = engine.now()  # time when the last checkpoint ended
         self._freed_at = self._ended_at  # time when this group last let the engine delete log
         self._begun_bytes = 0  # total bytes written to the log when the last checkpoint began
-        # This group needs no log from before this number of bytes was written. None: it may need the log of earlier processes.
+        # The group needs only the log written after this byte count. None: it may also need the log of earlier runs.
         self._log_bytes: int | None = None
         self._paused_until = 0
 
@@ -112,7 +112,7 @@ class Schedule:
         self._ended_at = self._engine.now()
         if made:
             self._log_bytes, self._freed_at = self._begun_bytes, self._ended_at
-            self._paused_until = 0  # the cause is gone, and a pause would hold the log of all groups
+            self._paused_until = 0  # the cause is gone, and a pause would keep the shared log from shrinking
 
     def note_freed(self) -> None:
         """Call this if the group gives up its log without making a checkpoint."""
@@ -161,7 +161,7 @@ class Schedule:
         return min(self.policy.budget, max(room, 1))
 
     def has_room_to_hold(self) -> bool:
-        """Returns whether the log may keep values for the archive. Writes begin to wait only for a longer log."""
+        """Returns whether the log may keep values for the archive. The limit is below the size at which writes wait."""
         node, budget = self._engine.node, self.budget()
         try:
             roomy = node.log_room() - self._sizes.total >= 4 * budget
@@ -170,7 +170,7 @@ class Schedule:
         return node.log_used() * 4 < budget * (5 if roomy else 3)
 
     def lateness(self) -> float:
-        """Returns the factor for the limits of this node.
+        """Returns the factor by which this node raises its checkpoint thresholds.
 
         The nodes make their checkpoints one after another, so that not all nodes are busy at once. The leader is the
         last, because a busy leader delays all nodes.
@@ -186,7 +186,7 @@ class Schedule:
         used, oldest = node.log_used() - extra, node.oldest_log_user()
         if used * 2 < budget or used * 2 < budget * self.lateness():
             return False
-        # A node that has heard from no peer may have an old copy of its log. Such a log must not grow by itself (rule 31).
+        # A node that has heard from no peer may have an old copy of its log. An old copy must not grow by itself (rule 31).
         heard = oldest is not None or self._engine.leader_id() != 0
         grown = node.log_written() - (self._log_bytes or 0) - extra
         if self._log_bytes is None and heard:
@@ -194,7 +194,7 @@ class Schedule:
         if oldest not in (None, self._engine.id):
             return grown * 2 >= budget  # the engine names only one group at a time, but there may be thousands
         # The log must have grown. Otherwise a large log that is kept for other nodes would cause one checkpoint after the
-        # other. A log above its budget keeps nothing for them.
+        # other. A log above its budget keeps nothing for other nodes.
         return grown * 8 >= budget or (
             heard and used > self.policy.budget and self._engine.now() - self._freed_at >= OVERDUE
         )

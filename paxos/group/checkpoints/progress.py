@@ -21,7 +21,7 @@ STALLS: Final = 3.0
 COMPUTING: Final = 20
 #: Seconds between two measurements of the progress. A longer pause means that this whole process was stopped.
 EVERY: Final = 1.0
-#: A copy that waits for its rate notices after this many seconds that it was broken off.
+#: A copy that sleeps for its rate limit notices within this many seconds that it was aborted.
 NAP: Final = 0.1
 
 
@@ -141,7 +141,7 @@ class FailureAlarms:
     def add(self, why: str, error: BaseException | None = None) -> None:
         """Call this if a checkpoint could not be made."""
         self.last = why
-        cause = re.sub(r"\d+", "", why)  # the same cause has another instance in its text each time
+        cause = re.sub(r"\d+", "", why)  # drop numbers: the instance in the text changes each time
         if cause in self._causes:
             self._alarms.log(logging.ERROR, "no checkpoint could be made: %s", why)
             return

@@ -18,7 +18,7 @@ from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 
 DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
-#: A starting node reads a checkpoint of at most this many bytes in any case.
+#: A starting node always reads the whole of a checkpoint that has at most this many bytes.
 READ_AT_ONCE = 16 << 20
 #: Seconds until the next attempt, if the disk could not be read.
 AGAIN: Final = 10.0
@@ -27,7 +27,7 @@ WORTH_FREEING = 4 << 20
 
 
 def is_oversized(manifest: Manifest, then: int, now: int) -> bool:
-    """Returns whether a checkpoint should go early, because its state had ``then`` bytes and has only ``now``."""
+    """Returns whether to delete a checkpoint early, because its state has shrunk from ``then`` to ``now`` bytes."""
     return manifest.stored >= WORTH_FREEING and 2 * now < then
 
 
@@ -69,7 +69,7 @@ class Retention:
         self._archived: int | None = None  # the archive needs the log from this instance on
         self._held = 0  # without the archive, the log could be deleted below this instance. 0: nothing waits for it
         self.newest: Manifest | None = None
-        #: The checkpoints that the start has not read completely, newest first. They replace no log yet (rule 26).
+        #: The checkpoints not fully read at startup, newest first. The log that they cover must stay for now (rule 26).
         self.unverified: list[Manifest] = []
         #: The instances of the checkpoints that were damaged at the start. They stay until there is a new checkpoint.
         self.damaged: list[int] = []
@@ -89,8 +89,8 @@ class Retention:
     def open(self, signature: str | None, unneeded: Callable[[Manifest], Container[int]] | None = None) -> None:
         """Verifies the checkpoints on the disk. ``signature`` is that of the cluster; None: the log does not know it.
 
-        With ``unneeded``, the checkpoints may be very large. This function returns the state machines whose data startup does
-        not need. Then call ``verify_rest``.
+        Pass ``unneeded`` if checkpoints may be very large. It returns the state machines whose data startup does not need. Call
+        ``verify_rest`` later to verify that data.
         """
         self.store.clean(None if unneeded is None else partial(self._remove_later, "an unfinished checkpoint"))
         damaged: list[tuple[int, str]] = []
@@ -121,7 +121,7 @@ class Retention:
         self._tasks.background.run(remove, removed)
 
     async def verify_rest(self, on_damage: Callable[[Manifest, str], object]) -> None:
-        """Verifies what the start has left out. Calls ``on_damage`` for each checkpoint that is damaged."""
+        """Verifies the data that ``open`` has skipped. Calls ``on_damage`` for each checkpoint that is damaged."""
         while self.unverified:
             manifest = self.unverified[0]
             error = await self._tasks.submit(partial(self._verify_unless_removed, manifest)).error()
@@ -163,7 +163,7 @@ class Retention:
         self._remove_surplus(manifest, damaged)
 
     def remove_oversized(self) -> None:
-        """Deletes the checkpoints from before a state has shrunk. The newest one must be verified (rule 26)."""
+        """Deletes the checkpoints made before the state shrank. The newest checkpoint must be verified (rule 26)."""
         if (newest := self.newest) is not None and not self._removals:
             older = [each for each in self.server.offered if each.instance < newest.instance]
             if large := [each.instance for each in older if is_oversized(each, each.raw_size, newest.raw_size)]:
@@ -206,7 +206,7 @@ class Retention:
         self.holds_log()
 
     def holds_log(self) -> bool:
-        """Frees the log that need not wait for the archive any more. Returns whether some still waits."""
+        """Frees the log that is no longer held for the archive. Returns whether a part is still held."""
         if not self._held:
             return False
         if self._archived is not None and self._archived < self._held and self._schedule.has_room_to_hold():

@@ -1,7 +1,7 @@
 """Proves that a mirror runs the code of its node (rule 38).
 
-A mirror is a new interpreter, so it imports the files that are on the disk now. After a deployment these may have other rules
-than the node, and the checkpoint would have a state that no node ever had.
+A mirror is a new interpreter, so it imports the files that are on the disk now. After a deployment these files may differ from
+the node's code, and the checkpoint would have a state that no node ever had.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class CodeFiles(Struct, frozen=True):
 
 def loaded_code() -> CodeFiles:
     """Returns the code of this process. Call this when a node opens."""
-    # A large program has thousands of modules. A look at each takes milliseconds, so later nodes do not repeat it.
+    # A large program has thousands of modules. Checking them all takes milliseconds, so later nodes reuse the result.
     modules = list(sys.modules.values())
     if len(modules) != len(_modules) or not all(map(operator.is_, modules, _modules)):
         for file in _files(modules):

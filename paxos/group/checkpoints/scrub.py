@@ -123,7 +123,7 @@ class Scrub:
         return end if segment.offset < end else 0
 
     async def _read_checkpoints(self) -> None:
-        # A sound checkpoint of the same instance may replace a doubted one during this pass. It must not get the blame.
+        # Skip doubted checkpoints. One may be replaced during this pass, and its sound replacement would then seem damaged.
         known = set(self._manager.retention.doubted)
         manifests, damaged, size = await self._tasks.run(self._list_checkpoints)
         await self._count(size)

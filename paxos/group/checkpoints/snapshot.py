@@ -73,7 +73,7 @@ class TooLong(Exception):
 class HeldSnapshots:
     """Snapshots in memory. They may take ``room`` bytes, and ``seconds`` of the processor time of the present thread.
 
-    The rows of a :class:`paxos.Table` are only pinned, so they do not count.
+    The rows of a :class:`paxos.Table` are only pinned, so they do not count toward these limits.
     """
 
     def __init__(self, room: int, seconds: float) -> None:
@@ -95,7 +95,7 @@ class HeldSnapshots:
             self.parts[id_] = memoryview(self._memory)[start : self.size], _table_of(machine)
 
     def write_pinned(self, id_: int, stream: StreamWriter) -> None:
-        """Writes what follows after the part of a state machine."""
+        """Writes the pinned data of a state machine. In the stream, this data comes after the bytes in ``parts``."""
         self._stream = stream
         if (write := self._pinned.pop(id_)) is not None:
             write()
@@ -152,7 +152,7 @@ class Writing:
             stream.close()
 
     def put(self, held: HeldSnapshots) -> None:
-        """Takes the place of ``take``, on any thread."""
+        """Writes snapshots that are held in memory. Call this instead of ``take``, on any thread."""
         for id_, (data, table) in held.parts.items():
             with self._writer.stream(id_) as stream:
                 stream.write(data)
@@ -241,7 +241,7 @@ def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:
 
 
 def position_of(store: CheckpointStore, manifest: Manifest) -> tuple[int, int]:
-    """Returns the version in force in a checkpoint, and the wall time of its last timestamp in ns. Reads only a head.
+    """Returns the version in force in a checkpoint, and the wall time of its last timestamp in ns. Reads only a header.
 
     The version is 0 if the typed code has not begun. The time is 0 if the group has had no timestamp.
     """

@@ -49,7 +49,7 @@ MOST_READS: Final = 16
 #: Seconds for which a node waits for the offers of the other nodes, and then for late ones if none was useful.
 ANSWERS_WITHIN: Final = 0.5
 LATE_WITHIN: Final = 2.0
-#: Seconds for which a source keeps a checkpoint after the last request for its data: always, and while data waits for the link.
+#: Seconds for which a source keeps a checkpoint after the last request. QUEUED applies while data is queued on the link.
 UNDER_WAY: Final = 20.0
 QUEUED: Final = 300.0
 SECOND: Final = 1_000_000_000
@@ -251,7 +251,7 @@ class Fetch:
                 return await self._fetch_from(source, instance)
             except _SourceFailed as why:
                 text = f"the checkpoint of instance {instance} cannot be fetched from node {source}: {why}"
-                if told.get(source) != text:  # on a full disk, it comes several times in a second
+                if told.get(source) != text:  # on a full disk, the same error occurs several times a second
                     told[source] = text
                     logger.warning("%s; looking for another source", text)
                 failed.add(source)
@@ -296,8 +296,8 @@ class Fetch:
                 )
             if parts and (total, part.crc) != (parts[0].total, parts[0].crc):
                 raise _SourceFailed("it has another manifest than before")
-            # Every part except the last must have the full size. So a source cannot make this node take more memory than
-            # it has announced.
+            # Every part except the last must have the full size. So a source cannot make this node take more memory than the
+            # announced size.
             if size != min(PART, total - len(parts) * PART):
                 raise _SourceFailed(f"it sends {size} bytes for part {len(parts)} of a manifest of {total} bytes")
             self._reserve(size)
@@ -330,7 +330,7 @@ class Fetch:
                 raise _SourceFailed("it does not answer")
 
     def _reserve(self, size: int) -> float:
-        """Counts ``size`` bytes for the rate. Returns the seconds until the rate allows to fetch them."""
+        """Counts ``size`` bytes for the rate. Returns the seconds until the rate limit allows fetching them."""
         if not self._rate:
             return 0
         now = self._tasks.now()

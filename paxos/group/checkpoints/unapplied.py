@@ -1,7 +1,7 @@
 """Copies the values of a group that cannot make a checkpoint, so that the log can be deleted.
 
 All groups of a node share its log. If a state machine of a group fails or hangs on all nodes, nobody can make a checkpoint
-with its newest values. The log could then not get shorter until the disk is full, and all groups would stop. So the node
+with its newest values. The log would then grow until the disk is full, and all groups would stop. So the node
 copies these values to a file beside its checkpoints. The node applies them after the hang or at its next start, and so does a
 mirror. They are *unapplied* as far as the newest checkpoint is concerned.
 
@@ -84,7 +84,7 @@ def _blocks(files: Files, name: str, at: int = 0) -> Generator[bytes, None, None
 
 
 def unapplied_in(files: Files, incarnation: str) -> tuple[dict[int, int], dict[str, Exception]]:
-    """Returns the end for the first instance of each file, and the damaged files. Reads only the first blocks."""
+    """Returns a map from each file's first instance to its end, and the damaged files. Reads only the first blocks."""
     there: dict[int, int] = {}
     damaged: dict[str, Exception] = {}
     for name in files.names():
@@ -100,7 +100,7 @@ def unapplied_in(files: Files, incarnation: str) -> tuple[dict[int, int], dict[s
 
 
 def reach(there: Mapping[int, int], first_instance: int) -> int:
-    """Returns the first instance that a log and such files have together. The log begins with ``first_instance``."""
+    """Returns the oldest instance from which the files and the log have no gap. The log begins with ``first_instance``."""
     while before := [first for first, end in there.items() if first < first_instance <= end]:
         first_instance = min(before)
     return first_instance
@@ -133,7 +133,7 @@ def _verified_size(files: Files, name: str, instances: int) -> int:
 
 
 class Unapplied:
-    """The values of one group that are in such files. Use it on the applying thread only."""
+    """The values of one group that are in ``unapplied-`` files. Use this object on the applying thread only."""
 
     __slots__ = (
         "_alarms", "_background", "_covered", "_end", "_engine", "_file", "_files", "_finishing", "_first", "_moves", "_next",
@@ -168,7 +168,7 @@ class Unapplied:
         self._unwritten = 0  # the bytes of these parts
         self._moves = False  # whether the file has got longer since the last call of `begin`
         self._finishing = False  # whether a complete file is being verified, or a file is being fetched
-        self._told = ""  # the error of the last copy; on a full disk, it comes many times in a second
+        self._told = ""  # the error of the last copy; on a full disk, it recurs many times a second
 
     def excuse(self) -> None:
         """Sets ``excused``."""

@@ -4,8 +4,8 @@ The leader sends its checksums to all members. Each member sends its own for the
 out by itself whether it differs from the majority. The leader then proposes a record with the checksums on which a majority of
 the voters agrees. :mod:`paxos.group.system.results` applies this record.
 
-- In a busy group, no two nodes are at the same instance. There a record ends a range, and the next record has its checksums.
-  The records ride in the instances of other proposals.
+- In a busy group, no two nodes are at the same instance. So one record ends a range, and the next carries its checksums.
+  The records share instances with other proposals.
 - In an idle group, all nodes are at the same instance. They compare the open range, so one record ends it and has its checksums.
   Afterwards the group has no work, and no timer.
 """
@@ -41,7 +41,7 @@ SPACING: Final = 100
 IDLE_SPACING: Final = 10
 #: The time limit for a record, in seconds.
 TIMEOUT: Final = 10.0
-#: The bytes of a record without its samples are below this number.
+#: An upper bound on the size of a record without its samples, in bytes.
 OVERHEAD: Final = 512
 _FIELDS: Final = ("results", "state")
 #: By node: an objection that this node cannot judge yet, the difference that it has shown, or None.
@@ -112,7 +112,7 @@ class Checks:
         return self._round
 
     def _computed(self) -> list[Checksums]:
-        """Returns the checksums that may count. Nodes that wait for a verdict must not outvote another one (rule 64)."""
+        """Returns the checksums usable as votes. Nodes that wait for a verdict must not outvote other nodes (rule 64)."""
         doubt = self._applier.failed_calls.doubt
         return [each for each in self._results.computed() if doubt is None or each.end <= doubt]
 
@@ -126,7 +126,7 @@ class Checks:
         return not self.enabled or self._results.confirms(end, self._room())
 
     def _room(self) -> int:
-        """Returns the bytes for the samples of one record, which has them in base64."""
+        """Returns how many bytes of samples fit into one record, allowing for their base64 encoding."""
         return min(LARGEST, (self._proposals.max_value - OVERHEAD) * 3 // 4)
 
     # -- the leader
@@ -134,7 +134,7 @@ class Checks:
     def step(self, leads: bool, hurried: bool) -> bool:
         """Call this at most once a second after the group had events. Returns whether another step must follow.
 
-        ``hurried``: a node seems to differ, so the check waits for nothing.
+        ``hurried``: a node seems to differ, so the check runs without the usual delays.
         """
         applier, results = self._applier, self._results
         self.follow_objections()
@@ -159,7 +159,7 @@ class Checks:
                 self._propose(round_, rider, ride=False)
                 return True
         round_.proposed = None
-        if idle:  # this may be the last record for a long time, so it waits until it may have a sample
+        if idle:  # this may be the last record for a long time, so wait until a new sample is allowed
             due = round_.asked is not None or self._may_sample(IDLE_SPACING)
         else:
             due = hurried or (round_.moved == now and now - round_.begun >= BUSY)
@@ -327,7 +327,7 @@ class Checks:
             self.follow_objections()
 
     def follow_objections(self) -> None:
-        """Stops this node if a majority objects, and if it differs from what one of them has computed before its restart."""
+        """Stops this node if a majority objects, and this node contradicts what an objector computed before restarting."""
         applier, objections = self._applier, self._objections
         if objections is None or applier.stopped:
             return
@@ -341,7 +341,7 @@ class Checks:
         objections[node] = None if what is None else OtherResults(what, first)
         voters = electorate(self._engine)
         against = voters.nodes & objections.keys()
-        # Often only the leader has applied the last values. So one of these nodes is enough to show a difference.
+        # Often only the leader has applied the last values. So one objector is enough to show a difference.
         errors = [error for each in sorted(against) if isinstance(error := objections[each], OtherResults)]
         if errors and len(against) >= voters.majority and not self._applier.stopped:
             self._applier.failures.diverge(errors[0].instance, self._applier.failures.explain(errors[0]))

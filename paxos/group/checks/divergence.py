@@ -204,8 +204,8 @@ class Divergence:
             self._distrust(self.compared, str(error))
 
     def old_copy(self, why: str) -> None:
-        """Call this if the log is an old copy (rule 31). Even if the next start reaches no other node, it sets the log
-        aside. The values in the log were chosen, so the checkpoints stay."""
+        """Call this if the log is an old copy (rule 31). The node sets the log aside at its next start, even if it reaches no
+        other node. The values in the log were chosen, so the checkpoints stay."""
         # The alarm asks for a restart. Without the marker file, the next start could vote with this log.
         self._distrust((1 << 64) - 1, why, lambda: self._alarms.sound("old-copy", "%s", why))
 

@@ -1,11 +1,12 @@
 """Lets the nodes agree whether an undeclared exception is the outcome of its call (rule 64).
 
-A node that has met such an exception is *in doubt*: no answer, read, event or checkpoint leaves it. It asks the other nodes for
-their failed calls and their checksums, and proposes the verdict. The leader asks at once, the others only if no verdict comes.
+A node that has met an undeclared exception is *in doubt*: it releases no answer, read, event or checkpoint. It asks the other
+nodes for their failed calls and their checksums, and proposes the verdict. The leader asks at once, the others only if no verdict
+comes.
 
 A node in doubt stops after the instance, and looks for the verdict in the later instances without applying them. So all nodes
 compare the same state. And each verdict ends the whole doubt, so that a stream of failing calls cannot starve reads and
-checkpoints. The leader first applies all instances that it has, so one verdict serves many calls. Safety does not depend on
+checkpoints. The leader first applies all instances that it has, so one verdict covers many calls. Safety does not depend on
 where a node stops.
 """
 
@@ -46,13 +47,13 @@ AGAIN: Final = 0.25
 CATCH_UP: Final = 8
 #: The node raises an alarm after this many questions.
 OVERDUE: Final = 40
-#: A majority waits this many ns for a node that has taken calls.
+#: A majority waits this many ns for the answer of a node that received calls from callers.
 SILENT: Final = 3 * 10**9
 #: The time between two samples is at least this many times as long as a sample takes. The same holds for choosing one.
 SPACING: Final = 40
 #: The same exception of the same method raises one alarm in this many ns.
 QUIET: Final = 60 * 10**9
-#: The bytes of a failure in a record are below this number.
+#: An upper bound on the size of one failure in a record, in bytes.
 EACH: Final = 150
 
 
@@ -64,14 +65,14 @@ class _Round:
         #: The node applies the instances below this one, and then waits.
         self.goal = 0
         self.ticks = 0
-        #: Whether this node must ask next, and whether it first applies all that it has.
+        #: Whether this node must ask next, and whether it first applies its whole backlog.
         self.asks = self.catches_up = leads
         self.question: AskFailures | None = None
         #: The checksums of this node, by their ends and samples.
         self.checksums: dict[tuple[int, int], Checksums] = {}
         #: The newest answer of each node, also of this one.
         self.heard: dict[int, Failures] = {}
-        #: The outcome on a majority, and the time since which it is known.
+        #: The outcome on which a majority agrees, and the time at which this node learned of it.
         self.agreed: tuple[Verdict, int] | None = None
         self.proposed: Future[object] | None = None
 
@@ -79,7 +80,7 @@ class _Round:
 class Verdicts:
     """Ends the doubts of one group. Use it on the applying thread only.
 
-    The functions ``released`` do what has waited for a verdict. The callbacks of ``background`` run between instances.
+    The functions in ``released`` resume work that waited for a verdict. The callbacks of ``background`` run between instances.
     """
 
     __slots__ = (
@@ -132,7 +133,7 @@ class Verdicts:
     # -- the order of events
 
     def next_event(self, events: deque[EngineEvent]) -> EngineEvent | None:
-        """Takes from ``events``, and returns what the group must handle next. None: nothing, or the group must wait."""
+        """Consumes ``events``, and returns the next event for the group. None: nothing, or the group must wait."""
         applier = self._applier
         while events:
             if type(event := events.popleft()) is not Chosen or not self._has_work():
@@ -189,7 +190,7 @@ class Verdicts:
         if any(each.end == end and self._computes(round_, each.samples) for each in questions):
             return True
         self._answer_questions()
-        if round_.asks and end >= round_.goal and max(self._read, end) >= round_.chosen:  # else the log may have it
+        if round_.asks and end >= round_.goal and max(self._read, end) >= round_.chosen:  # else a verdict may be logged
             self._ask(round_, end)
             return True
         return False
@@ -287,7 +288,7 @@ class Verdicts:
         calls, results, end = self._calls, self._results, self._applier.applied + 1
         compared = results.tail is not None and results.tail.revision == results.revision
         if compared and calls.sure(end) <= question.first < results.tail_end:
-            # The last process has stored its tail without a doubt. So unless the log has a verdict, the call had succeeded there.
+            # The previous run was not in doubt when it stored its tail. So the call succeeded then, unless the log has a verdict.
             return Failures(question.first, results.tail_end, results.tail_end, [], False, None, None)
         failures = [each.key for each in calls.open.values() if each.instance >= question.first]
         known = failures[MOST_FAILURES][0] if len(failures) > MOST_FAILURES else end
@@ -316,11 +317,11 @@ class Verdicts:
         self._engine.poke()
 
     def _room(self) -> int:
-        """Returns the bytes that a record has for its failures, and also for its samples."""
+        """Returns how many bytes of a record the failures may use. The samples may use the same amount."""
         return max(self._proposals.max_value - OVERHEAD, 0) // 2
 
     def _due_sample(self) -> Samples:
-        """Returns the sample for a question, if one is due. To choose a sample takes several times as long as to take it."""
+        """Returns the sample for a question, if one is due. Choosing a sample costs several times more than computing it."""
         now, (samples, until) = self._engine.now(), self._sample
         if self._results.revision is None or now - self._sampled < SPACING * self._results.cost:
             return []
@@ -363,7 +364,7 @@ class Verdicts:
             round_.goal, round_.asks = max(round_.goal, answer.end), True  # that node cannot go back
 
     def _count(self, round_: _Round, question: AskFailures) -> None:
-        """Sets ``agreed`` if a majority has the outcome of this node. Stops this node if no majority can have it."""
+        """Sets ``agreed`` if a majority has the outcome of this node. Stops this node if that has become impossible."""
         voters = electorate(self._engine)
         majority, own = voters.majority, self._own_answer(question)
         failed = bool(self._calls.raised[round_.first].errors)
@@ -397,7 +398,7 @@ class Verdicts:
 
 
 def _has_succeeded(answer: Failures) -> bool:
-    """Returns whether no call of the instance in question has failed at a node. It may then have acknowledged them."""
+    """Returns whether all calls of the disputed instance succeeded at a node. If so, that node may have acknowledged them."""
     return answer.sure > answer.first and not (answer.failures and answer.failures[0][0] == answer.first)
 
 
@@ -413,7 +414,7 @@ def _shared(own: Failures, other: Failures, end: int, failed: bool) -> int | Non
         return same  # a later call differs, so the checksums say nothing about the earlier ones
     if own.checksums is None or other.checksums is None or own.checksums[1:3] != other.checksums[1:3]:
         if other.stopped and not failed:
-            return own.first + 1  # otherwise nodes that get equal arguments one by one would each stop again
+            return own.first + 1  # otherwise nodes restarted one by one with matching arguments would each stop again
         return own.first if other.stopped else None
     differs = own.revision == other.revision and difference([Checksums(*own.checksums)], [Checksums(*other.checksums)])
     return own.first if differs else end

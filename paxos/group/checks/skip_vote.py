@@ -10,7 +10,7 @@ steps:
 So when the record is chosen, a majority has not applied the value. These nodes still have the log and a checkpoint
 below the value. Together they have all chosen values.
 
-A node leaves the value out after it was opened again. It cannot do so before, because the object that has raised an
+A node can leave the value out only after a restart, because the object that has raised an
 exception is half applied, and may share data with other objects of the process. The alarm ``restart-needed`` says which
 nodes must be opened again.
 

@@ -21,7 +21,7 @@ class Voters(NamedTuple):
         return len(self.nodes) // 2 + 1
 
     def votes(self, own: T, answers: Mapping[int, T]) -> list[T]:
-        """Returns those answers that count. ``own`` is the answer of this node, and ``answers`` has the others by node."""
+        """Returns the answers of the voters. ``own`` is the answer of this node, and ``answers`` has the others by node."""
         return [answer for node, answer in {**answers, self.own: own}.items() if node in self.nodes]
 
 

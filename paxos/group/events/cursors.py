@@ -1,7 +1,7 @@
 """Cursors: positions in the events of a group, as text (rule 49).
 
 A cursor is ``group-history-number-check``. The first two fields are its *origin*. They are checksums: one of the name of the
-group, and one of all that can give a number another meaning. ``check`` is a checksum of the text before it.
+group, and one of everything that can change what an event number means. ``check`` is a checksum of the text before it.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ _read_piece: Final = msgspec.msgpack.Decoder(list[Entry]).decode
 class EventLog:
     """Numbers the events of a group from 1 on, and keeps the newest ones. Use it only while no other thread applies values.
 
-    ``context`` has the present instance. Each event also counts for the checksum in ``tally``.
+    ``context`` has the present instance. Each event is also added to the checksum in ``tally``.
     """
 
     __slots__ = (
@@ -102,7 +102,7 @@ class EventLog:
     # -- the news
 
     def listen(self, listener: Callable[[], object] | None) -> None:
-        """Collects the new events from now on, and calls ``listener`` after the first one. None: collects no more."""
+        """Collects the new events from now on, and calls ``listener`` after the first one. None: stops collecting."""
         self._listener, self._news = listener, []
 
     def take_news(self) -> list[Entry] | None:
@@ -143,7 +143,7 @@ class EventLog:
         self.withdraw_news()
 
     def withdraw_news(self) -> None:
-        """Makes the subscribers start again, without the events that they have not got yet."""
+        """Makes the subscribers start again, without the events that they have not received yet."""
         self._news = None
         if (listener := self._listener) is not None:
             listener()

@@ -1,7 +1,7 @@
 """Feeds: the events that wait for one subscriber.
 
 A *source* fills a feed: the publisher of a group at a node, or a channel at a client. The subscriber attaches the feed to its
-source. The source detaches it if the feed is full, or after an error. The subscriber attaches it again when it has taken all
+source. The source detaches the feed when the feed is full, or after an error. The subscriber reattaches it after consuming all
 events. So a slow subscriber costs bounded memory, and delays nobody.
 
 The two sides may run on different threads. There is no lock, so the order of the steps in each method matters.
@@ -38,16 +38,16 @@ class FeedSource(Protocol):
     """Fills feeds."""
 
     number: int
-    """Each feed that follows this source has got its events up to this number."""
+    """Each caught-up feed of this source has received its events up to this number."""
     checks: int
-    """In a node, this number rises in each second. A client watches its node in another way."""
+    """In a node, this number rises every second. A client watches its node in another way."""
 
 
 class Feed:
     """The events of one subscriber. Raises ConfigError.
 
     The subscriber wants the topics that begin with ``prefix``. ``machine`` is the id or the class of their state machine, or
-    None for all. The source may be without a working node for ``timeout`` seconds.
+    None for all. The feed fails if its source has no working node for ``timeout`` seconds.
     """
 
     __slots__ = (
@@ -57,7 +57,7 @@ class Feed:
 
     def __init__(self, prefix: bytes, machine: int | type | None, after: str | None, timeout: float) -> None:
         self.prefix, self.machine, self.timeout = prefix, machine, timeout
-        #: The origin of the cursors. Empty until the source has told it, if the subscriber has given no cursor.
+        #: The origin of the cursors. If the subscriber gave no cursor, it is empty until the source sets it.
         self.origin, self._number = ("", 0) if after is None else parse_cursor(after)
         self.entries: deque[Entry] = deque()
         #: Returns the class of a state machine by its id. The source sets this before the first event.
@@ -85,7 +85,7 @@ class Feed:
         return None if source is None else source.checks
 
     def reached(self) -> int:
-        """Returns the number up to which the feed has got its events."""
+        """Returns the event number up to which the source has filled the feed."""
         source = self._source
         number = 0 if source is None else source.number
         return max(
@@ -104,7 +104,7 @@ class Feed:
     # -- the side of the source; it calls `wake` after `put` and `follow`
 
     def start(self, origin: str, number: int, class_of: Callable[[int], type]) -> None:
-        """Notes that a source has accepted the feed. The next event has a higher number than this one."""
+        """Notes that a source has accepted the feed. The feed continues after event ``number``."""
         self._number, self.class_of = number, class_of
         self.origin, self.started = origin, True
 
@@ -148,9 +148,9 @@ class Feed:
             self.detach(error.args[0] if type(error) is UserError else error.with_traceback(None))
 
     def close(self) -> None:
-        """Notes that the subscriber is gone. It wakes nobody, so a finalizer may call it."""
+        """Notes that the subscriber is gone. This method wakes nobody, so a finalizer may call it."""
         self.closed = True
-        complete(self._request, None)  # the source may forget it
+        complete(self._request, None)  # the source may drop the pending request
 
     def take_error(self) -> BaseException | None:
         """Returns the error with which the source has detached the feed, but only once."""
@@ -174,8 +174,8 @@ class Feed:
         return entries
 
     def cursor(self) -> str | None:
-        """Returns the cursor before the next event that ``take`` gives. None: the source has not told it yet."""
-        origin, number = self.origin, self.reached()  # first, because the source adds the events before it goes on
+        """Returns the cursor before the next event that ``take`` gives. None: the source has not set the origin yet."""
+        origin, number = self.origin, self.reached()  # read first: the source adds events before it advances the number
         with contextlib.suppress(IndexError):
             number = self.entries[0][0] - 1
         return cursor_text(origin, number) if origin else None

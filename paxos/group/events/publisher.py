@@ -1,8 +1,8 @@
 """Hands the events of a group to the feeds of its subscribers on this node (rules 48 and 49).
 
 A feed begins after a linearizable read. So this node has reached the cursor of the feed, wherever that cursor comes from. The
-feed first gets the events that the log keeps, and then each new one. New events do not go through the log. So a feed of a
-quiet topic is never too late, however much the other topics get.
+feed first gets the events that the log keeps, and then each new one. New events do not go through the log. So a feed of a quiet
+topic loses no events, however busy the other topics are.
 
 A group with waiting subscribers sends no message. It relies on the check that its leader is alive.
 """
@@ -27,7 +27,7 @@ from paxos.machine.choice import Choice
 from paxos.native.engine._node_engine import GroupEngine
 
 _START_AGAIN: Final = "Read the state again with with_cursor=True, and subscribe after the cursor of that read"
-#: A feed that must search more events than this waits for its turn. After a restart, a thousand of them may come at once.
+#: A feed that must search more events than this waits for its turn. After a restart, a thousand feeds may arrive at once.
 _FEW: Final = 100
 #: One turn searches about this many events. The node then does its other work for `_PAUSE` seconds.
 _SLICE: Final = 20_000
@@ -89,9 +89,9 @@ class Publisher:
         self._log = applier.machines.system.events
         #: The feeds that get each new event, with the id of the state machine that they want.
         self.feeds: dict[Feed, int | None] = {}
-        #: These feeds have got their events up to this number.
+        #: These feeds have received their events up to this number.
         self.number = 0
-        #: Rises in each second, unless the applying thread is blocked.
+        #: Rises every second, unless the applying thread is blocked.
         self.checks = 0
         self._by_prefix: dict[bytes, dict[Feed, int | None]] = {}
         self._lengths: dict[int, int] = {}  # how many of these prefixes have each length
@@ -108,7 +108,8 @@ class Publisher:
     def origin(self) -> str:
         """Returns the origin of the cursors of the present state.
 
-        A node may have applied a value before the cluster has skipped it. Its later events then had other numbers.
+        A node may have applied a value before the cluster has skipped it. That node numbered the later events differently, so
+        each skip changes the origin.
         """
         system, node = self._applier.machines.system, self._engine.node
         history = node.formed(), system.agreed.epoch, len(system.skipped)
@@ -137,7 +138,7 @@ class Publisher:
     def attach(
         self, feed: Feed, done: Completion, timeout: float, arrival: Arrival, names: tuple[str, ...] = ()
     ) -> None:
-        """Begins to fill a feed. ``done`` gets None, or the error. Raises the errors that are certain at once.
+        """Begins to fill a feed. ``done`` gets None, or the error. Errors that are already certain are raised directly.
 
         ``names`` has the name of the class of the state machine, if a client has asked for one.
         """
@@ -146,7 +147,7 @@ class Publisher:
         machine = self._choice.of_subscriber(feed.machine, names)
         first = next(iter(self._applier.by_id)) if machine is None else machine
         read: Future[object] = Future()
-        # The coroutine must wait before the read can end. Only then does it go on inside the read, on the applying thread.
+        # Start the coroutine before submitting the read. Only then does it resume inside the read, on the applying thread.
         run_call(self._admit(read, feed, machine, arrival), done)
         self._reads.submit(read, (), False, first, "linearizable", None, timeout)
 
@@ -154,7 +155,7 @@ class Publisher:
         try:
             await read
         except NotAvailable:
-            if self._state.serves:  # the advice for a late read does not fit a subscriber
+            if self._state.serves:  # replace the read's error, whose advice does not suit a subscriber
                 raise self._cut_off() from None
             raise
         if self._behind(feed) > _FEW:
@@ -175,7 +176,7 @@ class Publisher:
         )
 
     def _behind(self, feed: Feed) -> int:
-        """Returns the number of events that the start of a feed searches."""
+        """Returns the number of events that must be searched to start this feed."""
         number = feed.reached()
         return self._log.end - number if feed.origin and self._log.begin <= number <= self._log.end else 0
 
@@ -229,8 +230,8 @@ class Publisher:
     def _present_number(self, arrival: Arrival) -> int:
         """Returns the number after which a feed without a cursor begins. Raises EventsLost.
 
-        The read index leaves out all commands that had returned. But a later write of this node may have overtaken the read.
-        Its caller expects to get its events. So after a write, the feed begins with what this node knew at its arrival.
+        Starting at the read index excludes all commands that had returned. But a later write of this node may overtake the read,
+        and the writer expects its events. So after a write, the feed begins no later than ``arrival.chosen``.
         """
         index = self._reads.index()
         has_written = self._engine.submitted() > arrival.ended
@@ -295,7 +296,7 @@ class Publisher:
     # -- new events
 
     def _publish(self) -> None:
-        """Gives the new events to the feeds of their topics. The work for an event does not grow with the other feeds."""
+        """Gives the new events to the feeds of their topics. The work for an event does not depend on feeds of other topics."""
         if not self.feeds or not self._state.serves:  # after a failure, the log may have a part of an instance
             return
         if self._applier.failed_calls.doubt is not None:

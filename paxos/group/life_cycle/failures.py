@@ -33,7 +33,7 @@ class FailureHandler:
         self.failed_at: int | None = None
 
     def apply_failed(self, instance: int, error: BaseException) -> None:
-        """Takes the error with which an instance has ended."""
+        """Handles an error that was raised while ``instance`` was applied."""
         if isinstance(error, OtherResults):
             self.diverge(error.instance, self.explain(error), own=error.own)
             return
@@ -60,7 +60,7 @@ class FailureHandler:
         self.fail(instance, raised, applied + 1, self._machines.failed, why)
 
     def _began_otherwise(self, applied: int, instance: int, error: OtherOutcome | None) -> None:
-        """The node has waited for the verdict on its initial attributes. So nothing of this state has left it."""
+        """Stops a node whose initial attributes differ. The node has waited for the verdict, so nobody has seen this state."""
         if self._machines.table_at is None:
             self._machines.complete_table(applied, ())
         self._state.set_table_at(self._machines.table_at)
@@ -82,7 +82,7 @@ class FailureHandler:
         Once the cause of the failure is gone, the call succeeds on every new node. So only a checkpoint helps.
         """
         if any(each.instance > error.instance for each in CheckpointStore(self._engine.files()).list()):
-            self.diverge(error.instance, self.explain(error))  # no other node may get such a checkpoint
+            self.diverge(error.instance, self.explain(error))  # no other node may fetch that wrong checkpoint
             return
         text = (
             f"{error.what} differ, so the answers of this node since then were wrong. It stops applying, but still votes. Run "
@@ -93,7 +93,7 @@ class FailureHandler:
         self._state.fail(Diverged(text), text, applied + 1)
 
     def restore_failed(self, applied: int, checkpoint: int, error: BaseException) -> None:
-        """Takes the error with which the restore of the checkpoint of this instance has ended."""
+        """Handles an error that was raised during a restore. ``checkpoint`` is the instance of the checkpoint."""
         self._state.set_table_at(None)  # the table may be restored in part
         retired = isinstance(error, UnknownVersion) and not self._is_too_old(error)
         resumes_from = checkpoint + 1 if retired else None
@@ -138,7 +138,7 @@ class FailureHandler:
             self._foreign_state(instance, error)
             return
         if self._marked is not None and is_full_disk(error):
-            # A checkpoint would need more room. And a replay uses another table of groups, which must not pass for the real one.
+            # Fetch no checkpoint: it needs more room. A replay uses a separate table of groups, so `table_at` is None then.
             if self._state.table_at is not None:
                 self._state.set_table_at(self._marked.table_reached(instance - 1))
             cause, way_out = "the disk is full", "Free some space"
@@ -212,7 +212,7 @@ class FailureHandler:
             self._foreign_state(applied, ConfigError(text))
 
     def _foreign_state(self, instance: int, error: BaseException) -> None:
-        """No method has raised, and no checkpoint may replace this state."""
+        """Stops a group whose state is not that of the cluster. No method has raised, and no checkpoint may replace the state."""
         self._alarms.sound(
             "apply-failed", "%s. This node applies no values, but still votes", error, instance=instance, error=error
         )

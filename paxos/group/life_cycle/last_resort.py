@@ -1,7 +1,7 @@
 """Lets a node whose state machine has failed or hangs lead its group, as long as no other node does (rule 17).
 
 A group needs a leader for the records of the library, too: to change its members, to skip a value, and to be dropped. The
-protocol does not need the state machine of the leader. So the preference for other nodes is only a matter of service.
+protocol does not need the state machine of the leader. So healthy nodes are preferred for better service, not for safety.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Signal, Task, Tasks
 from paxos.native.engine._node_engine import GroupEngine
 
-#: A failed node waits this many election timeouts for another leader. The other nodes stand within two of them.
+#: A failed node waits this many election timeouts for another leader. Healthy nodes start an election within two timeouts.
 ELECTION_TIMEOUTS: Final = 3
 
 

@@ -1,4 +1,4 @@
-"""The life cycle of a group on this node. If the group does not work, the errors for its callers."""
+"""The life cycle of a group on this node. Also makes the errors that callers get while the group does not work."""
 
 from __future__ import annotations
 
@@ -78,13 +78,13 @@ class Cause(NamedTuple):
     """Why a group has failed or diverged. Without an ``error``, it has not."""
 
     error: BaseException | None = None
-    #: For the proposals that were under way.
+    #: The error message for the proposals that were under way.
     text: str = ""
     #: The lowest instance of a checkpoint with which the group can continue. None: no checkpoint helps.
     resumes_from: int | None = None
     #: Whether the values or results of this node are not those of the cluster.
     differs: bool = False
-    #: Whether a comparison has shown this. No other node may then get a checkpoint of this node.
+    #: Whether a comparison has shown the difference. No other node may then get a checkpoint of this node.
     compared: bool = False
 
     def then(self, later: Cause) -> Cause:
@@ -110,7 +110,7 @@ def dropped(name: str) -> UnknownGroup:
 class GroupState:
     """The state of one group, with its cause. Only ``change`` changes them. Any thread may read the attributes.
 
-    Three facts can hold in each state, so they are apart from it. A failed node may be ``outside``, and return. A group may
+    Three flags are separate, because they occur in any state. A failed node may be ``outside``, and return. A group may
     fail while a method ``hangs``. And a ``closed`` group applies its last instances, which may still fail.
 
     The first group has no ``name``. ``machines`` are the ids of the user's state machines.
@@ -133,8 +133,8 @@ class GroupState:
         self.stopped = False
         #: Whether the group takes proposals and reads.
         self.serves = True
-        #: In a first group that has failed: the last instance whose records the table of groups has. None: the table stands
-        #: still, or the group has not failed.
+        #: In a first group that has failed: the last instance that was applied to the table of groups. None: the table no longer
+        #: advances, or the group has not failed.
         self.table_at: int | None = None
         #: Why this node is no longer a member. None: this node is a member.
         self.outside: str | None = None
@@ -182,7 +182,7 @@ class GroupState:
     def change(self, change: StateChange, cause: Cause = _NO_CAUSE) -> None:
         """Changes the state as ``ALLOWED`` says, and tells the engine and the listeners.
 
-        Another change has no effect. For example, a restore may end on its thread after the group has failed.
+        Any other change is ignored. For example, a restore may end on its thread after the group has failed.
         """
         if (value := ALLOWED[self.value].get(change)) is None:
             return
@@ -245,7 +245,7 @@ class GroupState:
         self.lost_majority = text
 
     def note_tombstone(self, instance: int, chain: int) -> None:
-        """Sets ``log_end``. Only the first tombstone counts."""
+        """Sets ``log_end``. Later tombstones are ignored."""
         self.log_end = self.log_end or (instance + 1, chain)
 
     def note_waiting(self, text: str | None) -> None:
@@ -257,7 +257,7 @@ class GroupState:
         self.moved_away = True
 
     def close(self, gone: Callable[[], PaxosError] = node_closed) -> None:
-        """Refuses all further calls with ``gone()``. May be called on any thread. Only the first call counts."""
+        """Refuses all further calls with ``gone()``. May be called on any thread. A second ``close`` does nothing."""
         if not self.closed:
             self.gone, self.closed = gone, True
             self._announce(StateChange.CLOSE)

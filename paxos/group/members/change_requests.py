@@ -48,7 +48,7 @@ from paxos.group.tasks.runner import Signal, Task, Tasks
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 
-#: Seconds between two checks of the leader's requests. The other groups do not report their progress.
+#: Seconds between two checks of the leader's requests. The leader must poll, because the other groups report no progress.
 EVERY: Final = 0.05
 #: Seconds after which a node sends an unanswered request again, or gives the engine an unchosen change again.
 AGAIN: Final = 0.25
@@ -134,7 +134,7 @@ class MembershipChanges:
         self._engine = engine
         self._peers = peers
         self._tasks = tasks
-        self._node_tasks = node_tasks  # these keep the time limits, also while `apply` runs on its own thread
+        self._node_tasks = node_tasks  # these enforce the time limits, even while `apply` runs on its own thread
         self._leadership = leadership
         self._members = members
         self._own_membership = own_membership
@@ -269,7 +269,7 @@ class MembershipChanges:
         return members.version >= answer.version and gone
 
     def _outcome_outside(self, change: MembershipChange) -> Members:
-        """This node has left the cluster, so no answer will come. Only a request to remove this node has succeeded."""
+        """This node has left the cluster, so no answer will come. The outcome is known only if the request removed this node."""
         if self._own_membership.removed and change.removes and change.node_id == self._node_id:
             left = tuple(member for member in self._members.now.members if member.node_id != self._node_id)
             return dataclasses.replace(self._members.now, members=left)
@@ -366,7 +366,7 @@ class MembershipChanges:
                 assert row is not None
                 if change.kind is ChangeKind.REMOVE_FORCED or row.departing or not self._groups.overdue(row.node):
                     continue
-                wanted = table.with_departing(row)  # a group that cannot go on must hold up only itself
+                wanted = table.with_departing(row)  # a stuck group must not delay the first group
             if change.goes and not self._groups.note_removal(change.goes):
                 continue  # otherwise the node could join again by itself
             if not busy:
@@ -378,7 +378,7 @@ class MembershipChanges:
 
         The repetition is necessary because the engine may ignore a change without a report.
         """
-        # A failed node leads only because no other node can take over (rule 17). So it proposes its own removal.
+        # A failed node leads only because no other node can take over (rule 17). So it removes itself without a hand-over.
         if change.removes and change.node_id == self._node_id and not self._failed():
             if now - self._handing >= self._peers.stretch(1) * SECOND:
                 self._handing = now

@@ -19,7 +19,7 @@ NO_MEMBERS = Members(0, (), False)
 
 @lru_cache(maxsize=256)
 def _members(table: MembershipTable, pending: bool) -> Members:
-    """The regular work asks for the members of each active group, and they seldom change."""
+    """Cached, because the regular work asks for the members of each active group, and members seldom change."""
     return table.members(0 if pending else table.in_force + 1)
 
 
@@ -136,7 +136,7 @@ class KnownMembers:
     # -- messages
 
     def ask(self, node: int) -> None:
-        """Asks a node for the members of this group. All members that this node knows may have left the group."""
+        """Asks a node for the members of this group. This helps if all members that this node knows have left the group."""
         self._peers.send(node, AskMembers())
 
     def _send_table(self, node: int, question: AskMembers) -> None:

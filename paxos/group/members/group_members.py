@@ -2,7 +2,7 @@
 
 An operator adds, removes and replaces nodes once, in the first group. The votes in each other group change only by a
 value in its own log (rule 7). So the leader of each group compares the members of its group with those of the cluster,
-and proposes the next step, until they fit. A new incarnation of a member needs no step here: it asks to rejoin by itself
+and proposes the next step, until both match. A new incarnation of a member needs no step here: it asks to rejoin by itself
 (rule 10).
 
 The table of groups learns of a new voter only after its promotion. So the leader of a group announces each learner in the
@@ -23,7 +23,7 @@ ENOUGH: Final = 3
 def staying_voters(cluster: Members, leaving: Mapping[int, int]) -> frozenset[int]:
     """Returns the voters of the cluster that may hold groups.
 
-    ``leaving`` names for each node that leaves the node that takes its place (0: none). The old node keeps its groups until
+    ``leaving`` maps each leaving node to its successor (0: none). The old node keeps its groups until
     the new one votes in the cluster. A replacement that began before there were groups does not wait for any group.
     """
     voters = frozenset(cluster.voters)
@@ -44,7 +44,7 @@ def wanted_hosts(
     down: Collection[int] = (),
     successors: Collection[int] = (),
 ) -> frozenset[int]:
-    """Returns the nodes that should hold a group that wants ``count`` voters, as far as there are ``staying`` nodes.
+    """Returns the nodes that should hold a group that wants ``count`` voters, or fewer if too few nodes are ``staying``.
 
     The group keeps those of its ``hosts`` that stay. For each vacancy, it takes one of the ``successors`` of the other
     hosts, or else the node with the lowest ``load``. Nodes that are ``down`` come last, because the group would wait for them.
@@ -57,7 +57,7 @@ def wanted_hosts(
 def wanted_voters(group: MembershipTable, cluster: MembershipTable, leaving: Mapping[int, int]) -> frozenset[int]:
     """Returns the voters that a group on all nodes should have: those of the cluster, without the ones that leave.
 
-    ``leaving`` names for each of them the node that takes its place (0: none). It stays until that node votes here.
+    ``leaving`` maps each leaving node to its successor (0: none). A leaving node stays until its successor votes in this group.
     """
     gone = {node for node, instead in leaving.items() if instead == 0 or instead in group.voters}
     return cluster.voters - gone - {row.instead for row in cluster.rows}
@@ -82,8 +82,8 @@ def observers(table: MembershipTable) -> frozenset[int]:
 def _keeps_majority(group: MembershipTable, cluster: MembershipTable, gone: int, down: Collection[int]) -> bool:
     """Whether a majority of the voters are up and have their logs after ``gone`` has left the group (rule 44).
 
-    A voter has lost its log if the cluster knows another incarnation of it. Its vote comes back when the group has taken
-    the new incarnation in. Until then, the group may need the vote of the node that leaves.
+    A voter has lost its log if the cluster knows another incarnation of it. Its vote comes back when the group has admitted the
+    new incarnation. Until then, the group may need the vote of the node that leaves.
     """
     left = [row for row in group.rows if row.node in group.voters and row.node != gone]
     able = [
@@ -108,8 +108,8 @@ def next_members(
     ``following``. If ``following`` is None, the group must have no observers.
 
     New voters come first, each in place of a voter that must go. So the group never has fewer voters than before.
-    The voter ``spare`` does not wait for its successor: see :func:`dispensable`. A voter stays as long as the others are no
-    majority without the nodes that are ``down``.
+    The voter ``spare`` does not wait for its successor: see :func:`dispensable`. A voter stays as long as too many of the other
+    voters are ``down`` to form a majority.
     """
     # Non-voters that have left the cluster are removed before any node is added, because the table may be full. An observer
     # that is being promoted has another role in the cluster for a while. It stays until the group promotes it.

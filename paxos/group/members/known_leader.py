@@ -120,7 +120,7 @@ class Leadership:
 
 
 def ask(now: Leader, before: Leader) -> str:
-    """Says where to repeat a call at the leader ``before`` that ended because ``now`` has taken over."""
+    """Returns advice on where to repeat a call that failed because the leader changed from ``before`` to ``now``."""
     if now.node_id == before.node_id:
         return "This node has lost the leadership in the meantime, and is the leader again: call this again"
     return f"Node {now.node_id} has become the leader: call this on node {now.node_id}"

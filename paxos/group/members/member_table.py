@@ -53,7 +53,7 @@ class Member:
     - ``voter``: the member votes.
     - ``learner``: the member becomes a voter as soon as it has caught up.
     - ``observer``: the member learns all values, but never votes.
-    - ``leaving``: the member is being removed. It votes in each group until that group does without it, so keep the node
+    - ``leaving``: the member is being removed. It votes in each group until that group has removed it, so keep the node
       and its data until it is no longer a member.
     """
     address: str
@@ -258,7 +258,7 @@ class MembershipTable(Struct, frozen=True):
     def with_departing(self, row: Row) -> MembershipTable:
         """Returns the table in which a member has no vote, but stays connected, because other groups still need it.
 
-        For the engine, the member is an observer. Its own id in ``instead`` marks that it is to be removed.
+        For the engine, the member is an observer. Setting ``instead`` to the member's own id marks it for removal.
         """
         return self.put(replace(row, role=OBSERVER, instead=row.node))
 

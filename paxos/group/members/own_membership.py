@@ -53,7 +53,7 @@ class OwnMembership:
         self._served |= self._led_since is not None and self._engine.now() - self._led_since >= SERVED
 
     def _check(self) -> None:
-        # Only a newer table of members says so, from the log or from a member. A refused connection proves nothing: the
+        # Only a newer table of members, from the log or a member, proves a removal. A refused connection proves nothing: the
         # process that refuses may belong to another cluster, and this node may have the last copy of the data (rule 30).
         if self.removed or not self._engine.replaced():
             return
@@ -93,7 +93,7 @@ class OwnMembership:
         """Another data directory has taken the place of this node while this node was down.
 
         For example, the node was once started without its volume. The old votes of this log never count again. So the
-        next start sets the log aside, and joins as a new incarnation (rule 10). The other nodes take it in when the
+        next start sets the log aside, and joins as a new incarnation (rule 10). The other nodes admit it once the
         other process is silent.
         """
         why = f"another data directory has taken the place of node {self._node_id}"

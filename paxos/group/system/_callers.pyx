@@ -54,7 +54,7 @@ cdef inline bytes _id_in(bytes name):
 
 
 cdef inline bint _has_room(Py_ssize_t own, Py_ssize_t total, Py_ssize_t limit, int role) except -1:
-    """Returns whether a user may take another slot. It has `own` of the `total` slots that are taken."""
+    """Returns whether a user may take another slot. The user holds `own` of the `total` occupied slots."""
     if role == OPERATOR:
         limit += limit // PARTS
     return role == NODE or own < (PARTS - 1) * (limit - total)
@@ -89,7 +89,7 @@ cdef class Caller:
     cdef bytes id
     cdef _Share share
     cdef Py_ssize_t size
-    cdef int rank                   # `size` has at most this many bits. It stays when `size` falls, so most batches need no move
+    cdef int rank                   # `size` has at most this many bits. Lowered lazily, so most batches leave `ranks` alone
 
 
 @cython.final
@@ -146,7 +146,7 @@ cdef class CallerStore:
         return self.add_batch(caller, number)
 
     cdef bint has_room(self, bytes name, Caller caller) except -1:
-        """Returns whether the table takes a new batch. The slot of a caller includes one batch."""
+        """Returns whether the table has room for a new batch. The slot of a caller includes one batch."""
         if caller is not None:
             return not caller.batches or _has_room(caller.share.batches, self.batches, self.most_batches, name[0])
         cdef _Share share = self.shares.get(name[:PREFIX])
@@ -215,7 +215,7 @@ cdef class CallerStore:
         return 0
 
     cdef int drop_results(self) except -1:
-        """The user with the most bytes loses the results of its caller with the highest rank, unless that rank is outdated."""
+        """Drops the results of the highest-ranked caller of the user with the most bytes. A stale rank is only corrected."""
         cdef _Share share, largest = None
         cdef CallerBatch batch
         for share in self.shares.values():
@@ -249,7 +249,7 @@ cdef class CallerStore:
         return 0
 
     cdef int forget(self, uint64_t time) except -1:
-        """Forgets some callers whose time is over. Only a batch causes this, so other values need not look at the table."""
+        """Forgets some expired callers. Only batches trigger this cleanup, so other values need not look at the table."""
         cdef Caller caller
         for _ in range(AT_ONCE):
             if not self.queue or <uint64_t>(<tuple>self.queue[0])[0] >= time:

@@ -16,14 +16,14 @@ import os
 cdef enum:
     PAGE = 64               # keys
     SINGLE = 320            # pages that are allocated one by one
-    SLAB = 32               # later pages that are allocated together. Small blocks would leave gaps of a fifth between them
+    SLAB = 32               # later pages that are allocated together. Small blocks would waste a fifth in gaps
     DIGEST = 16             # bytes of a key, and of a fingerprint
     PAIR = 32               # bytes of both
     INLINE = 14             # bytes of the longest result that lies in its entry
     APART = 255             # the `size` of an entry whose result has memory of its own
     LONGEST = 4096          # bytes of a result
-    OVERHEAD = 48           # bytes that such memory takes beside the result
-    SAVED = 56              # bytes at the beginning of an entry that a checkpoint has
+    OVERHEAD = 48           # extra bytes that a separately allocated result takes
+    SAVED = 56              # bytes at the beginning of an entry that a checkpoint stores
     ROW = 60                # these bytes, and the user
     PARTS = 16              # a user leaves 1/PARTS of its room to the others
     RESERVE = 64            # 1/RESERVE of the limit is reserved for the user 0
@@ -56,7 +56,7 @@ cdef struct Result:
     uint32_t entry
     uint32_t size
 
-# Callers choose the keys. With secret factors, they cannot choose keys that share a bucket. Only the speed depends on these.
+# Callers choose the keys. Secret hash factors keep them from forcing collisions. The factors affect only the speed.
 cdef uint64_t FACTORS[5]
 cdef bytes SECRET = os.urandom(sizeof(FACTORS))
 memcpy(FACTORS, <const char *>SECRET, sizeof(FACTORS))
@@ -139,7 +139,7 @@ cdef class KeyStore:
     # -- the shares
 
     cdef inline int select(self, uint32_t user) except -1:
-        """The keys of a batch come and go together, so most keys need no look-up of their user."""
+        """Caches the key count of `user`. The keys of a batch come and go together, so most keys need no look-up."""
         if user != self.user:
             if self.own:
                 self.shares[self.user] = self.own
@@ -179,7 +179,7 @@ cdef class KeyStore:
             prefetch(self.entry(index), 2 * sizeof(Entry))      # an entry may lie in two cache lines
 
     cdef void look_ahead(self, const uint8_t *pairs, size_t left) noexcept:
-        """Begins to load what the next new keys need: their buckets, and those that they split. `left` keys are at `pairs`.
+        """Prefetches the buckets of the next new keys, and the buckets that adding them will split. `left` keys are at `pairs`.
 
         A large table does not fit into the caches of a processor, and each key reads about five locations in it.
         """
@@ -200,7 +200,7 @@ cdef class KeyStore:
         return index
 
     cdef void spread(self, uint32_t index) noexcept:
-        """Puts each entry of a chain into the bucket that it has now."""
+        """Puts each entry of a chain into the bucket to which it now hashes."""
         cdef Entry *entry
         cdef uint32_t following
         while index != NOBODY:

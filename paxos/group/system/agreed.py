@@ -175,13 +175,13 @@ class Agreed:
         self._descent = record.cluster, (*self._descent[1], record.parent) if record.parent else ()
 
     def is_copy(self, signature: str) -> bool:
-        """Returns whether a restore has made this cluster as a copy."""
+        """Returns whether this cluster was restored as a copy."""
         return self._descent == (signature, ())
 
     def ancestors(self, signature: str) -> tuple[str, ...]:
         """In the first group: returns the clusters that the cluster with this signature replaces (rule 47)."""
         cluster, ancestors = self._descent
-        # Before its own record, a new cluster has the state of the old one. It does not know yet whether it is a copy.
+        # Until it applies its NewEpoch record, a new cluster has the old cluster's state, and cannot know whether it is a copy.
         return ancestors if cluster == signature else ()
 
     def follow(self, kind: str, schemas: Callable[[], Schemas], group: int = 0) -> None:
@@ -189,7 +189,7 @@ class Agreed:
         self.typed.follow(kind, schemas, group)
 
     def _find_timers(self) -> None:
-        """Call this after other classes may have begun to serve."""
+        """Finds the state machines with timers. Call this whenever the classes in force may have changed."""
         self._with_timers = {id_: each for id_, each in self._machines.items() if _has_timers(serving(each))}
         if not (self._with_timers or self.typed.lacking):
             self.due = None
@@ -215,7 +215,7 @@ class Agreed:
         return version if self.typed.heard() < version < PAUSED else 0
 
     def begin(self, instance: int, runs: Runs) -> None:
-        """Takes the timestamp of an instance, which holds for all its values. Wakes the state machines whose time has come."""
+        """Applies the timestamp of an instance, which is valid for all its values. Wakes the state machines that are due."""
         self._instance = self._context.instance = instance
         if self.typed.replaced_at == instance:
             self.typed.move_to(self.in_force, instance)
@@ -268,7 +268,7 @@ class Agreed:
 
     @property
     def outdated(self) -> bool:
-        """Whether an upgrade would bring other rules of this process into force."""
+        """Whether an upgrade would replace the rules in force with those of this process."""
         bound = self.typed.bound(self.in_force)
         return self._context.version < self.known[1] or (bound is not None and bound.code != self.code.name)
 
@@ -367,7 +367,7 @@ class Agreed:
         if self._resets_time:
             self._resets_time = False
             self.times.reset_time()
-        # A stored state that is ahead of the replay may belong to a later version than its code would be told.
+        # Ask no timers while a stored state is ahead of the replay: that state may be of a later version than the context shows.
         if self._with_timers and self._context.instance >= max(self._last.values(), default=-1):
             self.plan_wake()
 
@@ -389,7 +389,7 @@ class Agreed:
         self.news = True
 
     def bind(self, instance: int, record: Bind) -> None:
-        """Applies a record. The group has had no values."""
+        """Binds the first schema. The proposer has checked that no earlier instance has a value."""
         if instance == record.instance and FIRST not in self.versions.schemas.bound:
             self.versions.raise_to(FIRST, Version(record.code, record.number), record.schema)
             self.news = True

@@ -18,7 +18,7 @@ MAX_RESULT: Final = 4096
 
 
 def packed(result: object) -> bytes | None:
-    """Returns a result as it is kept, or None if a later caller would not get the same result."""
+    """Returns a result encoded for storage, or None if it is too large or would not decode to the same result."""
     try:
         data = msgspec.msgpack.encode(result)
         if len(data) <= MAX_RESULT and type(back := msgspec.msgpack.decode(data)) is type(result) and back == result:

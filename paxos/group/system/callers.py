@@ -4,10 +4,10 @@ A caller numbers its batches. Each record names the lowest batch whose outcome t
 table keeps the batches from the watermark on, and applies no batch below it.
 
 A forgotten caller would look like a new one. So each record has an expiry, after which it has no effect, and the table keeps a
-caller until the expiry of each of its applied batches.
+caller until all its applied batches have expired.
 
-So a full table refuses new callers. Each user has a share, so a record names the user before the id. Only the id tells callers
-apart, because a client may be another user at its next node. No decision depends on a result.
+A full table therefore refuses new callers. Each user has a share of the table, so a record names both user and id. Only the id
+identifies a caller, because a client may connect to its next node as another user. No decision depends on a result.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from paxos.machine.statemachine import RESERVED, StateMachine
 
 __all__ = ["LEFT_OUT", "NODES", "WINDOW", "CallerTable", "client_name"]
 
-#: A group keeps results of this many bytes. Above that, the user with the most bytes loses those of its largest callers.
+#: A group keeps this many bytes of results. Above that, it drops the results of the largest callers of the largest user.
 BUDGET: Final = 64 << 20
 #: The slots for callers, and for the batches that they have not acknowledged. Both are part of the format.
 MOST_CALLERS: Final = 1 << 17
@@ -77,7 +77,7 @@ class CallerTable(CallerStore):
     def take(
         self, record: Calls, time: int, step: Step, applies: Callable[[int], bool], values: list[bytes] | None = None
     ) -> Answer | Given | GivenMany:
-        """Takes a batch. Without ``values``, the record contains the only value.
+        """Admits or refuses a batch. Without ``values``, the record contains the only value.
 
         ``applies(machine)`` is False if a state machine has stored this instance already.
         """

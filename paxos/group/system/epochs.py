@@ -8,7 +8,7 @@ from paxos.machine.context import COUNTER_BITS
 
 #: Epochs count milliseconds from 2020 on. This is that time, in ns since 1970.
 _BEGIN: Final = 1_577_836_800 * 10**9
-#: A wall clock after the year 2087 counts as that year. So a wrong clock leaves room for 2**36 further epochs.
+#: A wall clock after the year 2087 is clamped to that year. So a wrong clock leaves room for 2**36 further epochs.
 _LATEST: Final = (1 << (63 - COUNTER_BITS)) - (1 << 36)
 
 

@@ -1,7 +1,7 @@
 """Compares the calls that have raised an undeclared exception here with the verdicts in the log (rule 64).
 
-A :class:`paxos.group.system.records.Verdict` names all failed calls of some instances. Only the first verdict on an instance
-counts. :mod:`paxos.group.checks.failed_call_vote` writes these records. This module applies them, in a node, a mirror and a
+A :class:`paxos.group.system.records.Verdict` names all failed calls of some instances. Only the first verdict on an instance has
+an effect. :mod:`paxos.group.checks.failed_call_vote` writes these records. This module applies them, in a node, a mirror and a
 replay alike.
 """
 
@@ -34,7 +34,7 @@ _NO_FAILURE: Final = Failure(0, 0, "no call has failed")
 
 
 class OtherOutcome(OtherResults):
-    """Other calls of ``instance`` have failed here than its verdict names."""
+    """The calls of ``instance`` that have failed on this node differ from those in the verdict."""
 
 
 class OtherInitial(OtherOutcome):
@@ -43,7 +43,7 @@ class OtherInitial(OtherOutcome):
 
 @dataclass(slots=True)
 class LocalFailures:
-    """The exceptions that this process has met in one instance. It has none if only initial attributes need the verdict."""
+    """The exceptions that this process has met in one instance. Empty if only initial attributes need the verdict."""
 
     #: The first exception for each text such as "Bank.pay has raised KeyError".
     errors: dict[str, Exception] = field(default_factory=dict)
@@ -66,7 +66,7 @@ def as_verdict(record: Check | Verdict, judged: int) -> Verdict | None:
     """Returns what a record decides, if the instances below ``judged`` have their verdicts. None: nothing."""
     if isinstance(record, Verdict):
         return record if judged <= record.first < record.end else None
-    # No node sends a checksum while it waits for a verdict. So on a majority, no further call of these instances has failed.
+    # No node sends a checksum while it waits for a verdict. So a Check implies that no further call failed on a majority.
     end = max([each.end for each in record.checksums if each.results is not None], default=0)
     return Verdict(judged, end) if end > judged else None
 
@@ -91,7 +91,7 @@ class FailedCalls:
         self.judged = 0
         #: The failures of the later instances. A node may know their verdict already, because it reads ahead in the log.
         self.open: dict[int, Failure] = {}
-        #: The instances among them whose verdict is not known.
+        #: The instances in ``open`` whose verdict is not known.
         self.raised: dict[int, LocalFailures] = {}
         #: The first of these instances. Unless it is None, nothing of the state may leave the node.
         self.doubt: int | None = None
@@ -160,7 +160,7 @@ class FailedCalls:
         named = {each.instance: each for each in verdict.failures}
         # The operator may have allowed other results. A failed call may then succeed in a replay.
         waived = None not in (verdict.revision, self._revision) and verdict.revision != self._revision
-        # A failure from a checkpoint needs no verdict. A restored cluster has lost the record that came after it.
+        # A failure from a checkpoint needs no verdict. A restored cluster has lost any verdict from after the checkpoint.
         for instance in sorted({*self.raised, *named}):
             ours, theirs = self.open.get(instance, _NO_FAILURE), named.get(instance, _NO_FAILURE)
             if instance >= min(end, verdict.end):

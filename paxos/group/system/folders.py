@@ -7,7 +7,7 @@ group-<id>/state/<machine>/   a state machine of a named group
 .../<machine>.lease           shows the lease of this node to other processes that read the folder (rule 69)
 .../<machine>.room            exists for a moment, to find out whether a full disk has room again
 set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
-.../<number>/replaced         says that a repair has built all of that state again, so that the next one may delete it
+.../<number>/replaced         says that a repair has built all of that state again, so the next repair may delete it
 discarded/<number>/           a folder of a group that has left this node, until it is deleted
 """
 
@@ -39,7 +39,7 @@ def lacks_descriptors(error: BaseException | None) -> bool:
 
 
 def is_full_disk(error: BaseException | None) -> bool:
-    """Returns whether an error of a state machine, or its cause, says that the disk is full, or that descriptors lack."""
+    """Returns whether an error of a state machine, or its cause, says that the disk is full, or descriptors ran out."""
     return lacks_descriptors(error) or any(
         [
             (isinstance(each, OSError) and each.errno in (errno.ENOSPC, errno.EDQUOT))
@@ -71,7 +71,7 @@ class Folders:
         return (self.root / f"group-{group}" if group else self.root) / STATE / str(machine)
 
     def prepare(self, folder: Path) -> None:
-        """Makes sure that a folder exists. Removes what a restore has left that was broken off."""
+        """Makes sure that a folder exists. Removes the leftovers of an interrupted restore."""
         if _flag(folder).exists():
             remove_tree(folder, lambda: True)  # the other groups wait for the start of this one
             self.empty(folder)
@@ -83,7 +83,7 @@ class Folders:
         self.end_restore(folder)
 
     def begin_restore(self, folder: Path) -> None:
-        """Empties a folder. Until ``end_restore``, its content does not count."""
+        """Empties a folder. Until ``end_restore``, a restart discards its content."""
         self._make(folder.parent)
         _flag(folder).touch(0o600)
         sync_path(folder.parent)
@@ -91,7 +91,7 @@ class Folders:
         self._make(folder)
 
     def end_restore(self, folder: Path) -> None:
-        """Makes the content of a folder durable, and lets it count."""
+        """Makes the content of a folder durable, and marks the restore as complete."""
         for parent, _, names in os.walk(folder, topdown=False):
             for name in names:
                 if (path := Path(parent, name)).is_file():
@@ -129,7 +129,7 @@ class Folders:
             _flag(folder, "lease").unlink()
 
     def has_room(self, folder: Path) -> bool:
-        """Returns whether files can grow beside a folder. The free space would not show a quota. The files may be open."""
+        """Returns whether files can grow beside a folder. Writes a probe, as free space ignores quotas. Files may be open."""
         probe = folder.with_name(f"{folder.name}.room")
         try:
             try:
@@ -137,7 +137,7 @@ class Folders:
             finally:
                 probe.unlink(missing_ok=True)
         except OSError as error:
-            return not is_full_disk(error)  # the state machine will meet another error, too, and report it
+            return not is_full_disk(error)  # the state machine will hit any other error itself, and report it
         return True
 
     def set_aside(self, folder: Path, why: str) -> Path:
@@ -157,7 +157,7 @@ class Folders:
             (target / "replaced").touch(0o600)
 
     def remove_replaced(self, folder: Path) -> None:
-        """Deletes the earlier states of a folder that have that note."""
+        """Deletes the earlier states of a folder that ``note_replaced`` has marked."""
         for aside in [note.parent for note in self.root.glob(f"{SET_ASIDE}/*/replaced")]:
             with suppress(FileNotFoundError):  # an operator or another group is deleting it
                 if (aside / "why.txt").read_text("utf-8", "replace").startswith(f"{folder.relative_to(self.root)}: "):

@@ -45,7 +45,7 @@ class GroupRow(msgspec.Struct, frozen=True):
     members: tuple[tuple[int, str], ...]
     """The first voters of the group: node id and incarnation (32 hexadecimal digits), ordered by id."""
     everywhere: bool
-    """Whether the group follows the voters of the cluster. If not, it works towards ``wanted`` voters."""
+    """Whether all voters of the cluster should vote in the group. If not, the group aims for ``wanted`` voters."""
     hosts: tuple[int, ...]
     """The nodes that hold the group, if it is not on all of them."""
     voters: tuple[int, ...]
@@ -59,9 +59,9 @@ class GroupRow(msgspec.Struct, frozen=True):
     placement: int = 0
     """Counts the changes of the hosts, so that a late proposal of a leader cannot undo the choice of an operator."""
     owner: str = ""
-    """The user in whose share the group counts. Empty: an operator has made it, or the process of a node."""
+    """The user to whose share the group is charged. Empty: an operator or the process of a node has made the group."""
     start: int = 0
-    """The instance of the checkpoint with which the group was brought back. Earlier instances mean nothing (rule 73)."""
+    """The instance of the checkpoint from which the group was restored. Earlier instances mean nothing (rule 73)."""
     restoring: bool = False
     """Whether the group takes no calls yet, because a majority may lack that checkpoint."""
 
@@ -141,20 +141,20 @@ class GroupTable:
         self.kinds: dict[int, tuple[str, ...]] = {}
         #: The nodes that are to leave the cluster, each with the node that takes its place (0: none).
         self.leaving: dict[int, int] = {}
-        #: The ids whose removal has begun at any time. Such an id does not join by itself.
+        #: The ids whose removal has begun at any time. Only an operator can add these ids again.
         self.removed: set[int] = set()
         #: The id of the next group. All groups with lower ids were made, and perhaps dropped.
         self.next_id = 1
         #: For each group whose voters have changed: the version of its table of members, as its leader has last reported.
         self.versions: dict[int, int] = {}
-        #: By group: the nodes that may have a vote before the leader reports it. Each has the version of the members to
-        #: which the group may add it.
+        #: By group: the nodes that may have a vote before the leader reports it. Each node maps to the membership version to
+        #: which the group may add the node.
         self.joining: dict[int, dict[int, int]] = {}
         #: The ids of the groups that are being dropped, as an ordered set.
         self.dropping: dict[int, None] = {}
         #: The ``start`` of each group that is being restored, by id.
         self.restoring: dict[int, int] = {}
-        #: Rises with each record and each restore in this process. While it is the same, the table is the same.
+        #: Rises with each record and each restore in this process. An unchanged revision means an unchanged table.
         self.revision = 0
         self._owned: Counter[str] = Counter()  # the number of groups, by owner
         self._dropped_epoch = 0  # the highest epoch of all dropped groups
@@ -274,7 +274,7 @@ class GroupTable:
         if seen is not None and seen < self._left:
             # A voter may have left, and come back with another disk. The old incarnation of that voter would never vote.
             return GroupAnswer(refusal="the members have changed meanwhile", missing=tuple(node for node, _ in voters))
-        # A restore makes the groups again that the shares have allowed once, perhaps in another order.
+        # A restore (no creator) ignores the shares: they allowed these groups once, but might not in another order.
         if why := self.lacks_room(record.owner if record.creator else ""):
             return GroupAnswer(refusal=why)
         ids = tuple(node for node, _ in voters)
@@ -330,7 +330,7 @@ class GroupTable:
         if instead is None:
             self._left = instance
             self.leaving.pop(node, None)
-            self.kinds.pop(node, None)  # a request of a node that has not caught up cannot make groups there
+            self.kinds.pop(node, None)  # so a lagging node cannot create groups on the node that has left
         elif self.leaving.keys() - {node}:
             # If several nodes left at once, a group could lose most of its voters, and then its data.
             return GroupAnswer(refusal=f"node {min(self.leaving)} leaves first")

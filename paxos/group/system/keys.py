@@ -39,7 +39,7 @@ NO_FINGERPRINT: Final = bytes(16)
 _STATES: Final = range(5)
 _NO_RESULT, _BYTES, _MSGPACK, _SKIPPED, _ABANDONED = _STATES
 
-#: The results for the keys that an instance asks for while they have no result. The same instance may apply their values.
+#: Results for keys that an instance looked up before they had a result. The same instance may still apply their values.
 _Asked = dict[bytes, object]
 
 
@@ -75,7 +75,7 @@ class KeyTable:
         self.limit = keys
 
     def forget(self, time: int) -> None:
-        """Forgets the oldest keys whose time is over."""
+        """Forgets the oldest keys that have expired."""
         self._store.forget(time, AT_ONCE)
 
     def take(
@@ -87,7 +87,7 @@ class KeyTable:
         applies: Callable[[int], bool],
         values: list[bytes] | None = None,
     ) -> Answer | GivenMany:
-        """Takes a batch. Without ``values``, the record contains the only value.
+        """Admits or refuses each call of a batch. Without ``values``, the record contains the only value.
 
         ``applies(machine)`` is False if a state machine has stored this instance already.
         """
@@ -136,7 +136,7 @@ class KeyTable:
 
     def abandon(self, record: AbandonKey, time: int, step: Step) -> Answer | GivenMany:
         """Answers as for a batch of one call. If the key has no outcome, no value with it is applied from now on."""
-        # No call expires later than a lifetime after a time that its node has seen. So the key outlives all earlier calls.
+        # A call expires at most one lifetime after the latest time that its node has seen. So the key outlives all earlier calls.
         key, until = record.key, max(self._end(time, record.lifetime_start), self._old_expiry)
         entry = self._store.get(key)
         if entry is not None and time <= entry[1]:
@@ -173,7 +173,7 @@ class KeyTable:
         known: bool,
         results: list[object],
     ) -> Answer:
-        """Stores the results of the values at ``offsets``, and returns the answer. All records of the instance were taken."""
+        """Stores the results of the values at ``offsets``, and returns the answer. Runs after all records of the instance."""
         if known:
             applied = b"".join([digests[_EACH * at : _EACH * (at + 1)] for at in offsets]) if others else digests
             for at in self._store.keep_bytes(applied, _BYTES, results):

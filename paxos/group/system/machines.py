@@ -66,7 +66,7 @@ class Machines(Storage):
 
     @property
     def last(self) -> MutableMapping[int, int]:
-        """The last instance that each state machine had at its start, or has got from a checkpoint."""
+        """The last instance that each state machine had applied at startup, or has restored from a checkpoint."""
         return self._last
 
     @property
@@ -115,7 +115,7 @@ class Machines(Storage):
         return Check(self.results.first, self.results.revision or 0, samples, self.results.computed())
 
     def compare(self, end: int, check: Check) -> None:
-        """Raises OtherResults if this state has other checksums than ``own_check`` has returned for the same ``end``."""
+        """Raises OtherResults if this state's checksums differ from ``check``, an ``own_check`` result for the same ``end``."""
         self.results.compare(end, check, self._comparable(end), own=True)
 
     def contradicts(self, tail: Checksums, samples: Samples, end: int) -> str | None:
@@ -223,7 +223,7 @@ class Machines(Storage):
             raise TypeError(
                 f"{name}.apply_batch returned {len(results)} results for {len(values)} values of instance {instance}"
             )
-        # Copy other sequence types into a list here, because a type with errors could raise exceptions in later code.
+        # Copy other sequence types into a list here, because a faulty type could raise exceptions in later code.
         results = results if type(results) is list else list(results)
         self.results.tally.add(instance, id_, results, self._machines[id_].commands_of is not None)
         return results

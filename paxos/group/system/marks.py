@@ -1,11 +1,12 @@
 """Marks bind a state on disk to its history, and bring the system state back after a restart (rules 56, 57 and 58).
 
-A state machine with ``open_files`` stores a mark with each instance. It is not given such an instance again. But the system
+A state machine with ``open_files`` stores a mark with each instance. It never applies a marked instance again. But the system
 state is in memory, and has to replay the log. The mark then takes the place of the state machine: it has the results and the
 events of its instance.
 
 Now and then a mark also has the whole system state before its instance. The replay then begins there. A group with several
-state machines has no such marks, because each may have lost other instances. Its replay begins at a checkpoint.
+state machines never stores the system state in marks, because each may have lost different instances. Its replay begins at a
+checkpoint.
 """
 
 from __future__ import annotations
@@ -42,16 +43,16 @@ from paxos.native.protocol._codec import checksum
 T = TypeVar("T")
 
 FORMAT: Final = 1
-#: A mark gets the system state after this many bytes of values and marks, and after twice the size of that state.
+#: A mark includes the system state after this many bytes of values and marks, or twice that state's size if that is more.
 WHOLE_AFTER = 4 << 20
-#: The replay of an instance takes about as long as that of this many bytes.
+#: The fixed cost of replaying one instance, expressed in bytes of values.
 EACH_INSTANCE: Final = 1024
-#: No mark has a larger system state, because writes wait for it. The replay then begins at a checkpoint.
+#: The largest system state in a mark, since writes wait while it is stored. Above this size, the replay begins at a checkpoint.
 LARGEST_WHOLE = 32 << 20
-#: A group builds a damaged state again at most this often within this many ns. Then the cause is not in the files.
+#: A group rebuilds a damaged state at most REPAIRS times in REPAIRS_WITHIN ns. More damage has a cause outside the files.
 REPAIRS: Final = 3
 REPAIRS_WITHIN: Final = 3600 * 10**9
-#: The node reads this many marks of a new state back. A mistake must not wait for the next start.
+#: The node reads back this many marks of a new state, so that a bug in storing them shows now, not at the next start.
 READ_BACK: Final = 2
 NEVER_COMPARED: Final = "it has values that the log of this node lacks, and no other node can confirm them any more"
 
@@ -108,7 +109,7 @@ class _Files:
         #: The file that shows the lease.
         self.lease: Path | None = None
         self.openings = 0
-        #: The marks that a new state has got. None: the state is not new, or has given enough marks back.
+        #: The marks passed to a new state. None: the state is not new, or enough marks were read back.
         self.given: dict[int, bytes] | None = None
         #: The events of the present instance.
         self.events: list[_Event] = []
@@ -154,7 +155,7 @@ class _Files:
         return dict(sorted(marks.items()))
 
     def read_back(self, instance: int, mark: bytes, oldest: int) -> None:
-        """Raises ConfigError unless a new state gives its marks back, also on another thread, as after a restore."""
+        """Raises ConfigError unless a new state returns its marks, even on another thread (as happens after a restore)."""
         assert self.given is not None
         self.given[instance] = mark
         given, self.given = self.given, self.given if len(self.given) < READ_BACK else None
@@ -263,23 +264,23 @@ class MarkedMachines(Machines):
     def ask_log(self, first_instance: int) -> None:
         """Asks whether the log has the values of the stored states. ``log_has`` gets the answers before any fetch ends.
 
-        The log loses values only to a checkpoint. So for a state below ``first_instance``, an earlier start has asked.
+        Only a checkpoint removes values from the log. So an earlier run has already checked a state below ``first_instance``.
         """
         for files in self._files.values():
             if (mark := files.unproven) is not None and mark.instance >= first_instance:
                 self._engine.ask_chain(mark.instance)
 
     def doubt(self, instances: range) -> None:
-        """Treats states at these instances as ahead of the log, because a checkpoint may replace them before it answers."""
+        """Treats states at these instances as ahead of the log: a checkpoint may replace them before ``log_has`` runs."""
         for files in self._files.values():
             if files.unproven is not None and files.unproven.instance in instances:
                 files.ahead = True
                 self._note_ahead(files)
 
     def log_has(self, instance: int, chain: int) -> None:
-        """Takes the chain checksum of the chosen and accepted values in the log. Another thread may apply meanwhile.
+        """Receives the chain checksum of the chosen and accepted values in the log. Another thread may apply meanwhile.
 
-        Accepted values count, because after a crash the log rarely says that its last values were chosen.
+        Accepted values are included, because after a crash the log rarely says that its last values were chosen.
         """
         for files in self._files.values():
             if (mark := files.unproven) is not None and mark.instance == instance and mark.chain != chain:
@@ -296,7 +297,7 @@ class MarkedMachines(Machines):
     def _note_ahead(self, files: _Files) -> None:
         try:
             self._folders.note_ahead(files.folder, files.ahead)
-        except OSError as error:  # this process still knows it
+        except OSError as error:  # the flag remains in memory
             self._alarms.log(logging.ERROR, "cannot note whether %s is ahead of the log: %s", files.folder, error)
 
     def reach_back(self) -> bool:
@@ -322,7 +323,7 @@ class MarkedMachines(Machines):
         if mark.signature and self._signature and mark.signature != self._signature:
             return f"belongs to another cluster (signature {mark.signature.hex()})"
         if mark.incarnation != self._incarnation:
-            # That log may have had wrong values. A mark with the system state takes effect before its chain is compared.
+            # The other log may have had wrong values, and the system state in a mark is loaded before its chain is compared.
             return "belongs to another log than this node has now"
         if (mark.group, mark.machine, mark.instance) != (self._engine.id, id_, instance):
             return (
@@ -398,7 +399,7 @@ class MarkedMachines(Machines):
 
     @property
     def fast_path(self) -> bool:
-        """Whether the next instance may take the fast path. It then needs no stored mark, and its mark no system state."""
+        """Whether the next instance may take the fast path. It must neither need a stored mark nor store the system state."""
         return self.goal < 0 and self._until_whole > 0
 
     def commit_applied(self, instance: int, chain: int, values: list[bytes], results: list[object]) -> bool:
@@ -413,7 +414,7 @@ class MarkedMachines(Machines):
         return self.fast_path
 
     def note_begun(self, instance: int) -> None:
-        """Call this after an instance has failed on the fast path. A repair has not ended before it is applied."""
+        """Call this after an instance has failed on the fast path. The repair must then reach that instance."""
         self._present.update({id_: self._new_mark(id_, instance, 0, None) for id_ in self._files})
 
     def _prepare_marks(self) -> None:
@@ -562,7 +563,7 @@ class MarkedMachines(Machines):
 
     @property
     def has_memory(self) -> bool:
-        """Whether a state machine of the group has its state in memory. Only a checkpoint takes it back."""
+        """Whether a state machine of the group has its state in memory. Only a checkpoint can rewind that state."""
         return not all([stores_state(each) for each in self._machines.values()])
 
     def note_damage(self, error: DamagedState) -> None:
@@ -574,7 +575,7 @@ class MarkedMachines(Machines):
     def note_broken_off(self, error: BaseException) -> None:
         """Sets ``damage``, unless a repair waits already. After a full disk, a repair calls ``reopen`` and ``load_system``."""
         self.damage = self.damage or error
-        self.system.events.withdraw_news()  # they may be of an instance that was not committed
+        self.system.events.withdraw_news()  # the events may come from an instance that was not committed
         self.results.void()
 
     def empty_folders(self, error: DamagedState) -> None:
@@ -603,7 +604,7 @@ class MarkedMachines(Machines):
         return all([self._folders.has_room(files.folder) for files in self._files.values()])
 
     def reopen(self, applied: int) -> None:
-        """Discards the open transactions, and goes back to where the marks say, as a starting node does. Keeps the folders."""
+        """Discards the open transactions, and rewinds to the stored marks, as a starting node does. Keeps the folders."""
         error, rebuilds, goal = self.damage, self._rebuilds, self.goal
         for files in self._files.values():
             files.close()
@@ -677,7 +678,7 @@ class MarkedMachines(Machines):
 
 
 def watched(method: Callable[..., T], *arguments: object) -> T:
-    """Calls a state machine. Raises a DamagedState that it has caught."""
+    """Calls a state machine. If the state machine has caught a DamagedState, raises that error again."""
     caught_damage()
     result = method(*arguments)
     _raise_caught()

@@ -32,8 +32,8 @@ SKIPS: Final = 0xFFFF_FFFE
 #: native/engine/_receiver.pyx repeats this number.
 CALLS: Final = 0xFFFF_FFFB
 
-#: The lowest and the highest limit for the bytes of events in a group. The lowest one has room for three of the largest events.
-#: A subscription with an old cursor searches all kept events at once, so the highest one bounds that pause.
+#: The lowest and the highest limit for the bytes of events in a group. The lowest limit fits three of the largest events.
+#: A subscription with an old cursor searches all kept events at once, and the highest limit bounds the resulting pause.
 EVENT_LIMITS: Final = 1 << 20, 256 << 20
 
 #: The id of a member, and its incarnation as 32 hexadecimal digits.
@@ -123,7 +123,7 @@ class Stamp(_Fixed):
     reading: int = 0
     """This clock in ns, when the leader made the batch."""
     learned: int = 0
-    """The leader knew that all instances below this one were chosen, when its clock showed ``learned_at``."""
+    """When its clock showed ``learned_at``, the leader knew that all instances below this one were chosen."""
     learned_at: int = 0
     rest: bytes = b""
     """Always empty."""
@@ -149,13 +149,13 @@ class KeyedCalls(_Fixed):
     count: int
     version: int
     """The version of the rules for which the proposer has checked the commands. An empty value stands for a command that does
-    not fit. Under another version no value is applied, and no key is used up. 0: each version takes the values."""
+    not fit. Under another version no value is applied, and no key is used up. 0: the values are valid in any version."""
     lifetime_start: int
     """The time at which the lifetime of the keys begins."""
     expiry: int
     """After this time the record has no effect."""
     user: int
-    """A checksum of the user in whose share new keys count. 0: a node or an operator."""
+    """A checksum of the user to whose share new keys are charged. 0: a node or an operator."""
     rest: bytes
     """For each call: the checksum of the key, and the fingerprint of the request. If ``count`` is 0, the value follows."""
 
@@ -185,7 +185,7 @@ BATCHES: Final = Calls, KeyedCalls
 
 
 class AbandonKey(_Fixed):
-    """Asks for the outcome of a key. If it has none, no value with this key is applied. See :class:`KeyedCalls`."""
+    """Asks for the outcome of a key. If there is none, no later value with this key is applied. See :class:`KeyedCalls`."""
 
     PREFIX = _prefix(24)
     LAYOUT = struct.Struct("<4sQQI16s")
@@ -285,7 +285,7 @@ class Rollback(_Tagged, frozen=True):
     """Puts the code from before the last release in force, as a new version of each kind that the release has changed."""
 
     versions: dict[str, int]
-    """The present versions of all typed kinds. With other ones, the record has no effect."""
+    """The present versions of all typed kinds. If the actual versions differ, the record has no effect."""
     drop: tuple[str, ...] = ()
 
 
@@ -353,7 +353,7 @@ class CheckAgain(_Tagged, frozen=True):
 
 
 class Verdict(_Tagged, frozen=True, omit_defaults=True):
-    """Decides that below ``end``, no calls have failed but ``failures`` and those of earlier verdicts (rule 64)."""
+    """Decides that below ``end``, the only failed calls are ``failures`` and those of earlier verdicts (rule 64)."""
 
     BEGINNING: ClassVar[bytes] = RARE + b'{"type":"Verdict",'
 
@@ -362,7 +362,7 @@ class Verdict(_Tagged, frozen=True, omit_defaults=True):
     end: int
     failures: list[Failure] = []
     revision: _Unsigned32 | None = None
-    """As in :class:`Check`, like the next fields. None: the proposer compares no results."""
+    """This and the next fields are as in :class:`Check`. None: the proposer compares no results."""
     samples: Samples = []
     checksums: Checksums | None = None
 
@@ -402,7 +402,7 @@ class CreateGroup(TableRecord, frozen=True):
     first_epoch: _Epoch | None = None
     """The epoch at instance 0 of a group that keeps its old log. None: the log is new."""
     creator: int = 0
-    """The node whose schema a kind gets with its first group. 0: a tool makes the group again, and binds no schema."""
+    """The node that supplies the schema if the kind has none yet. 0: a tool re-creates the group, and binds no schema."""
     owner: str = ""
 
 
@@ -411,7 +411,7 @@ class RestoreGroup(CreateGroup, frozen=True):
 
     start: Annotated[int, msgspec.Meta(ge=0, lt=1 << 60)] = 0
     restoring: bool = True
-    """False: a tool makes such a group again, in a new cluster."""
+    """False: a tool re-creates a restored group in a new cluster."""
 
 
 class EndRestore(TableRecord, frozen=True):
@@ -462,7 +462,7 @@ class SetHosts(TableRecord, frozen=True):
     group: int
     hosts: list[int]
     placement: int = 0
-    """The ``placement`` of the row from which the hosts were derived. If the row has another one, nothing changes."""
+    """The ``placement`` of the row from which the hosts were derived. If it is outdated, the record has no effect."""
 
 
 class SetVoters(TableRecord, frozen=True):

@@ -1,14 +1,14 @@
 """Checks each repeated execution of the log against the checksums that the log records (rule 19).
 
-The chain checksum finds values that differ. This check finds the same values with another effect: a state machine that is not
-deterministic, changed code, or another setting of the process.
+The chain checksum finds values that differ. This check finds equal values whose effects differ. The cause is a state machine that
+is not deterministic, changed code, or another setting of the process.
 
 :class:`paxos.group.system.records.Check` records divide the log into ranges. Each range has two checksums: one of all its
 results, and one of a sample of the state at its end. A record carries the checksums on which a majority of the voters has
 agreed, for the range that it ends or for the one before. :mod:`paxos.group.checks.checksum_vote` writes the records. This
 module applies them, in a node, a mirror and a replay alike.
 
-A checksum is None if this copy of the state cannot know it. Such a checksum is never compared.
+A checksum is None if this copy of the state cannot know it. None is never compared.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 #: The field ``sample`` of the checksums of a range whose state is not compared.
 NO_SAMPLE: Final = checksum_of([])
 _LONGEST: Final = 1024  # bytes of the JSON text in a snapshot
-#: A replay keeps its checksum after each of this many instances before and after the end of its log; see ``Results.kept``.
+#: A replay keeps the checksum after each instance that is within this distance of the end of its log; see ``Results.kept``.
 NEAR_RESTART: Final = 64
 
 
 class OtherResults(Diverged):
-    """This execution has other checksums than an earlier one. ``what`` comes from :func:`describe`."""
+    """The checksums of this execution differ from those of an earlier one. ``what`` comes from :func:`describe`."""
 
     def __init__(self, what: str, instance: int, *, own: bool = False) -> None:
         super().__init__(what)
@@ -106,7 +106,7 @@ class Results:
         self.tail: Check | None = None
         #: The checksums up to the last instance that has failed.
         self.before_failure: Check | None = None
-        #: Whether the replay has computed other checksums than ``tail`` has.
+        #: Whether the replay has computed checksums that differ from ``tail``.
         self.objects = False
         #: The results of the open range around the restart, by ``first`` and ``end``.
         #: The shutdown checksums of other nodes may end there.
@@ -117,7 +117,7 @@ class Results:
         self.cost = 0
         #: Whether a checkpoint waits for the next sample.
         self.sample_wanted = False
-        self._newest: Checksums | None = None  # saves a second sample of the same state
+        self._newest: Checksums | None = None  # avoids sampling the same state twice
         self._sampled = 0  # the end of the last range whose sample a record has confirmed
         self._unsampled = False  # whether the last range with values has ended without a sample
         self._failed = False  # whether no majority could take the last sample
@@ -256,7 +256,7 @@ class Results:
         if record.first != self.first or instance == self.first:
             return  # its leader did not know the last record, so the checksums of that range would never be recorded
         self.compare(instance, record, comparable)
-        self._compare_tail()  # now, or a leader could hear a checksum that this node finds wrong a moment later
+        self._compare_tail()  # if done later, this node could send the leader a checksum that it then finds wrong
         if any([each.end == instance and each.results is not None for each in record.checksums]):
             self.kept.clear()  # the record covers these instances
         if self.tally.used:
@@ -269,7 +269,7 @@ class Results:
         self._begin(instance, False, 0)
 
     def _note_sample(self, agreed: Checksums, instance: int) -> None:
-        """A failed sample confirms nothing. But if the majority fails twice in a row, the state counts as one without samples."""
+        """A failed sample confirms nothing. If a majority fails twice in a row, the state is treated as having no samples."""
         taken = any([own.key == agreed.key and own.state is not None for own in self.computed()])
         if self._failed if agreed.state is None else taken:
             self._sampled = max(self._sampled, agreed.end)

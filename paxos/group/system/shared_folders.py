@@ -67,7 +67,7 @@ class SharedFolder:
         os.link(file, folder / file.name)
 
     def hide(self, state: Path) -> None:
-        """Removes the links, so that they hold no room after the node has deleted the files."""
+        """Removes the links, so that they hold no disk space after the node has deleted the files."""
         with self._lock, contextlib.suppress(OSError):  # `show` tries again, and reports the error
             if self._shown == state:
                 self._shown = None

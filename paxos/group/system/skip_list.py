@@ -186,7 +186,7 @@ class SkipList:
         return any([i < instance <= at for i, values in self.instances.items() for at in values.values()])
 
     def voids(self, instance: int) -> bool:
-        """Whether the results of this instance may have been computed with a skipped value, and also without it."""
+        """Whether the results of this instance may differ between executions, because only some have applied a skipped value."""
         return any([i <= instance <= at for i, values in self.instances.items() for at in values.values()])
 
     def first_without_skipped(self, instance: int) -> int | None:

@@ -7,12 +7,12 @@ from contextlib import AbstractContextManager, nullcontext
 
 
 class Storage:
-    """Gives the answers for a state without marks, which needs no care.
+    """The default implementation, for a state without marks. Its methods do nothing.
 
-    :mod:`paxos.group.system.marks` has those for one on disk.
+    :mod:`paxos.group.system.marks` overrides them for a state on disk.
     """
 
-    #: The state must not be used before this instance is applied. It is not known to be right, or it has gone back.
+    #: The state must not be used before this instance is applied. Until then, it is unverified or has been rewound.
     goal = -1
     #: Why the state must be built again, or only opened again after a full disk. None: no repair is waiting to begin.
     damage: BaseException | None = None
@@ -29,7 +29,7 @@ class Storage:
         return True
 
     def check_chain(self, instance: int, chain: int) -> None:
-        """Raises DamagedState if a stored state has other values up to this instance than the cluster has chosen."""
+        """Raises DamagedState if a stored state was built from values that differ from the chosen ones, up to this instance."""
 
     def reach_goal(self) -> bool:
         """Call this when ``goal`` is applied. Returns whether the table of groups has changed."""

@@ -89,7 +89,7 @@ class SystemMachine(StateMachine):
         self.table = table
 
     def leave_log(self, last: int) -> None:
-        """For an initial checkpoint that ends with ``last``: forgets all that only the old log gives a meaning.
+        """For an initial checkpoint that ends with ``last``: forgets everything that is meaningless without the old log.
 
         The keys and the events stay, because they describe the state.
         """
@@ -136,7 +136,7 @@ class SystemMachine(StateMachine):
     def apply_cluster_records(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Applies only the records about the groups and the code of the nodes. Returns the answers for each entry of ``runs``.
 
-        These records depend on no state machine of the user. So a first group that has failed goes on with them (rule 17).
+        These records depend on no state machine of the user. So a first group that has failed still applies them (rule 17).
         Afterwards this state fits no checkpoint. A record that this build does not know sets ``torn``.
         """
         results: list[Sequence[object]] = []

@@ -16,8 +16,8 @@ NEVER: Final = 9e9  # seconds; later times do not fit into a timestamp
 FIRST_PAUSE: Final = 1.0
 LONGEST_PAUSE: Final = 300.0
 
-#: The end and the length of each pause, by state machine and timer. The timer "" is that of the whole state machine. While it
-#: pauses, each recipe among the bases runs by itself, under its name.
+#: The end and the length of each pause, by state machine and timer. The timer "" is that of the whole state machine. While that
+#: timer pauses, each recipe among the base classes runs its own timer, under the recipe's name.
 Pauses = dict[int, dict[str, tuple[float, float]]]
 _NO_PAUSE: Final = 0.0, 0.0
 
@@ -71,7 +71,7 @@ class Timers:
         except Exception:
             if not goes_on(root, machine):
                 raise
-            return 0  # Only `run` is called at the same points on all nodes. So the exception must count there
+            return 0  # due now, so that `run` records the exception: only `run` is called at the same points on all nodes
 
     def run(self, id_: int, root: StateMachine) -> None:
         """Wakes a state machine if its time has come. Call this with each timestamp."""

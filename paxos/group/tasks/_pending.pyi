@@ -17,7 +17,7 @@ class Pending(asyncio.Future[_T], Coroutine[Any, Any, _T]):
     def close(self) -> None: ...
 
 def pending(future: asyncio.Future[_T]) -> Pending[_T]:
-    """Returns what a public method that is no ``async def`` gives to its caller in place of ``future``."""
+    """Wraps ``future`` as the return value of a public method that is not an ``async def``."""
 
 @final
 class FutureMaker:

@@ -1,5 +1,5 @@
 # cython: language_level=3, auto_pickle=False
-"""What a call returns that begins at once: a future that ``asyncio.create_task`` takes, too.
+"""The return value of a call that begins at once: a future that ``asyncio.create_task`` also accepts.
 
 ``create_task`` refuses a plain future with TypeError, but by then the value is proposed. A subclass of ``asyncio.Future``
 would slow down every ``await``, because tasks have a fast path for the exact class. So a small proxy stands in front of
@@ -96,7 +96,7 @@ cdef class Pending(_Proxy):
         return next(iter(self.future))
 
     def throw(self, *error):
-        self.future.cancel()        # a task that is cancelled before its first step has not done this
+        self.future.cancel()        # a task that is cancelled before its first step has not cancelled its future
         return iter(self.future).throw(*error)
 
     def close(self):

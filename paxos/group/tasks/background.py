@@ -138,14 +138,14 @@ class Threads:
             if self._closed:
                 return
             try:
-                self._pool.submit(copy_context().run, worker)  # the records in the log name the node
+                self._pool.submit(copy_context().run, worker)  # the context lets log messages name the node
             except RuntimeError as error:
                 if "shutdown" not in str(error):
                     raise
                 self._run_late(worker)
 
     def _run_late(self, worker: Callable[[], None]) -> None:
-        """Python ends all pools with the main thread. But other threads and exit handlers may still use the node."""
+        """Runs work without the pool, which ends with the main thread. Other threads and exit handlers may still use the node."""
         thread = threading.Thread(target=copy_context().run, args=(worker,), name="paxos-files", daemon=True)
         try:
             thread.start()

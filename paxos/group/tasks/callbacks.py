@@ -19,7 +19,7 @@ NextChange: TypeAlias = Callable[[Completion, object], Callable[[], None]]
 
 
 def checked_callback(call: Callable[[T], object]) -> Callable[[T], object]:
-    """Returns a callback of the user. Raises TypeError if a call of it would not run its code."""
+    """Returns a callback of the user. Raises TypeError if it is not callable, or is an ``async def`` function."""
     if not callable(call) or inspect.iscoroutinefunction(call):
         raise TypeError(
             f"a callback must be a plain function, not {call!r:.80}. For async code, use `async for` with leaders() or "
@@ -41,7 +41,7 @@ class Subscriptions(Generic[T]):
         self._calls: dict[object, tuple[Callable[[T], object], Callable[[], object]]] = {}
 
     def add(self, call: Callable[[T], object], ended: Callable[[], object] = bool) -> Callable[[], None]:
-        """Adds a callback, and one for ``clear``. Returns a function that removes them."""
+        """Registers ``call`` for each change, and ``ended`` for ``clear``. Returns a function that removes both."""
         key = object()
         self._calls[key] = call, ended
 

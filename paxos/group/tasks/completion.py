@@ -23,7 +23,7 @@ from paxos.errors import (
 
 T = TypeVar("T")
 
-#: asyncio takes these exceptions for the end of a coroutine. A caller would wait for ever, get None, or seem cancelled.
+#: asyncio treats these exceptions as the end of a coroutine. A caller would wait for ever, get None, or seem cancelled.
 _SIGNALS: Final = StopIteration, GeneratorExit, asyncio.CancelledError
 FOREVER = 10**17  # a time in ns that is longer than any time limit, but easily fits into 64 bits
 
@@ -93,7 +93,7 @@ def complete_raised(completion: Completion, error: BaseException) -> None:
     """Gives a completion an exception that the user's code has raised for the caller.
 
     Such an exception may have any class, even one of this library. It says nothing about the call, and must cause no retry. So
-    a completion that looks at errors has the method ``set_raised``. So has one for threads, which can take every exception.
+    a completion that looks at errors has the method ``set_raised``. So does one for threads, which accept any exception.
     """
     set_raised = getattr(completion, "set_raised", None)
     if set_raised is None:
@@ -284,7 +284,7 @@ async def in_batches(
 
 
 def copied(error: BaseException) -> BaseException:
-    """Each caller gets its own exception, because raising it changes its traceback."""
+    """Copies an exception. Each caller needs its own copy, because raising an exception changes its traceback."""
     copy = type(error).__new__(type(error), *error.args)
     vars(copy).update(vars(error))
     copy.__cause__ = error.__cause__

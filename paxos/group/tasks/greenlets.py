@@ -79,7 +79,7 @@ class _Tracer:
     def __init__(self) -> None:
         import greenlet
 
-        #: For the greenlet of each loop: what it has put aside while it runs, or its own loop and task while it does not.
+        #: For the greenlet of each loop: the loop and task that it has displaced, or its own while it is switched out.
         self.others: dict[object, _Running] = {}
         self._earlier = greenlet.settrace(self)
 

@@ -3,7 +3,7 @@
 A message is a MessagePack array: the name of its class, and then its fields. So the name of a class and the order of its
 fields belong to the wire format. A later release may append fields that have a default; this release ignores them.
 
-Every number and every length has a bound here. The decoder checks a length before it takes memory.
+Every number and every length has a bound here. The decoder checks a length before it allocates memory.
 """
 
 from __future__ import annotations
@@ -131,7 +131,7 @@ class AskResults(ResultChecksums, frozen=True):
 
 
 class Objection(AskResults, frozen=True):
-    """The replay of the sender has not computed the checksums that the sender had before its restart. These are the old ones."""
+    """Carries the checksums that the sender had before its restart. Sent if its replay has computed different ones."""
 
 
 #: The largest number of groups in each field of a message with the latest checksums.
@@ -337,7 +337,7 @@ class Facts(Message, frozen=True):
     alarms: Annotated[list[AlarmFact], Meta(max_length=MOST_FACTS)]
     #: By the id of a group: what is wrong with it on the sender. The worst groups come first.
     troubles: Annotated[dict[U64, Text], Meta(max_length=MOST_FACTS)]
-    troubled: U32  # the number of such groups, also of those that `troubles` has no room for
+    troubled: U32  # the number of groups with a problem, including those that do not fit into `troubles`
     #: Its slowest commands and newest slow calls: the longest part of the time, or "" if it is unknown, and a sentence.
     slow: Annotated[list[tuple[Text, Text]], Meta(max_length=MOST_FACTS)]
     #: The checksums of the user's code that its next start may need. None: it cannot tell.
@@ -348,11 +348,11 @@ class Facts(Message, frozen=True):
     archive_lag: Seconds | None = None  # see `NodeStatus.archive_lag`
     archive_id: U64 | None = None  # see `Uploaders.archive`
     comparison_lag: Seconds = 0  # see `NodeStatus.comparison_lag`
-    limits: Annotated[list[Limit], Meta(max_length=MOST_FACTS)] = []  # each for its fullest group
+    limits: Annotated[list[Limit], Meta(max_length=MOST_FACTS)] = []  # each limit for the group closest to it
 
 
 class RoomLeft(Message, frozen=True):
-    """The bytes that the states on the disk of the sender can add, and change at once; see node/status/room_to_grow.py."""
+    """By how many bytes the sender's stored states can grow, and how many can change at once; see node/status/room_to_grow.py."""
 
     grow: U64
     change: U64
@@ -368,16 +368,16 @@ _Groups = Annotated[frozenset[U32], Meta(max_length=MOST_ARCHIVED)]
 class ArchiveNews(Message, frozen=True):
     """Each node with an archive sends this once a second."""
 
-    archive: U64  # names its archive. 0: it has not reached it yet
+    archive: U64  # the id of the sender's archive; 0: the sender has not reached the archive yet
     rank: U32  # its position in the queue of the uploaders
     steady: Annotated[int, Meta(ge=0, lt=1 << 48)]  # the steady time of the archive, in ms
     #: By group: what the archive has. The fields are those of ``backlog.Coverage``.
     coverage: Annotated[dict[U32, tuple[U64, U64, U32, U64, U64, U64, U64, U64]], Meta(max_length=MOST_ARCHIVED)]
     #: By group: a chosen watermark that has waited for long.
     overdue: Annotated[dict[U32, U64], Meta(max_length=MOST_ARCHIVED)]
-    declined: _Groups  # it uploads these only if no other node can
-    unable: _Groups  # it differs in these groups, or lacks their values
-    window: Annotated[float, Meta(ge=0)]  # the seconds that it wants the archive to keep
+    declined: _Groups  # the sender uploads these groups only if no other node can
+    unable: _Groups  # the sender has diverged in these groups, or lacks their values
+    window: Annotated[float, Meta(ge=0)]  # the seconds of history that the sender wants to keep
 
 
 ALL: Final = (

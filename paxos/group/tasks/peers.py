@@ -64,7 +64,7 @@ class Peers:
         self._inquiries: tuple[
             _Inquiry, ...
         ] = ()  # an empty tuple takes no memory, and a node may have many idle groups
-        self._told = self._repeats = 0  # the hash of the last large message of `tell`, and the calls with it
+        self._told = self._repeats = 0  # the hash of the last large message of `tell`, and how often it was repeated
         self._warned = False
 
     def on(self, kind: type[M], handler: Callable[[int, M], object]) -> None:
@@ -92,7 +92,7 @@ class Peers:
         return link if link is not None and link.connected else None
 
     def stretch(self, seconds: float, exchanges: float = 1) -> float:
-        """Adds the time for ``exchanges`` with the farthest node to a time that fits a LAN. May be called on any thread.
+        """Extends a timeout meant for a LAN by the time of ``exchanges`` with the farthest node. May be called on any thread.
 
         A question is one exchange. A proposal is two, because it goes through the leader.
         """
@@ -106,7 +106,7 @@ class Peers:
     async def ask(self, nodes: Collection[int], question: Message, answer: type[A], deadline: int) -> dict[int, A]:
         """Sends a question to ``nodes``. Returns their answers by node, after all have answered or at ``deadline`` (ns).
 
-        A late answer to an equal question counts, too.
+        A late answer to an earlier, identical question is accepted, too.
         """
         with self._inquiry(nodes, question) as inquiry:
             await inquiry.answered.until(lambda: len(inquiry.answers) == len(nodes), deadline)

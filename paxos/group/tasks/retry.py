@@ -16,7 +16,7 @@ _TRANSIENT: Final = NotAvailable, Overloaded, DiskFull, OutcomeUnknown
 class Retry:
     """The failures of one write, at a node or at a client. ``until`` is its deadline in seconds, on the caller's clock.
 
-    An unknown outcome is repeated, too. So all attempts must have the same expiry, and the same key or number.
+    A write is also retried after an unknown outcome. So all attempts must have the same expiry, and the same key or number.
     """
 
     __slots__ = ("_pause", "doubt", "until")
@@ -44,7 +44,7 @@ class Retry:
 def in_doubt(error: BaseException) -> BaseException:
     """Returns the error for a call of which an earlier attempt may have been executed.
 
-    Most errors only speak of the last attempt, such as the TypeError of a node that runs other code.
+    Most errors become OutcomeUnknown, because they describe only the last attempt: say, a TypeError from a node with other code.
     """
     if isinstance(error, OutcomeUnknown | Applied | KeyReused | Fenced):
         return error

@@ -50,7 +50,7 @@ class _Wait:
         self.task: Task | None = None  # None after the wait has ended, so that a timer keeps nothing alive
 
     def __await__(self) -> Generator[_Wait, bool, bool]:
-        """Returns False if the time has ended the wait."""
+        """Returns False if the wait has timed out."""
         return (yield self)
 
     def end(self) -> None:
@@ -68,7 +68,7 @@ def _wake(waiters: list[_Wait]) -> None:
 class Future(Generic[T]):
     """An outcome that tasks, or one call, can await. It is a ``Completion``, and may be completed on any thread.
 
-    A waiting task continues in a later step, never inside ``set_result``. Only the first outcome counts.
+    A waiting task continues in a later step, never inside ``set_result``. Outcomes after the first are ignored.
     """
 
     __slots__ = ("_call", "_outcomes", "_waiters", "caller")
@@ -143,7 +143,7 @@ def run_call(call: Coroutine[Any, Any, object], completion: Completion) -> None:
     that completes the future. For a pause or for work on the applying thread, give the future to ``Tasks.start``.
 
     Nothing else ends the call, so each future must get an outcome when its node or client closes. If ``completion`` is
-    cancelled, the awaited future is ``done``, and the coroutine is closed as soon as somebody asks that.
+    cancelled, the awaited future is ``done``, and the coroutine is closed at the next call of ``done()``.
     """
     try:
         while True:
@@ -296,7 +296,7 @@ class Task:
         left = wait.deadline - self._tasks.now()
         if left <= 0:
             self._tasks.background.soon(partial(_resume, wait, False))
-        elif left < FOREVER // 2:  # a timer cannot be removed, so one without an end would stay for ever
+        elif left < FOREVER // 2:  # a timer cannot be removed, so set none for an infinite deadline
             self._tasks.background.later(max(left / 1e9, shortest), partial(_check_deadline, wait))
 
     def _end_wait(self) -> None:
@@ -327,7 +327,7 @@ def _resume(wait: _Wait, woken: bool) -> None:
 
 
 def _check_deadline(wait: _Wait) -> None:
-    """Timers do not use the node's clock, so a timer may end a little before the deadline."""
+    """Ends the wait, or sets the timer again. Timers do not use the node's clock, so they may fire a little early."""
     if wait.task is not None:
         wait.task.set_timer(wait, SHORTEST_TIMER)
 
@@ -372,7 +372,7 @@ class Tasks:
     def start(self, coroutine: Coroutine[Any, Any, object], completion: Completion | None = None) -> Task:
         """Runs ``coroutine``, beginning in a later step. ``completion`` gets its result or its error.
 
-        If the owner of ``completion`` cancels it, the task ends in place of its next step.
+        If the owner of ``completion`` cancels it, the task ends instead of running its next step.
         """
         task = Task(self, coroutine, completion)
         self._tasks[task] = None

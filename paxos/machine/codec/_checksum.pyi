@@ -7,11 +7,11 @@ from typing_extensions import disjoint_base
 class Checksum:
     """A checksum of values that is the same in all processes, on all Pythons, and before and after a restore.
 
-    Types, values and order count. These things do not count: the order of a built-in set, the bits of a NaN, which objects
-    are shared, and attributes that are not stored. All values that cannot be stored count alike.
+    The checksum covers types, values and order. It ignores the order of a built-in set, the bits of a NaN, which objects
+    are shared, and attributes that are not stored. All values that cannot be stored hash alike.
 
-    The work is bounded by ``steps``. A step takes some tens of nanoseconds. Values that come after the last step do not
-    count, but the length of each container that was reached counts.
+    The work is bounded by ``steps``. A step takes some tens of nanoseconds. Values that come after the last step are
+    ignored, but the length of each container that was reached is hashed.
     """
 
     def __init__(self, steps: int) -> None: ...
@@ -34,14 +34,14 @@ UNKNOWN_DEFAULT: Final[object]
 
 @final
 class ChecksumWalk:
-    """Computes checksums of parts of a state. The same things count as in a :class:`Checksum`.
+    """Computes checksums of parts of a state. They cover the same things as a :class:`Checksum`.
 
     A Checksum leaves out what comes after its last step. A walk covers a value at any depth, or raises TooLarge. So its steps
     have no effect on a checksum, and may differ between nodes. It visits each object once. A step takes about 50 ns.
 
-    ``root`` is the state machine. Its class does not count, because it may be renamed at any time.
+    ``root`` is the state machine. Its class is ignored, because the class may be renamed at any time.
 
-    Unless the walk is ``exact``, these things do not count either: the order of attributes, the order and the length of a
+    Unless the walk is ``exact``, it also ignores the order of attributes, the order and the length of a
     defaultdict, and its entries that have the default value. A query may have added such entries on one node.
     """
 
@@ -50,7 +50,7 @@ class ChecksumWalk:
 
     def __init__(self, root: object, steps: int, *, exact: bool) -> None: ...
     def spend(self, steps: int) -> int:
-        """Takes steps for work of the caller. Raises TooLarge."""
+        """Deducts steps for work that the caller does. Raises TooLarge."""
 
     def enter(self, value: object) -> bool:
         """Until :meth:`leave`, references to this value are hashed without its content. Returns False if already entered."""
@@ -60,7 +60,7 @@ class ChecksumWalk:
         """Returns the checksum of a value, in 64 bits. After TooLarge, the walk is of no more use."""
 
     def cost(self, value: object, most: int) -> int | None:
-        """Returns the steps that :meth:`whole` takes, or None if they are more than ``most`` or than are left."""
+        """Returns the steps that :meth:`whole` takes, or None if they exceed ``most`` or :attr:`left`."""
 
     def joined(self, first: int, second: int) -> int:
         """Returns the checksum of two checksums."""
@@ -69,9 +69,9 @@ class ChecksumWalk:
         """Returns what a lookup would add to a defaultdict, :data:`NO_DEFAULT`, or :data:`UNKNOWN_DEFAULT`."""
 
     def entries_from(self, mapping: dict[Any, Any], position: int, skipped: int, count: int) -> list[Any]:
-        """Returns the keys and values, in turn, of up to ``count`` entries. They follow ``skipped`` other entries.
+        """Skips ``skipped`` entries, and returns up to ``count`` entries as a flat list: key, value, key, value.
 
-        It begins at a ``position`` in the table of the dict. Only the position 0 means the same on all nodes.
+        The scan begins at ``position`` in the dict's internal table. Only the position 0 means the same on all nodes.
         """
 
 def base_of(value: object) -> Any:

@@ -168,7 +168,7 @@ cdef class Checksum:
         for name, each in zip(access.gather(value, values), values):
             self.visit(name, depth + 1)
             self.visit(each, depth + 1)
-        self.mix(17)                                    # the next value is no attribute
+        self.mix(17)                                    # marks the end of the attributes
         return 0
 
     cdef int visit_set(self, object value, ContentAccess access, int depth) except -1:
@@ -201,7 +201,7 @@ cdef object TABLE_SIZE = dict.__sizeof__
 
 
 cdef bint _may_call(object factory, int depth) except -1:
-    """Whether it is safe to call a factory, because the factory cannot reach the state."""
+    """Whether a factory cannot reach the state, and so is safe to call."""
     if type(factory) is not partial or depth == 0:
         return isinstance(factory, type)
     if not isinstance(factory.func, type):
@@ -330,7 +330,7 @@ cdef class ChecksumWalk:
         return found
 
     def parts(self, value):
-        """Yields each part that has parts itself, and receives its checksum. At last it yields the Sum."""
+        """Yields each part that has parts itself, and receives its checksum. Finally it yields the Sum."""
         cdef ContentAccess access = None
         cdef uint64_t total, unordered = 0
         cdef list values = []
@@ -393,7 +393,7 @@ cdef class ChecksumWalk:
         yield Sum(self.joined(total, unordered))
 
     cdef int afford(self, Py_ssize_t steps) except -1:
-        """Fails before work begins that cannot be finished."""
+        """Raises TooLarge early if fewer than `steps` are left."""
         if steps > self.left:
             raise TooLarge
         return 0

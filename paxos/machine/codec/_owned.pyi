@@ -10,12 +10,12 @@ def can_become(kind: type, new: type, container: Container | None) -> bool:
 class Owned:
     """The objects that only a state machine and other owned objects refer to. Finding them changes nothing.
 
-    It empties the lists with the stored ``values`` and the ``transients`` of the state machine. ``class_for`` gets the class
-    of an object, and the names in its ``__dict__``. It returns the new class, or None for a copy. Raises Unstorable.
+    The constructor empties the lists of the state machine's stored ``values`` and ``transients``. ``class_for`` gets the class
+    of an object, and the names in its ``__dict__``. It returns the new class, or None to copy the object. Raises Unstorable.
     """
 
     rest: dict[int, object]
-    """By id: the other values in these places, except for plain ones such as numbers. They refer to no owned object."""
+    """By id: the values found that are not owned, except for plain ones such as numbers. They refer to no owned object."""
     def __init__(
         self, values: list[object], transients: list[object], class_for: Callable[[type, tuple[str, ...]], type | None]
     ) -> None: ...

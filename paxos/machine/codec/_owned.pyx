@@ -66,7 +66,7 @@ cdef bint _has_names(dict attributes, tuple names) except -1:
 
 @cython.final
 cdef class Owned:
-    """See the stub _owned.pyi. A value in one place has two references: its holder, and a local variable."""
+    """See the stub _owned.pyi. An unshared value has two references: one from its holder, and one from a local variable."""
 
     cdef readonly dict rest
     cdef dict found             # by address: the number of the references that were found

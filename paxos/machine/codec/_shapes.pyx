@@ -8,7 +8,7 @@ cdef enum Sort:
 
 #: Unions of recursive types try alternatives on each level, so a wrong value could take for ever.
 cdef Py_ssize_t STEPS = 1 << 27
-#: A few bytes hold a range of any length.
+#: Ranges need their own limit, because a few bytes can encode a range of any length.
 cdef Py_ssize_t LONGEST_RANGE = 1 << 22
 
 

@@ -16,7 +16,7 @@ class Layout:
     """A class, and the names of the attributes that one of its objects has. ``text`` names both in the bytes.
 
     - ``setters`` has an entry for each name: the descriptor of a slot, None for an ordinary attribute, or True for an entry of
-      ``__dict__`` that a descriptor hides. A text describes a field that the class lacks, and needs ``adapt``.
+      ``__dict__`` that a descriptor hides. A str entry describes a field that the class lacks, and needs ``adapt``.
     - ``defaults`` has the encoded default for each name, or None.
     - ``resets`` names the attributes that a new object gets as None.
     - ``rebuilds`` says whether ``after_restore`` of a new object is called.
@@ -40,7 +40,7 @@ class Layout:
         blank: Callable[[object], list[object]] | None = None,
     ) -> None: ...
     def for_row(self, defaults: tuple[bytes | None, ...], tags: tuple[bytes, ...]) -> Layout:
-        """Makes this a layout for rows. A field with a default is left out, or follows its tag of three bytes.
+        """Makes this a layout for rows. A field with a default is omitted if equal to it, and otherwise gets a 3-byte tag.
 
         For a writer, ``positions`` then has the index of each name among the attributes of the object.
         """
@@ -61,7 +61,7 @@ class Codec:
         """Returns ``head`` and the values. Built-in sets become ordered sets. ``defaults`` are those of the parameters."""
 
     def decode_arguments(self, data: bytes, start: int, wanted: tuple[str | None, ...]) -> list[Any]:
-        """Returns a value for each None in ``wanted``. A text describes an unknown parameter, which must have its default."""
+        """Returns a value for each None in ``wanted``. A str describes an unknown parameter, which must be at its default."""
 
     def encode_result(self, value: object, compared: bool) -> bytes:
         """``compared``: nodes compare this result. It may then begin with :data:`SUMMED`, a checksum, and ``v``."""
@@ -74,7 +74,7 @@ class Codec:
     ) -> None:
         """Writes an object in pieces of 1 to 3 MiB. The last piece may be shorter.
 
-        ``replace`` returns the object to write for each value that is no scalar, tuple, list, dict or class.
+        ``replace`` returns the object to write for each value that is not a scalar, tuple, list, dict or class.
         """
 
     def read_state(self, root: object, more: Callable[[], bytes]) -> None:

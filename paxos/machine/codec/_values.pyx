@@ -44,7 +44,7 @@ cdef enum:
 # With checks of overflow, Cython cannot translate an operator in an enum.
 cdef enum:
     DEEPEST = 100
-    TAG = 3                     # bytes before a field of a row that has another value than its default
+    TAG = 3                     # bytes before a field of a row that differs from its default
     MOST_REPEATED = 0x40000     # values that shared parts may add to a call, if each part counts at each of its occurrences
     LARGEST_KEY = 0x400000      # values
     PIECE = 0x100000            # bytes of a state that are written at once
@@ -242,7 +242,7 @@ cdef class Codec:
 
 
 cdef bint _are_small(object values, Py_ssize_t size) except -1:
-    """Whether the values in a call of `size` bytes keep the limits, if each shared part counts at each of its occurrences.
+    """Whether the values in a call of `size` bytes are within the limits, counting a shared part at each occurrence.
 
     Comparing or printing a larger value could exceed the recursion limit on some nodes, or take for ever.
     """
@@ -286,7 +286,7 @@ cdef class Writer:
     """Writes one state, one row, one result, or the arguments of one call.
 
     In a state, each object that has several references is numbered, so that a restored state is no larger than the original.
-    All other values must have the same bytes wherever they are made. So there, a first pass finds the mutable objects
+    All other values must have the same bytes wherever they are made. For those, a first pass finds the mutable objects
     that are repeated, and only a second pass numbers them.
     """
 
@@ -425,7 +425,7 @@ cdef class Writer:
         return False
 
     cdef int value(self, PyObject *pointer, Py_ssize_t owners, int depth) except -1:
-        """`owners` is the number of references that the caller knows. A value without other references is in one place."""
+        """`owners` is the number of references that the caller knows. A value with no further references is not shared."""
         cdef bint shared = references(pointer) > owners
         cdef bint numbered = shared and self.mode == STATE
         cdef int overflow = 0
@@ -678,7 +678,7 @@ cdef int _check_depth(object container, object key) except -1:
 
 
 cdef int _raise_malformed(object error, Mode mode) except -1:
-    """Turns any error from invalid bytes into Malformed. Errors from local limits pass, because all nodes must refuse alike."""
+    """Turns any error from invalid bytes into Malformed. Errors from local limits propagate: other nodes may not hit them."""
     if isinstance(error, (Malformed, MissingResource, MemoryError)) or (mode == ARGUMENTS and isinstance(error, RecursionError)):
         raise error
     raise Malformed(f"{type(error).__name__}: {error}") from error
@@ -699,7 +699,7 @@ cdef class Reader:
     cdef object source, root
     cdef bint in_source         # whether an exception comes from `source`
     cdef Py_ssize_t promised    # the values whose memory is allocated, but that were not read yet
-    cdef Py_ssize_t copyable    # the bytes that have come, less those that objects have copied
+    cdef Py_ssize_t copyable    # the bytes received, minus those that objects have copied
     cdef list shared, layouts
     cdef dict heights           # the levels of each numbered part of arguments, once it is complete
     cdef int deepest            # the deepest level that was reached in the present numbered part
@@ -764,7 +764,7 @@ cdef class Reader:
         return PyBytes_FromStringAndSize(<const char *>self.at - size, size)
 
     cdef Py_ssize_t count(self) except -1:
-        """Reads the length of a container. Each value needs a byte, so nested containers cannot claim the same bytes."""
+        """Reads the length of a container. Reserves one input byte per item, so nested containers cannot claim the same bytes."""
         cdef Py_ssize_t count = self.length()
         self.promised += count
         self.need(<uint64_t>self.promised)
@@ -867,7 +867,7 @@ cdef class Reader:
         if self.shared is None or number >= <uint64_t>len(self.shared) or self.shared[number] is UNREAD:
             raise Malformed("a reference names no value")
         if self.mode == ARGUMENTS:
-            # A later check is too late: Python frees a chain of deques without a limit of recursion.
+            # Check the depth now: even freeing a long chain of deques could overflow the stack.
             self.deepest = max(self.deepest, depth + <int>self.heights.get(number, DEEPEST + 1))
             if self.deepest > DEEPEST:
                 raise Malformed(f"an argument {TOO_DEEP}")
@@ -959,7 +959,7 @@ cdef class Reader:
                 if depth > 2 * DEEPEST:
                     raise Malformed(f"a value {TOO_DEEP}")
                 was, self.at_once = self.at_once, True
-                # The levels begin anew, so that no item waits in the queue. Only sets in results may have deep items.
+                # The depth restarts at 0, so that no item waits in the queue. Only sets in results may have deep items.
                 items = self.items(container, count, depth if was else -1)
                 self.at_once = was
                 if container.keys:
@@ -1141,7 +1141,7 @@ cdef bint _can_be_hashed(object key) except -1:
 
 
 cdef bint _hash_ends(object key, int depth, bint in_mutable, Py_ssize_t *left) except -1:
-    """Whether hashing a key terminates. Follows one mutable object per path: those in a cyclic graph define their own hash."""
+    """Whether hashing a key terminates. Enters one mutable object per path: objects in a cycle define their own hash."""
     cdef ContentAccess access
     left[0] -= 1
     if is_scalar(key):

@@ -37,7 +37,7 @@ _STANDS_FOR: Final = {
     "pydantic.EmailStr": str, "pydantic.PastDate": datetime.date, "pydantic.FutureDate": datetime.date,
     **dict.fromkeys([f"pydantic.{each}Datetime" for each in ("Aware", "Naive", "Past", "Future")], datetime.datetime),
 }  # fmt: skip
-#: Libraries derive all models from these classes. Each process has other subclasses.
+#: Libraries derive all models from these classes. The loaded subclasses differ between processes.
 MODEL_BASES: Final = ("pydantic.BaseModel", "pydantic.RootModel", "msgspec.Struct")
 #: Without brackets, these annotations allow objects of any class.
 _OPEN: Final = re.compile(r"Any|list|tuple|dict|(frozen)?set|collections\.\w+|paxos\.\w+Set|types\.SimpleNamespace")
@@ -57,7 +57,7 @@ _LIMITS: Final[dict[str, Callable[[Any, Any], object]]] = {
 
 
 class AnnotationSite(NamedTuple):
-    """Where an annotation stands."""
+    """Where an annotation appears."""
 
     text: str
     """Such as ``Bank.accounts``."""
@@ -97,7 +97,7 @@ def _allows(limits: list[tuple[str, Any]]) -> Callable[[Any], bool]:
 
 
 class Annotations:
-    """The annotations of a state machine, and all that they lead to. The methods raise TypeError for a mistake."""
+    """The annotations of a state machine, and all types that they reach. The methods raise TypeError for a mistake."""
 
     def __init__(self) -> None:
         #: The classes of the objects and of the enums, in the order in which they were found.
@@ -123,7 +123,7 @@ class Annotations:
 
     def classes_in(self, shapes: Iterable[Shape]) -> set[type]:
         """Returns the classes with fields whose objects may be anywhere in values of these shapes."""
-        # Only the text of a shape has all its classes. The shape of Page[Line] checks nothing about Line.
+        # Search the texts, because only they name all classes. For example, the shape of Page[Line] checks nothing about Line.
         texts, others, aliases = [each.text for each in shapes], dict(self.fields), dict(self.aliases)
         protocols = {type_name(kind) for kind, _ in self.abstract if getattr(kind, "_is_protocol", False)}
         for word in (word for text in texts for word in re.findall(r"[\w.]+\[?", text)):  # the list grows meanwhile

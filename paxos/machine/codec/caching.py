@@ -10,5 +10,5 @@ F = TypeVar("F", bound=Callable[..., object])
 
 
 def cached(function: F) -> F:
-    """Like ``functools.cache``, but keeps the signature. Type checkers do not believe that a class can be hashed."""
+    """Like ``functools.cache``, but keeps the signature. Type checkers would otherwise reject classes as unhashable."""
     return cast("F", functools.cache(function))

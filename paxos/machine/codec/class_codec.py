@@ -85,8 +85,8 @@ def _is_plain(value: object) -> bool:
 class ClassCodec(Codec):
     """A codec for some ``classes``. ``fields`` has the shapes of their fields. Any thread may use it.
 
-    With a ``root``, it is for the state of this class of state machines, and all fields must be as the writer had them.
-    Otherwise it is for arguments and results, whose writer may have another version. Then a field that only one side has must
+    With a ``root``, the codec handles the state of that state machine class, and all fields must match the writer's.
+    Otherwise it handles arguments and results, whose writer may have another version. Then a field that only one side has must
     have its default.
     """
 
@@ -178,7 +178,7 @@ class ClassCodec(Codec):
         return self._layout(text, ())
 
     def _layout(self, text: bytes, tolerant: Collection[type]) -> Layout:
-        """The ``tolerant`` classes leave out the fields that only the writer has."""
+        """The ``tolerant`` classes ignore the fields that only the writer has."""
         name, theirs, names, _ = read_layout(text)
         kind = self.class_named(name.encode())
         if not self.has_layout(kind):
@@ -242,9 +242,9 @@ class ClassCodec(Codec):
 
 
 class TolerantCodec(ClassCodec):
-    """Reads the results of newer code. The ``tolerant`` classes leave out the fields that they lack.
+    """Reads the results of newer code. The ``tolerant`` classes ignore the fields that they lack.
 
-    Such a field may hold a class or a member that ``codec`` lacks, too. A stand-in takes its place while the bytes are read.
+    An ignored field may hold a class or an enum member that ``codec`` lacks. A stand-in replaces that value during decoding.
     """
 
     def __init__(self, codec: ClassCodec, tolerant: Collection[type]) -> None:
@@ -289,7 +289,7 @@ def _stand_in(why: str, base: str = "") -> type:
 
 
 def resets_of(description: Description) -> tuple[str, ...]:
-    """Returns the attribute in which attrs keeps the hash, if any. It computes the hash again if the attribute is None."""
+    """Returns the attribute in which attrs keeps the hash, if any. attrs recomputes the hash if the attribute is None."""
     kind = description.kind
     hashing = getattr(getattr(kind, "__attrs_props__", None), "hashability", None)
     return (

@@ -32,7 +32,7 @@ Transient: TypeAlias = Annotated[T, _TRANSIENT]
 
 Checkpoints do not contain the attribute. The method ``after_restore`` of its class sets it again."""
 
-#: The one built-in set that may be in a state. Its order never shows.
+#: The one built-in set that may be in a state. Its order has no visible effect.
 FIELDS_SET: Final = "__pydantic_fields_set__"
 #: Attributes that typing, attrs and msgspec add. A hash differs between processes.
 _NO_CONTENT: Final = frozenset({"__orig_class__", "__msgspec_cached_hash__", "_attrs_cached_hash"})
@@ -92,7 +92,7 @@ def is_foreign(kind: type) -> bool:
     """Whether a class belongs to Python or to a library that the codec knows. Its inner parts may change with a release."""
     package = kind.__module__.partition(".")[0]
     if package in sys.stdlib_module_names:
-        # A class that a function such as make_dataclass has made claims one of these modules.
+        # Check that the module really holds the class: make_dataclass, for example, gives user classes a standard module name.
         return getattr(sys.modules.get(kind.__module__), kind.__name__, None) is kind or package == "builtins"
     if package == "pydantic" and "__pydantic_core_schema__" in vars(kind):
         return getattr(sys.modules[kind.__module__], kind.__name__, None) is kind
@@ -237,7 +237,7 @@ def _slots(kind: type, container: Container | None) -> dict[str, Any]:
     if container is not None and "default_factory" in vars(container.kind):
         found["default_factory"] = vars(container.kind)["default_factory"]
     if "_keep_empty" in found and is_foreign(found["_keep_empty"].__objclass__):
-        found["_keep_empty"] = _UnlessFalse(found["_keep_empty"])  # only since Python 3.15, a parsed URL has this slot
+        found["_keep_empty"] = _UnlessFalse(found["_keep_empty"])  # parsed URLs have this slot only since Python 3.15
     return found
 
 
@@ -321,7 +321,7 @@ def _model_annotations(kind: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
 
 @cached
 def describe(kind: type) -> Description:
-    """Describes a class that is no enum.
+    """Describes a class that is not an enum.
 
     Raises Unstorable if its objects cannot be stored, and TypeError if its annotations cannot be read.
     """
@@ -361,7 +361,7 @@ def describe(kind: type) -> Description:
 
 
 def is_value(kind: type) -> bool:
-    """Whether a copy can stand for an object of a class. The object cannot change, though its parts may."""
+    """Whether objects of this class are interchangeable with their copies. They cannot change, though their parts may."""
     if issubclass(kind, tuple | str | bytes | int | float):
         return True
     description = describe(kind)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-#: Many people annotate attributes where they set them. So advice about such an annotation says where it must stand.
+#: Many people annotate attributes in ``__init__``. So a message that asks for an annotation also says where to put it.
 IN_THE_BODY: Final = "in the body of its class (Python drops an annotation in __init__)"
 OR_TRANSIENT: Final = (
     f"If it is not part of the state, annotate the attribute as paxos.Transient[its type] {IN_THE_BODY}"
@@ -12,7 +12,7 @@ OR_TRANSIENT: Final = (
 
 
 class Unstorable(TypeError):
-    """A value could not be given back exactly. The text continues a sentence that begins with the path to the value."""
+    """A value could not be restored exactly. The text continues a sentence that begins with the path to the value."""
 
     def __init__(self, value: object, why: str) -> None:
         super().__init__(why)

@@ -1,7 +1,7 @@
 """Reads annotations and signatures in the same way on each Python.
 
 Python 3.14 evaluates annotations when somebody asks for them. By then the body of the class is complete, so a method ``list``
-hides the class ``list`` even in the lines above it. Older Pythons evaluate each annotation in its line.
+hides the class ``list`` even in the lines above it. Older Pythons evaluate each annotation where it is written.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def annotated_names(kind: type) -> frozenset[str]:
 
 def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str) -> Any:
     """Returns an annotation with its strings evaluated. Raises TypeError if it names something that does not exist."""
-    if isinstance(hint, typing.ForwardRef):  # of a TypedDict; Python 3.14 would look for its inner texts in no module
+    if isinstance(hint, typing.ForwardRef):  # of a TypedDict; Python 3.14 would resolve nested strings without a module
         hint, module = hint.__forward_arg__, hint.__forward_module__ or module
     if isinstance(hint, str) and hint.isidentifier():
         hint = f"({hint})"  # typing stops at a text that it has seen, so a recursive alias would lose one level
@@ -112,7 +112,7 @@ def is_alias(hint: Any) -> bool:
 
 
 def alias_value(hint: Any) -> Any:
-    """Returns the annotation for which such a name stands. Raises TypeError."""
+    """Returns the annotation for which a ``type`` alias stands. Raises TypeError."""
     alias = typing.get_origin(hint) or hint
     try:
         return resolved(alias.__value__, alias.__module__, {}, alias.__name__)
@@ -134,7 +134,7 @@ def choices_of(hint: Any) -> tuple[Any, ...]:
 def _written(annotated: Any, owner: type) -> dict[str, Any]:
     """Returns the own annotations of a class, or of a method of ``owner``. Methods and defaults do not shadow types.
 
-    Raises NameError, or TypeError if Python has lost the class already.
+    Raises NameError, or TypeError if Python has already evaluated a shadowed name.
     """
     if (annotate := _without_hiding(annotated)) is not None:
         return annotate(1)  # the format VALUE

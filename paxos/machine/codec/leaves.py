@@ -124,7 +124,7 @@ def _zone_bytes(value: datetime | time) -> bytes:
         raise Unstorable(value, str(error)) from None
 
 
-@functools.lru_cache(maxsize=1024)  # a million dates share their zone
+@functools.lru_cache(maxsize=1024)  # lets many dates share one zone object
 def _zone(data: bytes) -> tzinfo | None:
     if not data:
         return None

@@ -139,8 +139,8 @@ def _searchable(items: Iterable[object]) -> Set[object]:
 class OrderedSet(_Ordered[T], MutableSet[T]):
     """A set that iterates in the order in which its items were added. Use it in the state, instead of ``set``.
 
-    It has the methods and operators of ``set``. It is equal to any set with the same items. It sorts a built-in set before it
-    takes its items. Like ``set``, it is not safe for several threads.
+    It has the methods and operators of ``set``. It is equal to any set with the same items. Items from a built-in set are
+    added in sorted order. Like ``set``, this class is not thread-safe.
 
     >>> tags = OrderedSet(["b", "a"])
     >>> tags |= {"d", "c"}

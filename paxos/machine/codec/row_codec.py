@@ -1,7 +1,7 @@
-"""The codec for the rows of a table. The bytes of a row follow from its value and from the classes, and from nothing else.
+"""The codec for the rows of a table. The bytes of a row depend only on its value and on the classes.
 
-An object names its class by a checksum, and has no names of fields. A field that has its default is left out. So a new field
-with a default changes no row, and rows have the same checksums wherever a node has begun with the new code (rule 77).
+An object names its class by a checksum, and stores no field names. A field at its default value is left out. So a new field
+with a default changes no row, and rows have the same checksums no matter when a node switched to the new code (rule 77).
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def _tag(field: str) -> bytes:
 def _forms_for(classes: ClassCodec, kind: Any) -> dict[str, Form]:
     """Returns the form of a class, and those of the classes in its defaults."""
     name = classes.name_of(kind, kind).decode()
-    if issubclass(kind, enum.Flag):  # the bytes have the bits
+    if issubclass(kind, enum.Flag):  # flags are stored as bits, not names
         return {name: Form(traits=tuple(f"{key}={each._value_}" for key, each in kind.__members__.items()))}
     if issubclass(kind, enum.Enum):  # a member that has become an alias is written under another name
         return {name: Form(traits=tuple(key for key, each in kind.__members__.items() if key != each._name_))}
@@ -77,7 +77,7 @@ def _forms_for(classes: ClassCodec, kind: Any) -> dict[str, Form]:
         traits += [*kind.__private_attributes__, str(kind.model_config.get("extra") == "allow")]
     fields: dict[str, bytes | None] = dict.fromkeys(names)
     for field in {_tag(each): each for each in reversed(names) if each in defaults}.values():  # a tag names one field
-        with contextlib.suppress(Unstorable):  # such a default is code, and never a part of a row
+        with contextlib.suppress(Unstorable):  # an unstorable default is code, and never a part of a row
             fields[field] = scratch.encode_row(defaults[field]())
     return scratch.forms | {name: Form(fields, classes.types_of(kind), (*traits,))}
 
@@ -138,7 +138,7 @@ class RowCodec(Codec):
         return _for_row(Layout(type(value), None, text, order, order, None, (), False, None, positions), form, order)
 
     def _has_default(self, kind: type, field: str, form: Form) -> bool:
-        """Whether an object without an attribute gets the default from its class. A subclass may have another value there."""
+        """Whether an object without an attribute gets the default from its class. A subclass may override that value."""
         try:
             return self.encode_row(inspect.getattr_static(kind, field)) == form.fields[field]
         except (AttributeError, Unstorable):

@@ -71,7 +71,7 @@ def path_to(part: object, root: object) -> str:
 
 
 def holder_of(part: object, root: object) -> object:
-    """Returns the last object on that path, which contains the part itself."""
+    """Returns the object that directly contains ``part``, on the shortest path from ``root``."""
     way = _way_to(part, root)
     return way[-1][0] if way else root
 

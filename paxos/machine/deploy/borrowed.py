@@ -1,7 +1,7 @@
-"""Runs the modules of a frozen copy without the user's start-up code. The copy *borrows* those variables from the live program.
+"""Runs a frozen copy without the user's start-up code. The copy *borrows* the variables that this code sets in the live program.
 
-The copy still has their statements, because a later release may drop or redefine a variable. Such a statement then runs when
-the copy first reads the variable. The statement of a logger, a metric or a tracer never runs.
+The copy keeps each variable's statement, because a later release may drop or redefine the variable. The statement then runs
+when the copy first reads the variable. The statement of a logger, a metric or a tracer never runs.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Borrowed(msgspec.Struct, frozen=True):
     module: str
     title: str
     sort: str
-    """One of "instrument", "variable" and "setting". A setting is no constant, and only queries and logs read it."""
+    """One of "instrument", "variable" and "setting". A setting is not constant, and only queries and logs read it."""
     definition: str
     """See :func:`definition_of`."""
     attributes: list[str]
@@ -70,7 +70,7 @@ class Borrower:
         self._lock = threading.RLock()  # groups may have their own threads
 
     def _lender(self, wanted: Borrowed) -> Variable | None:
-        """Returns the variable of the live program that has the same meaning. It imports nothing for that."""
+        """Returns the variable of the live program that has the same meaning. The search imports nothing."""
         constants, program = self._constants, self._constants.program
         locations = [(file, wanted.title) for file in program.loaded() if file.name == wanted.module]
         if wanted.sort == "instrument":  # it may have another name or module now

@@ -1,4 +1,4 @@
-"""Finds the attributes and the objects that a function names. It needs no source, so all nodes find the same."""
+"""Finds the attributes and the objects that a function names. It needs no source, so all nodes get the same result."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Uses(NamedTuple):
     reads: set[str]
     writes: set[str]
     passes_on: bool
-    """Whether it uses the parameter in another way than for an attribute."""
+    """Whether the function uses the parameter for anything but attribute access."""
     others: set[str]
     """The attributes of other objects, the global names, and the texts in the function."""
 
@@ -83,7 +83,7 @@ def set_by_constructor(kind: type) -> list[str]:
 
 
 def is_own_function(value: Any) -> bool:
-    """Whether a value is a function from outside Python and this library, whose functions may differ between nodes."""
+    """Whether a value is a user's function. Those of Python and of known libraries are excluded: they may differ by node."""
     package = str(getattr(value, "__module__", "")).partition(".")[0] if inspect.isfunction(value) else "builtins"
     return package not in sys.stdlib_module_names and package not in ("paxos", "pydantic", "msgspec", "attr")
 

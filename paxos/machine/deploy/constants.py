@@ -46,7 +46,7 @@ _OF_PROCESS: Final = re.compile(
 
 
 class Variable(NamedTuple):
-    """A name in a module, or in the body of the class ``holder``. It may also be that of a function or a class."""
+    """A name in a module, or in the body of the class ``holder``. It may also name a function or a class."""
 
     module: Module
     name: str
@@ -86,9 +86,9 @@ def _members(module: Module, kind: type) -> dict[str, list[ast.stmt]]:
 
 
 class Constants:
-    """The variables of a program, of which a class has ``reached`` some statements.
+    """The variables of a program. ``reached`` holds the statements that the state machine reaches.
 
-    With a state ``on_disk``, the objects of libraries pass, such as a table of a database.
+    With a state ``on_disk``, library objects such as database tables are accepted as constants.
     """
 
     def __init__(self, program: Program, reached: Collection[ast.AST] = (), *, on_disk: bool = False) -> None:
@@ -111,7 +111,7 @@ class Constants:
         return []
 
     def named(self, target: NameTarget) -> list[Variable]:
-        """Returns the variables on a path such as ``Fees.CARD.real``. Code that has a whole module may read all of it."""
+        """Returns the variables on a path such as ``Fees.CARD.real``. For a bare module, returns all its variables."""
         module, path = target
         if module is not None and not path:
             return [Variable(module, name) for name in module.bound if module.defining(name)]
@@ -123,7 +123,7 @@ class Constants:
         return found
 
     def flaw(self, variable: Variable, called: bool = False) -> str | None:
-        """Returns why a variable is no constant, or None. ``called``: the statement of another variable calls it."""
+        """Returns why a variable is not a constant, or None. ``called``: the statement of another variable calls it."""
         if (key := (variable, called)) not in self.flaws:
             self.flaws[key] = None  # a function may call itself
             self.flaws[key] = (
@@ -183,7 +183,7 @@ class Constants:
         return [variable.module, *self.program.importers(variable.module, variable.title.partition(".")[0])]
 
     def _writes(self, variable: Variable) -> list[str]:
-        """Returns the locations that plainly change a variable, also if they have not run yet."""
+        """Returns the locations that obviously change a variable, even if they have not run yet."""
         body = _members(variable.module, variable.holder).values() if variable.holder else ()
         nodes = [node for statements in body for node in ast.walk(statements[0]) if isinstance(node, ast.Attribute)]
         own = [node for node in nodes if isinstance(node.ctx, ast.Store) and path_of(node) == ("cls", variable.name)]
@@ -198,7 +198,7 @@ class Constants:
         ]
 
     def is_filled(self, variable: Variable) -> bool:
-        """Whether the running program gives a variable its value, and not the import of its module."""
+        """Whether a variable gets its value at run time rather than at import time."""
         module, statements = variable.module, variable.statements
         if len(statements) > 1 or NameTarget(module, (variable.name,)) in self.program.changes(module):
             return False
@@ -215,7 +215,7 @@ class Constants:
         if holder and (is_field or "<locals>" in holder.__qualname__):
             return False
         if isinstance(live, type) or any(isinstance(each, DEFINITIONS) for top in statements for each in ast.walk(top)):
-            return False  # a second class would be one more subclass of its bases
+            return False  # running a class statement again would give its bases an extra subclass
         if any(each.is_allowed for each in self.behind(variable)[1:]):
             return False  # allowed code may do anything
         names = module.names | {key: each for key, each in vars(holder or object).items() if holder and key != name}
@@ -224,7 +224,7 @@ class Constants:
             names.pop(name, None)
         try:
             exec(compile(ast.Module(statements, []), module.file.path, "exec"), names)
-        except Exception:  # the caller refuses the variable, and the text of the error may show a value
+        except Exception:  # drop the error, whose text may reveal a value. The caller refuses the variable
             return True
         return not isinstance(names.get(name), dataclasses.Field) and self.content(names.get(name)) != self.content(
             live
@@ -242,7 +242,7 @@ class Constants:
         return found
 
     def makers(self, variable: Variable) -> list[ast.stmt]:
-        """Returns the statements of its own module that bind or change a variable."""
+        """Returns the statements that bind or change a variable in the module that defines it."""
         changes = self.program.changes(variable.module).get(NameTarget(variable.module, (variable.title,)), [])
         return [*variable.statements, *changes]
 
@@ -276,7 +276,7 @@ def _tracks_subclasses(kind: type | None) -> bool:
 
 
 def _is_pure(path: tuple[str, ...], called: bool) -> bool:
-    """Whether the statement of a constant may use something of a library."""
+    """Whether the statement of a constant may use this name from a library."""
     name, holder = ".".join(path), sys.modules.get(path[0])
     for each in path[1:-1]:
         holder = inspect.getattr_static(holder, each, None)

@@ -1,7 +1,7 @@
 """Converts the state of old code for new code, by names and defaults. The numbered conversions do the rest.
 
-A serving object is first written as bytes. So a node that has the old code gets the same state as a node that has only a
-checkpoint, and the serving object stays as it is.
+The old object is first written as bytes. So a node that has the old code gets the same state as a node that has only a
+checkpoint, and the old object stays unchanged.
 """
 
 from __future__ import annotations
@@ -49,14 +49,14 @@ class _Uses(NamedTuple):
     assigns: set[str]
     """The attributes that it assigns in the object that gets the state."""
     changes: set[str]
-    """The attributes of that object that it may use without assigning them."""
+    """The attributes of the receiving object that the method may use without assigning them."""
     on_both_sides: set[str]
     """The attributes that the method itself uses in both objects, and does not assign."""
 
 
 @cached
 def _uses(owner: type, name: str, source: int) -> _Uses:
-    """``source`` is the position of the parameter that had the state."""
+    """``source`` is the position of the parameter that holds the state to convert."""
     function = inspect.unwrap(getattr(owner, name))
     old, new = uses_of(function, source), uses_of(function, 1 - source)
     helpers = {used for each in named_by(function, owner)[1:] if is_own_function(each) for used in uses_of(each).others}
@@ -67,7 +67,7 @@ def _uses(owner: type, name: str, source: int) -> _Uses:
 
 
 def check_conversion(schema: Mapping[str, str], after: StateSpec, steps: Steps, before: type = object) -> None:
-    """Raises TypeError if a state of the old ``schema`` would lose a value, or lack one. ``before`` has the reverses."""
+    """Raises TypeError if a state of the old ``schema`` would lose a value, or lack one. ``before`` defines the reverses."""
     if not after.rules.on_disk:
         _check(Changes(schema, after, steps.drop), after.rules.owner, steps, before)
 
@@ -96,7 +96,7 @@ def _check(changes: Changes, owner: type, steps: Steps, before: type, *, is_reve
     def has(names: set[str], name: str) -> bool:
         return not names.isdisjoint((name, "vars", "__dict__"))
 
-    lines: dict[str, str] = {}  # what the method lacks, and why it needs it
+    lines: dict[str, str] = {}  # each line that the method lacks, with the reason to add it
     for name, why in changes.left.items():
         if name not in changes.attributes:
             if not has(reads, name):
@@ -142,7 +142,7 @@ def _line_for(name: str, changes: Changes, owner: type) -> str:
 
 
 def _refuse_unknown(step: str, names: set[str]) -> None:
-    """A misspelled name would leave the right attribute at its default."""
+    """Refuses assignments to undeclared names: a typo would leave the intended attribute at its default."""
     if names:
         raise TypeError(
             f"{step} assigns {min(names)}, but the class that gets the state does not declare it. Correct the name, or the class"
@@ -150,7 +150,7 @@ def _refuse_unknown(step: str, names: set[str]) -> None:
 
 
 def _check_together(changes: Changes, steps: Steps, uses: list[_Uses]) -> None:
-    """Each conversion was written for the class of its own release, where ``self`` may have begun with other values."""
+    """Checks that the conversions can run in one upgrade. Each one assumes the initial ``self`` of its own release."""
     carried = changes.old[""].fields.keys() - changes.left.keys()
     named = {*changes.attributes, *changes.left, *(name for each in uses for name in each.reads)}
     for name in sorted(named - carried):
@@ -186,7 +186,7 @@ def convert(
     after: StateSpec,
     steps: Steps,
 ) -> None:
-    """Gives a new object the state of the serving one, or the output of :meth:`StateSpec.write`. ``schema`` is the old one.
+    """Gives a new object the state from the old object, or from the output of :meth:`StateSpec.write`. ``schema`` is the old one.
 
     Raises TypeError if a value would be lost or cannot be stored, ValueError if the bytes do not fit, and whatever
     a conversion raises. ``machine`` is of no use then. Otherwise the caller must call its ``after_restore``.
@@ -293,7 +293,7 @@ def _transaction(machine: object, stand_ins: dict[type, str], steps: Steps) -> I
 
 
 def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, reader: OldReader) -> None:
-    """Calls the conversions. The first gets the old ``data``, and each further one the result of the one before it."""
+    """Calls the conversions. The first gets the old ``data``, and each later one gets the previous result."""
     owner, assigned, passed_on = type(machine), set[str](), set[str]()
     known = {*changes.attributes, *attributes(machine), *dir(owner)}
     had_rows = [name for name in tables_in(machine) if name in changes.left and data.get(name)]
@@ -303,7 +303,7 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
             # A loop that appends the new form of each old item to the same list would never end.
             is_carried = reader.stand_ins and type(value) is list and name not in changes.left
             vars(record)[name] = [*value] if is_carried and reader.stand_ins.keys() & map(type, value) else value
-        getattr(machine, "_paxos_before_upgrade", lambda: None)()  # recipes have it
+        getattr(machine, "_paxos_before_upgrade", lambda: None)()  # recipes define this hook
         given = vars(record).copy()
         getattr(machine, step)(record)
         take_rows(machine)
@@ -328,9 +328,9 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
 
 
 def reverse(machine: object, schema: Mapping[str, str], after: StateSpec, steps: Steps) -> Mapping[str, str]:
-    """Calls the reverses of a copy of the state, and gives it what they assign to ``old``. Returns its new schema.
+    """Runs the reverses on a copy of the state, and stores in that copy what they assign to ``old``. Returns the new schema.
 
-    ``old`` begins without data, because the newer code would compare that with its own classes. It only has the earlier classes.
+    ``old`` begins with the earlier classes but no data, because the newer code would compare that data with its own classes.
     """
     classes = {kind.__name__: getattr(kind, "model_construct", kind) for kind in after.stored.classes}
     known, assigned = {*after.rules.attributes, *after.unannotated}, set[str]()
@@ -387,7 +387,7 @@ def _still_old(machine: object, path: str, why: str, steps: Steps) -> TypeError:
 
 
 def new_like(kind: type, live: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object:
-    """Returns a new object of a frozen class, from those arguments of a ``live`` object that it takes. Raises TypeError."""
+    """Creates an object of a frozen class from a ``live`` object's arguments, leaving out unknown ones. Raises TypeError."""
     if kind is live:
         return kind(*args, **kwargs)
     init, known = inspect.getattr_static(kind, "__init__"), rules_of(kind).known.copy()
@@ -426,7 +426,7 @@ def _parameters(kind: type) -> inspect.Signature:
 
 
 def _translated(value: Any, classes: Mapping[str, Any], done: dict[int, Any]) -> Any:
-    """Returns a value with ``classes`` in place of those with the same names. A value without any stays the same object."""
+    """Rebuilds a value with the same-named classes from ``classes``. Returns the value itself if no class needs replacing."""
     if id(value) in done or callable(value):
         return done.get(id(value), value)
     done[id(value)] = made = value

@@ -1,4 +1,4 @@
-"""Traces where the values in one function come from, and where they go. In doubt, it assumes that the code is harmless."""
+"""Traces where the values in one function come from, and where they go. If unsure, it assumes that the code is harmless."""
 
 from __future__ import annotations
 
@@ -91,11 +91,11 @@ class Flow:
         return parent if isinstance(parent, ast.Call) and parent.func is node else None
 
     def is_allowed(self, node: ast.AST) -> bool:
-        """Whether the comment is in a line of the statement, or in the head of the function."""
+        """Whether ``# paxos: allow`` is in a line of the statement, or in the head of the function."""
         return any(has_allow(self.definition.text, each) for each in (self.statement(node), self.node))
 
     def given_at_import(self) -> list[ast.expr]:
-        """Returns the defaults of the parameters, and the arguments of the decorators that are no instruments."""
+        """Returns the defaults of the parameters, and the arguments of the decorators that are not instruments."""
         found = [*self.node.args.defaults, *filter(None, self.node.args.kw_defaults)] if self.is_function else []
         for each in getattr(self.node, "decorator_list", ()):
             if isinstance(each, ast.Call) and not is_instrument(self.definition.resolve(each.func, -1)):
@@ -307,7 +307,7 @@ class Flow:
                 return any(self._answers(self._keeps_order, values))
             case ast.Call(func=ast.Attribute(value=value, attr=name)) if name in _ADDS:
                 return self.storage(value) == "state" and not isinstance(value, ast.Subscript)
-            case ast.Subscript(value=ast.Attribute(attr=name), ctx=ast.Store()):  # it adds the keys that it lacks
+            case ast.Subscript(value=ast.Attribute(attr=name), ctx=ast.Store()):  # a Counter adds missing keys
                 return str(self._hints.get(name)).startswith("collections.Counter")
             case ast.Return():
                 return not isinstance(node.value, ast.Constant | None)

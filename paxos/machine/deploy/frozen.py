@@ -74,7 +74,7 @@ class CopyFacts(msgspec.Struct, frozen=True, rename="upper"):
 
 
 def text_checksum(files: Mapping[str, bytes], checksum: str, borrowed: list[Borrowed]) -> str:
-    """Returns a checksum of all statements of a copy, also of its queries, and of two facts. No formatter changes it."""
+    """Returns a checksum of a copy's statements (queries too), ``checksum`` and ``borrowed``. Formatting has no effect."""
     found = {checksum, msgspec.json.encode(borrowed).decode()}
     for path in files.keys() - {INIT}:
         tree = parsed(files[path], path)
@@ -90,7 +90,7 @@ def text_checksum(files: Mapping[str, bytes], checksum: str, borrowed: list[Borr
 class Package(importlib.abc.SourceLoader):
     """The ``files`` of a copy, by their paths in its ``folder``. Raises ConfigError.
 
-    It imports them from memory, because a deployment may replace the folder while the node runs.
+    This loader imports the files from memory, because a deployment may replace the folder while the node runs.
     """
 
     def __init__(self, folder: Path, files: Mapping[str, bytes]) -> None:
@@ -200,7 +200,7 @@ def packages_in(folder: Path) -> list[Package]:
 def series_of(owner: type, packages: Sequence[Package]) -> list[Package]:
     """Returns the copies of a class. After a rename or a move, these are the copies of the most similar class that is gone.
 
-    A wrong choice runs no wrong code, because a node takes a copy only by its checksum.
+    A wrong choice runs no wrong code, because a node selects a copy only by its checksum.
     """
     file, commands = defining_file(owner), rules_of(owner).commands.methods.keys()
 

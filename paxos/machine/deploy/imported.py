@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from paxos.errors import ConfigError
 
-#: The names of the modules of a frozen copy begin with this. After the first dot follows the name of the original.
+#: The names of the modules of a frozen copy begin with this. The original name follows the first dot.
 FROZEN: Final = "_paxos_frozen_"
 
 
@@ -33,7 +33,7 @@ class ModuleFile:
         self.name: str = name
         if name in ("__main__", "__mp_main__"):
             self.name = self.spec.name if self.spec else Path(self.path).stem or name
-        #: Whether its import had ended before anybody looked at the file.
+        #: Whether the module was already fully imported when its file was first noted.
         self.noted_late = self.spec is not None and name == self.name and not getattr(self.spec, "_initializing", True)
         self._stamp = self._present_stamp()
         self._data: bytes | None = None
@@ -104,7 +104,7 @@ def is_installed(path: str) -> bool:
 
 
 def loaded_files(beside: ModuleFile) -> dict[str, ModuleFile]:
-    """Returns the loaded modules that may be of the same program as ``beside``, in the order in which their imports ended."""
+    """Returns the loaded modules that may be in the same program as ``beside``, in the order in which their imports ended."""
     everywhere = is_installed(beside.path)
     files, left_out = {}, _left_out[everywhere]
     for name, module in sys.modules.copy().items():

@@ -1,4 +1,4 @@
-"""Gives a state to code with the same types, mostly without a copy. The result is that of :func:`convert` (rule 46).
+"""Moves a state to code with the same types, mostly without copying. The result equals that of :func:`convert` (rule 46).
 
 An object changes its class in place if only the state refers to it, and if a conversion would give it just the attributes that
 it has. The *rest*, such as members of enums and constants of a module, is written as bytes and read again.
@@ -36,7 +36,7 @@ def plan(
 ) -> Callable[[], None] | None:
     """Returns a function that moves the state from ``old`` to the new ``machine``. Only that function changes anything.
 
-    None: the state needs :func:`convert`, or its rest has more than ``limit`` bytes. ``root`` is the object of the program.
+    None: the state needs :func:`convert`, or its rest has more than ``limit`` bytes. ``root`` is the object that the user holds.
     """
     schema = schema_of(before)
     changes, initial = Changes(schema, after), attributes(machine)
@@ -82,13 +82,13 @@ def _keeps_types(schema: Schema, after: StateSpec) -> bool:
 
 
 def _transients(machine: object) -> list[object]:
-    """Returns the indexes of an old object. They may refer to owned objects, because the new object builds its own."""
+    """Returns the transient values of an old object. They may refer to owned objects, because the new object builds its own."""
     names = describe(type(machine)).transient
     return [value for name, value in vars(machine).items() if name in names]
 
 
 def _class_for(before: StateSpec, changes: Changes, kind: type, names: tuple[str, ...]) -> type | None:
-    """Returns the class that an object with these names in its ``__dict__`` takes in place, or None."""
+    """Returns the new class for an object with these names in its ``__dict__``, or None if the object must be copied."""
     new: Any = changes.new.get(type_name(kind))
     if new is None or not before.codec.name_of(kind, kind) or hasattr(kind, "__del__") or hasattr(new, "__del__"):
         return None

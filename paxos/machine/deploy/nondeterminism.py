@@ -1,7 +1,7 @@
 """Finds the usual mistakes in the source of a typed state machine, which would make its nodes differ.
 
 A false refusal is worse than a miss, because the nodes also compare their states. So of all the code that a class reaches, this
-looks only at what a command plainly runs.
+module checks only what a command obviously runs.
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ class _Scan:
                 yield from ((flow, node, _NO_CONSTANT.format(why)) for flow, node, why in self._reads(running) if why)
 
     def _reads(self, running: list[Flow]) -> Iterator[tuple[Flow, ast.AST, str | None]]:
-        """Yields each place where running code reads a variable, with the reason why that is no constant."""
+        """Yields each place where running code reads a variable, with the reason why the variable is not a constant."""
         constants, program = self.constants, self.constants.program
         values = [flow.definition.resolve(node, end) for flow in running for node in flow.parents for end in (None, -1)]
         named = [each if isinstance(each, type) else type(each) for each in values]
@@ -165,7 +165,7 @@ class _Scan:
             for each in dict.fromkeys([self._owner, *self._rules.stored.classes, *named])
             if program.is_own(each.__module__)
         ]
-        # No call names an operator, or the part of a decorator that runs at the import. But both may read a setting.
+        # Also check operators and the import-time part of decorators: no call names them, but they may read a setting.
         operators = [
             name for name in self._named if name.endswith("__") and name not in (*_CONSTRUCTORS, "__repr__", "__str__")
         ]
@@ -308,7 +308,7 @@ class _Scan:
         return [each for name in names for each in self._named.get(name, ()) if not each.holder]
 
     def _constructors(self, kind: type, call: ast.Call | None) -> list[Flow]:
-        """Returns what makes an object, with the defaults of the fields that the call leaves out."""
+        """Returns the code that builds an object, including the defaults of the fields that the call leaves out."""
         fields = [name for base in kind.__mro__[::-1] for name in annotated_names(base)]
         if call is not None:
             given = [*getattr(kind, "__match_args__", ())[: len(call.args)], *(each.arg for each in call.keywords)]
@@ -379,7 +379,7 @@ class _Scan:
         return has_cache and kind.__hash__ is object.__hash__
 
     def _expects(self, raiser: Flow, error: type) -> bool:
-        """Whether a command that may run a function declares its exception, or any code may catch it."""
+        """Whether ``error`` is declared by a command that may run ``raiser``, or may be caught by any code."""
         nodes = [node for flows in self._named.values() for flow in flows for node in flow.parents]
         commands = self._rules.commands.methods
         is_nested = any(isinstance(node, ast.Attribute) and node.attr == raiser.name for node in nodes)
@@ -430,7 +430,7 @@ def _is_at_import(flow: Flow, node: ast.AST) -> bool:
 
 
 def _is_optional(flow: Flow, node: ast.AST) -> bool:
-    """Whether a helper has a flag, as in ``find(name, create=False)``. Queries may never get to this node then."""
+    """Whether a helper has a flag, as in ``find(name, create=False)``. The flag may keep queries from reaching ``node``."""
     tests = [each.test for each in flow.parents if isinstance(each, ast.If) and each.lineno <= vars(node)["lineno"]]
     flags = [getattr(each, "operand", each) for test in tests for each in getattr(test, "values", [test])]
     return not flow.decorators and any(getattr(each, "id", "") in flow.parameters for each in flags)
@@ -449,7 +449,7 @@ def checked_constants(owner: type) -> set[Variable]:
 
 @cached
 def warn_if_unchecked(owner: type) -> None:
-    """Says once that a class, or one of its bases, has no source."""
+    """Warns once if a class, or one of its bases, has no source."""
     outline = outline_of(owner)
     if any(outline.program.is_own(each.__module__) for each in outline.others):
         logger.warning(
@@ -460,7 +460,7 @@ def warn_if_unchecked(owner: type) -> None:
 
 @cached
 def mistakes_in(owner: type) -> Sequence[str]:
-    """Returns the mistakes of a class, each with its file, its line and the way out. Raises the errors of ``reached``."""
+    """Returns the mistakes of a class, each with its file, its line and a remedy. Raises the errors of ``reached``."""
     found: dict[tuple[str, int, str], str] = {}
     for flow, node, why in _scan(owner).mistakes():
         advice = ". Pass the value in from the command" if "self.paxos" in why and not flow.definition.member_of else ""

@@ -196,7 +196,7 @@ class OldReader(ClassCodec):
         kind: Any = self._classes.get(name)
         old, members = self._changes.old[name], getattr(kind, "__members__", {})
         value = literal(old.members.get(member, ""))
-        if old.style == "an enum of flags":  # the bytes have the bits, and auto() may have moved them
+        if old.style == "an enum of flags":  # flags are stored as bits, and auto() may have renumbered them
             value = int(member, 16)
             bits = {each: bit for each, text in old.members.items() if (bit := literal(text)) is not ...}
             if (

@@ -13,7 +13,7 @@ from paxos.machine.tables.table import Table
 
 
 def stays(name: str, stored: Stored, machine: object, changes: Changes) -> bool:
-    """Whether the new ``machine`` takes an old table as it is. A conversion of its rows would give the same bytes."""
+    """Whether the new ``machine`` can use an old table unchanged, because converting the rows would give the same bytes."""
     table = tables_in(machine).get(name)
     converts = name not in changes.left and changes.changed.keys().isdisjoint(stored.forms)
     return table is not None and converts and stored.fits(store_of(table))
@@ -39,7 +39,7 @@ def take_rows(machine: object) -> None:
 
 @contextlib.contextmanager
 def reversing(machine: object) -> Iterator[None]:
-    """Lets reverses change rows in place. A table that they use ends as a dict, because it may hold earlier classes then."""
+    """Lets reverses change rows in place. Each table that they use becomes a dict, as its rows may now have earlier classes."""
     if (transaction := TRANSACTIONS.get(id(machine))) is None:
         yield
         return

@@ -54,7 +54,7 @@ class Module:
         self.has_source = data is not None or (not file.path and "__path__" in file.names)
         try:
             self.text = importlib.util.decode_source(data or b"")
-            with warnings.catch_warnings(action="ignore"):  # the import has shown them
+            with warnings.catch_warnings(action="ignore"):  # the import already showed these warnings
                 self.body = parsed(self.text, file.path).body
         except (SyntaxError, ValueError):
             raise file.replaced() from None
@@ -103,7 +103,7 @@ class Module:
         return ".".join([*package[: -statement.level], *filter(None, [statement.module])]) or "."
 
     def find(self, qualified: str) -> list[tuple[ast.AST, ...]]:
-        """Returns the definitions with a ``__qualname__``, each after the definitions around it."""
+        """Returns a path for each definition with this ``__qualname__``: the enclosing definitions, then the definition."""
         first, *others = qualified.replace(".<locals>", "").split(".")
         found: list[tuple[ast.AST, ...]] = [(each,) for top in self.body for each in _named(top, first)]
         for name in others:
@@ -206,7 +206,7 @@ class Program:
             try:
                 importlib.import_module(name)
                 self._loaded, self._fillers = [], {}
-            except ImportError:  # the code may expect that
+            except ImportError:  # the user's code may treat the module as optional
                 return None
             except Exception as error:
                 raise ConfigError(f"the state machine uses {name}, whose import fails: {error_text(error)}") from error
@@ -278,7 +278,7 @@ class Program:
         return self._changes[module]
 
     def changed_by(self, module: Module, node: ast.AST, calls: int, seen: set[object]) -> Iterator[NameTarget]:
-        """Yields the globals that a statement changes, or a call of a function; see :func:`effects_of`."""
+        """Yields the globals that a statement or a function call changes; see :func:`effects_of`."""
         if (node, calls) in seen:
             return
         seen.add((node, calls))
@@ -400,7 +400,7 @@ def _has_table(kind: type) -> bool:
 
 
 class Silent(contextlib.nullcontext[Any]):
-    """Stands in a frozen copy for an instrument that the live program no longer has."""
+    """In a frozen copy, replaces an instrument that the live program no longer has."""
 
     def __init__(self) -> None:
         super().__init__(self)
@@ -434,7 +434,7 @@ def is_instrument(value: object) -> bool:
 
 
 def _belongs(path: Path, definer: Path) -> bool:
-    """Whether the module at ``path`` is of the same distribution as that at ``definer``, or of none."""
+    """Whether the module at ``path`` belongs to the same distribution as the module at ``definer``, or to none."""
     if is_installed(str(path)) and path.parent != definer.parent:
         return False
     own = _distributions(path)

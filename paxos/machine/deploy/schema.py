@@ -33,7 +33,7 @@ Schema = Mapping[str, str]
 CODE, CONVERSIONS, _LAYOUT = "code", "conversion", "layout"
 #: A class with ``wake_at`` has this key.
 TIMER: Final = "timer"
-#: The key that says where the state is, and its texts.
+#: The key that says where the state is, and its possible values.
 STORAGE, IN_ATTRIBUTES, _IN_SNAPSHOTS, ON_DISK = "state", "in attributes", "in its own snapshots", "on disk"
 _PART: Final = "/"
 _ORDER: Final = "order of the fields"
@@ -64,7 +64,7 @@ def schema_of(state: StateSpec) -> Schema:
 
 
 def identity(schema: Schema) -> tuple[str, str]:
-    """Returns what two classes must share to serve the same version. A new release of this library does not change it."""
+    """Returns what two classes must share to be the same version. A new release of this library does not change it."""
     return schema[CODE], schema[_LAYOUT]
 
 
@@ -74,7 +74,7 @@ def conversions_in(schema: Schema) -> Conversions:
 
 
 def _is_named_base(base: type, owner: type) -> bool:
-    """Whether the user has chosen a class of the library. A release may change the bases of that class."""
+    """Whether the user's code names this library class directly. Indirect bases may change with a release of the library."""
     return issubclass(base, StateMachine) and (
         base is owner or any(base in each.__bases__ for each in owner.__mro__ if not of_library(each))
     )
@@ -98,7 +98,7 @@ def _library_keys(state: StateSpec) -> Iterator[str]:
 
 def _entries(state: StateSpec) -> Iterator[tuple[str, str]]:
     rules = state.rules
-    # No checkpoint has a value from the class body until a command assigns the attribute. So editing it changes the state.
+    # No checkpoint has a value from the class body until a command assigns the attribute. So a new default changes the state.
     yield from (
         (f"attribute {name}", shape.text + _default(rules.owner, name)) for name, shape in rules.attributes.items()
     )

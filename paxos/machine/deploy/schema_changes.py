@@ -53,7 +53,7 @@ _STANDARD: Final[dict[str, type]] = {
 
 
 def notes(state: StateSpec) -> Iterator[tuple[str, str]]:
-    """Yields the entries of a schema that only a conversion reads. They are no reason to refuse code."""
+    """Yields the entries of a schema that only a conversion reads. They never cause code to be refused."""
     owner = state.rules.owner
     if state.rules.on_disk:
         return
@@ -66,7 +66,7 @@ def notes(state: StateSpec) -> Iterator[tuple[str, str]]:
     for kind in (owner, *state.stored.in_state):
         for name, make in () if issubclass(kind, enum.Enum) else describe(kind).defaults.items():
             if literal(exact(make())) is ...:
-                with contextlib.suppress(Unstorable):  # such a default is code, and never a part of the state
+                with contextlib.suppress(Unstorable):  # an unstorable default is code, and never a part of the state
                     data = state.codec.encode_arguments(b"", (make(),), None)
                     yield f"{_NOTE}/default {'' if kind is owner else type_name(kind)}.{name}", data.hex()
 
@@ -139,7 +139,7 @@ def _split(text: str, separator: str) -> list[str]:
 
 
 def _choices(text: str, aliases: Mapping[str, str]) -> Iterator[tuple[str, list[str]]]:
-    """Yields the name and the arguments of each choice of a union. Limits hold only for calls, so they do not count."""
+    """Yields the name and the arguments of each choice of a union. Ignores limits, because they apply only to calls."""
     for limits in [*_LIMITS.finditer(_masked(text))][::-1]:
         text = text[: limits.start()] + text[limits.end() :]
     for choice in _split(text, " | "):
@@ -164,7 +164,7 @@ class OldClass:
         self.fields, self.defaults, self.members = dict[str, str](), dict[str, str](), dict[str, str]()
         #: The defaults whose text does not show their value.
         self.encoded: dict[str, bytes] = {}
-        #: Of the state machine: the checksums of the values that ``__init__`` sets.
+        #: Only for the state machine: the checksums of the values that ``__init__`` sets.
         self.initial: dict[str, str] = {}
         #: The fields whose values the conversion leaves out.
         self.dropped: set[str] = set()
@@ -264,7 +264,7 @@ class Changes:
     def _gone(self) -> Iterator[tuple[str, str]]:
         for name, old in self.old.items():
             kind = self.new.get(name)
-            # The items of a tuple or a dict are no attributes, so a reader cannot leave them out.
+            # The items of a tuple or a dict are not attributes, so a reader cannot leave them out.
             if not name or (kind is not None and old.fields and not issubclass(kind, tuple | dict)):
                 new = self.attributes if kind is None else self.fields(kind)
                 yield from ((name, field) for field in old.fields if field not in new)

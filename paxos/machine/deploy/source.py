@@ -1,7 +1,7 @@
 """The code that a typed state machine reaches in the user's own modules, and its checksum.
 
-The unit is a statement at the top of a module, so a class counts as a whole. Only the class of the state machine and its bases
-count member by member, because their queries may change freely. In doubt, code counts: that costs an upgrade, but no data.
+The unit is a top-level statement, so a class is hashed whole. Only the state machine's class and its bases are hashed by member,
+because their queries may change freely. Doubtful code is included: that may cost an extra upgrade, but never loses data.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from paxos.machine.methods import Declaration
 #: Where the library enters the code. "hook" includes ``wake``. "class" is the rest of the class body, with the classes of the
 #: state, the arguments and the events.
 ROOTS: Final = ("class", "__init__", "command", "hook", CONVERT, "query")
-#: The global in which a module of a frozen copy has the checksum of its class, by name.
+#: The global in which a module of a frozen copy stores the checksum of its class, by name.
 STATED: Final = "__checksums__"
 
 
@@ -80,7 +80,7 @@ class Definition:
     member_of: type | None
     """The class of the state machine, or the base of it, that has this member."""
     roots: set[str]
-    """Those of :data:`ROOTS` from which it is reached."""
+    """The :data:`ROOTS` from which this code is reached."""
     _piece: CodePiece = field(repr=False)
     _outline: _Outline = field(repr=False)
 
@@ -94,7 +94,7 @@ class Definition:
         return use is not None and (bool(use.imports) or use.path[0] not in self._outline.around(self._piece.holder))
 
     def resolve(self, node: ast.AST, end: int | None = None) -> object:
-        """Returns the present value of such an expression. Returns None for a local variable, and if it is not known.
+        """Returns the present value of an expression such as ``a.b.c``. Returns None for a local variable or an unknown value.
 
         With ``end=-1``, returns the value of ``a.b`` for ``a.b.c``.
         """
@@ -199,7 +199,7 @@ outline_of: Final = cached(_Outline)
 class Reach:
     """All that a class reaches from some of :data:`ROOTS`. Raises ConfigError if a file has changed since its import.
 
-    The order of the search depends on no name of a module. So it can number the definitions that have the same name.
+    The search order does not depend on module names. So that order can be used to number definitions with the same name.
     """
 
     def __init__(self, owner: type, roots: Collection[str]) -> None:
@@ -219,7 +219,7 @@ class Reach:
         self.whole: set[Module] = set()
         self._of_self: set[str] = set()
         self._attributes: set[str] = set()
-        # Nobody knows what an unknown base does with the object.
+        # Assume that an unknown base may use any member of the object.
         unknown = [each for each in outline.others if not is_standard(each.__module__) and not is_foreign(each)]
         self._gives_self = self._reflects = bool(unknown) and "class" in roots
 
@@ -368,7 +368,7 @@ class Reach:
         value, is_machine = definer.names.get(name), label.startswith("<")
         modules = {*self._modules, *self.program.may_fill(definer, name)}
         found = [CodePiece(module, each) for module in modules for each in self._changes(target, module)]
-        # The rest of the program may register code. Its other changes are start-up code, and make a variable no constant.
+        # The rest of the program may register code. Its other changes are start-up code, and make a variable non-constant.
         has_code = any(map(callable, parts_of(value)))
         found = [
             each for each in found if has_code or each.module in self._modules or isinstance(each.node, DEFINITIONS)
@@ -394,7 +394,7 @@ class Reach:
             self._add(self.pieces[label])
 
     def named(self) -> Iterator[tuple[str, str, list[CodePiece]]]:
-        """Yields the label, the name for people, and the pieces of all that was reached."""
+        """Yields the label, the display name, and the pieces of all that was reached."""
         for piece in self.outline.members:
             if piece in self.tokens:
                 name = ".".join(filter(None, [piece.holder.__name__, *_names(piece.node)[:1]]))
@@ -414,7 +414,7 @@ def checksum_of(tokens: Iterable[str]) -> str:
 
 
 def _conversion(owner: type, name: str, reach: Reach) -> str:
-    """Only the body counts, so a conversion keeps its checksum when it gets a number."""
+    """Returns the checksum of a conversion's body. The name is ignored, so numbering a conversion keeps its checksum."""
     kind = next(each for each in owner.__mro__ if name in vars(each))
     pieces = [each for each in reach.outline.members if each.holder is kind and name in _names(each.node)]
     if len(pieces) > 1:
@@ -455,14 +455,14 @@ def source_of(owner: type) -> ClassSource:
         parts.setdefault(name, []).append(checksum)
     short = {name: checksum_of(each)[:8] for name, each in parts.items()}
     conversions = " ".join(f"{name}={_conversion(owner, name, reach)}" for name in methods_of(owner))
-    # The search looks at the values of variables. A frozen copy borrows some of those, so it states its checksum.
+    # Use the checksum that a frozen copy states: the search depends on the values of variables, and a copy borrows some.
     stated = defining_file(owner).names.get(STATED, {}).get(owner.__name__)
     return ClassSource(stated or checksum_of(whole), short, conversions)
 
 
 @cached
 def reached(owner: type) -> Sequence[Definition]:
-    """Returns the code that a class reaches, also from its queries. Raises the errors of :func:`source_of`."""
+    """Returns the code that a class reaches, including from its queries. Raises the errors of :func:`source_of`."""
     outline = outline_of(owner)
     found: dict[CodePiece, Definition] = {}
     for root in ROOTS:

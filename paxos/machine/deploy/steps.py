@@ -1,7 +1,7 @@
 """The numbered conversions of a class, and which of them lie between two releases (rule 38).
 
-``upgrade_from_2`` is the second conversion, and ``downgrade_to_2`` is its reverse. A state has had all conversions up to the
-highest number in the class that holds it. So two schemas alone say which methods run.
+``upgrade_from_2`` is the second conversion, and ``downgrade_to_2`` is its reverse. A state has been through all conversions up to
+the highest number in the class that holds it. So two schemas alone say which methods run.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Steps(NamedTuple):
     up: tuple[str, ...] = ()
     """The conversions that run. They are methods of the class that gets the state."""
     down: tuple[str, ...] = ()
-    """The reverses that run. They are methods of the class that has the state."""
+    """The reverses that run. They are methods of the class that holds the state now."""
     drop: tuple[str, ...] = ()
     """The attributes and fields whose values may be lost, such as ``limit`` and ``Order.note``."""
     only_defaults: bool = False
@@ -82,14 +82,14 @@ def _has_form(method: Any) -> bool:
 
 
 class Conversions:
-    """The conversions in a schema. Its ``text`` has ``name=checksum`` for each method. None has an empty checksum."""
+    """The conversions in a schema. Its ``text`` has ``name=checksum`` for each method. If set to None, its checksum is empty."""
 
     def __init__(self, text: str) -> None:
         pairs = [each.partition("=")[::2] for each in text.split()]
         self._up = {_number(name): name for name, checksum in pairs if checksum and name.startswith(CONVERT)}
         self._down = {_number(name): name for name, _ in pairs if name.startswith(REVERSE)}
         self._checksums = {_number(name): checksum for name, checksum in pairs if name.startswith(CONVERT)}
-        #: The number of conversions that a state of this schema has had.
+        #: The number of conversions that a state of this schema has been through.
         self.count = max(self._checksums, default=0)
 
     def steps_to(self, new: Conversions, count: int | None = None) -> Steps:
@@ -114,7 +114,7 @@ class Conversions:
         return [f"{REVERSE}_{number}" for number in range(count + 1, self.count + 1) if number not in self._down]
 
     def check_count(self, new: Conversions) -> None:
-        """Raises TypeError if new code has fewer conversions. Nothing tells whether it is older, or was only tidied."""
+        """Raises TypeError if new code has fewer conversions. The node cannot tell if that code is older or just tidied up."""
         if new.count < self.count:
             raise TypeError(
                 f"the state has had conversion {self.count}, which this code lacks. If you have only removed the method, keep "

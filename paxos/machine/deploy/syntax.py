@@ -30,7 +30,7 @@ _REFLECTION: Final = frozenset({
     "getattr", "hasattr", "dir", "vars", "eval", "exec", "attrgetter", "methodcaller", "getmembers",
     "__getattribute__", "__dict__",
 })  # fmt: skip
-#: Methods that change their object although their result is used, and functions that change their first argument.
+#: Methods that change their object even when their result is used, and functions that change their first argument.
 _CHANGING_METHODS: Final = frozenset({"add", "append", "pop", "popitem", "popleft", "register", "setdefault", "update"})
 _WRITING_METHODS: Final = _CHANGING_METHODS | {"clear", "discard", "extend", "insert", "remove"}
 _CHANGING_FUNCTIONS: Final = frozenset(
@@ -50,7 +50,7 @@ Scope = Mapping[str, tuple[Import, ...]]
 
 
 class Use(NamedTuple):
-    """A name that is no local variable, with the attributes after it, as in ``fees.TABLE.get``."""
+    """A name that is not a local variable, with the attributes after it, as in ``fees.TABLE.get``."""
 
     path: tuple[str, ...]
     imports: tuple[Import, ...] = ()
@@ -82,7 +82,7 @@ def _use(path: tuple[str, ...], scope: Scope, at_import: bool = False) -> Use | 
 
 
 def _is_skipped(node: ast.If) -> bool:
-    """Whether an import never runs the body of an ``if``."""
+    """Whether the body of an ``if`` is skipped when the module is imported."""
     if isinstance(node.test, ast.Compare) and isinstance(node.test.ops[0], ast.Eq | ast.In):
         return ("__name__",) in map(path_of, (node.test.left, *node.test.comparators))
     return path_of(node.test)[-1:] == ("TYPE_CHECKING",)
@@ -188,7 +188,7 @@ class Text:
         self.imports: list[Import] = []
         #: Whether it finds attributes by computed names.
         self.reflects = False
-        #: Of a method: the attributes of ``self``, and whether other code gets ``self``.
+        #: For a method: the attributes of ``self``, and whether other code gets ``self``.
         self.of_self: set[str] = set()
         self.gives_self = False
         self._self = ""
@@ -209,7 +209,7 @@ class Text:
             yield self._name(node, path, context), context
         elif isinstance(node, ast.Constant):
             yield self._constant(node.value, context), context
-        elif isinstance(node, ast.JoinedStr):  # each Python cuts the text in other places
+        elif isinstance(node, ast.JoinedStr):  # Python versions split the text differently
             for is_text, parts in itertools.groupby(node.values, lambda each: isinstance(each, ast.Constant)):
                 if not is_text:
                     yield from ((each, context) for each in parts)
@@ -262,7 +262,7 @@ class Text:
 
 
 def _takes_values(node: ast.AST) -> bool:
-    """Whether the strings in this part of an annotation are no types."""
+    """Whether the strings in this part of an annotation are values rather than types."""
     if isinstance(node, ast.Subscript):
         return path_of(node.value)[-1:] in (("Literal",), ("Annotated",))
     return isinstance(node, ast.Call)
@@ -321,7 +321,7 @@ def is_cached_result(node: ast.AST) -> bool:
 
 
 def assignments(body: Iterable[ast.AST]) -> Iterator[tuple[str, Any]]:
-    """Yields the plain assignments outside of functions, each after a name such as ``FEE`` or ``Fees.CARD``."""
+    """Yields the plain assignments outside of functions, each paired with a name such as ``FEE`` or ``Fees.CARD``."""
     for node in _running(body, classes=False):
         match node:
             case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(target=ast.Name(name), value=ast.expr()):
@@ -339,7 +339,7 @@ class NameEffect(NamedTuple):
     verb: Literal["assigns", "may change", "calls", "calls the result of"]
     use: Use
     arguments: tuple[Use, ...] = ()
-    """The globals that a call may fill, because nothing uses its result."""
+    """The globals passed to a call whose result is unused. The call may fill them."""
 
 
 def _holder(node: ast.AST) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""Keys as bytes that have the order of the keys. Equal keys have equal bytes. See docs/internals/value-format.md."""
+"""Encodes keys as bytes that sort like the keys. Equal keys have equal bytes. See docs/internals/value-format.md."""
 
 from collections.abc import Sequence
 from typing import Any, Final
@@ -14,4 +14,4 @@ def encode_bound(key_type: int | Sequence[Any], key: object, is_prefix: bool) ->
 
 def has_datetimes(key_type: int | Sequence[Any]) -> bool: ...
 def check_zones(key: object, other: object) -> None:
-    """Raises TypeError if only one of two keys has a time zone. Python gives such keys no order."""
+    """Raises TypeError if only one of two keys has a time zone. Python cannot order naive and aware datetimes."""

@@ -1,5 +1,5 @@
 # cython: language_level=3, overflowcheck=False
-"""Keys as bytes that have the order of the keys. See the stub _keys.pyi."""
+"""Encodes keys as bytes that sort like the keys. See the stub _keys.pyi."""
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from libc.stdint cimport int64_t, uint8_t, uint64_t
@@ -14,7 +14,7 @@ cdef enum:
     STR, BYTES, INT, FLOAT, DATE, DATETIME, TIME, ID, MORE
 
 cdef enum:
-    # The first byte of an integer. A short one adds its length to POSITIVE, or takes it from NEGATIVE.
+    # The first byte of an integer. A short one adds its length to POSITIVE, or subtracts it from NEGATIVE.
     HUGE_NEGATIVE = 0x00
     NEGATIVE = 0x7F
     POSITIVE = 0x80

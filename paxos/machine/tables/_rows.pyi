@@ -13,7 +13,7 @@ class Rows:
     def count(self) -> int: ...
     @property
     def checksum(self) -> int:
-        """The sum of the checksums of all keys with their rows, of 64 bits. Each change updates it."""
+        """The 64-bit sum of the checksums of all (key, row) pairs. Each change updates it."""
 
     def get(self, key: bytes) -> bytes | None: ...
     def swap(self, key: bytes, row: bytes | None) -> bytes | None:
@@ -26,7 +26,7 @@ class Rows:
         """Returns the previous key with its row, or None. The key None comes after all keys."""
 
     def copy(self) -> Rows:
-        """Returns a copy at once. Both objects share each block until one of them changes it."""
+        """Returns a copy in constant time. Both objects share each block until one of them changes it."""
 
     def pieces(self) -> Iterator[bytes]:
-        """Yields all bytes. Raises ValueError, at the latest after the last piece, if they do not have ``checksum``."""
+        """Yields all bytes. Raises ValueError, at the latest after the last piece, if they do not match ``checksum``."""

@@ -1,7 +1,7 @@
 # cython: language_level=3, overflowcheck=False
 """Encoded rows in the order of their encoded keys. See the stub _rows.pyi.
 
-An *entry* has the length of a key, that of its row, the key and the row. A *block* is a bytes object with one or more entries.
+An *entry* holds the key length, the row length, the key and the row. A *block* is a bytes object with one or more entries.
 So the garbage collector sees no row, and a growing table never moves all rows at once. Sums wrap around on purpose.
 """
 cimport cython
@@ -134,7 +134,7 @@ cdef class Rows:
         yield b"".join(waiting)
 
     cdef Py_ssize_t block_for(self, bytes key, bint inclusive) except -1:
-        """Returns the index of the last block that begins before a key, or with it. Returns 0 if there is none."""
+        """Returns the index of the last block that begins before `key` (or at `key`, if `inclusive`), or else 0."""
         cdef Py_ssize_t low = 0, high = len(self.blocks), middle
         cdef PyObject *block
         cdef Entry first
@@ -189,7 +189,7 @@ cdef class Rows:
             size = head_end - head + len(key) + len(row)
         cdef Py_ssize_t offset = entry.start - _start(block), growth = size - (entry.end - entry.start)
         cdef bytes changed = block
-        if growth or references(<PyObject *>block) > 3:     # more than the list and two variables: a copy has the block, too
+        if growth or references(<PyObject *>block) > 3:     # more than the list and two variables: a copy shares the block
             changed = PyBytes_FromStringAndSize(NULL, len(block) + growth)
             at = _write(<uint8_t *>_start(changed), _start(block), entry.start)
             _write(at + size, entry.end, _end(block))

@@ -47,7 +47,7 @@ def store_of(table: BaseTable) -> RowStore: ...
 class TableTransaction:
     """The transactions of one state machine, one after the other. It does not undo the ``exempt`` attributes.
 
-    It keeps no reference to the state machine, which could then never be freed.
+    It keeps no reference to the state machine, because that would keep the state machine alive for ever.
     """
 
     def __init__(self, codec: RowCodec, exempt: frozenset[str]) -> None: ...
@@ -66,10 +66,10 @@ class TableTransaction:
         """Returns a checksum of all rows of all tables. It reads no row."""
 
     def accept_attributes(self, machine: object) -> int:
-        """Makes the present attributes those to which :meth:`undo` goes back. Raises TypeError if one can change in place."""
+        """Saves the current attributes for :meth:`undo` to restore. Raises TypeError if one can change in place."""
 
     def begin(self, machine: object, defers: bool = True) -> int:
-        """Opens a transaction for this thread. Unless it ``defers``, events and effects do not wait for its commit."""
+        """Opens a transaction for this thread. If ``defers`` is false, events and effects do not wait for its commit."""
 
     def commit(self, machine: object) -> int:
         """Stores the rows, and runs the deferred actions. After an exception, call :meth:`undo`."""

@@ -3,7 +3,7 @@
 
 A transaction holds each row that its command uses, as an object and with its earlier bytes. Keys change immediately, so that
 ranges and lengths are right. A mutable row is encoded at the commit. The other attributes are immutable, so a copy of their dict
-undoes them. Sums wrap around on purpose.
+is enough to restore them. Sums wrap around on purpose.
 """
 cimport cython
 from cpython.dict cimport PyDict_GetItemWithError
@@ -33,7 +33,7 @@ cdef enum:
     LARGE = 100_000 # bytes of a row; the warning about a slow call names its table
 
 cdef object MISSING = object()
-#: The bytes of a new mutable row until the commit. No row has them.
+#: The placeholder for a new mutable row until the commit. No real row is encoded as empty bytes.
 cdef bytes PENDING = b""
 
 TRANSACTIONS = {}
@@ -51,7 +51,7 @@ cdef class HeldRow:
     cdef object row             # or MISSING
     cdef bytes before, stored   # in the table before the transaction, and now
     cdef bytes seen             # at the last search for changes
-    cdef Py_ssize_t added       # of a new key: the number of the addition
+    cdef Py_ssize_t added       # for a new key: the value of `additions` when the key was added
     cdef bint is_mutable, is_recent
 
     cdef str location(self, part):
@@ -80,7 +80,7 @@ cdef class RowStore:
     cdef readonly object name, key_type
     cdef TableTransaction transaction
     cdef str key_text
-    cdef uint64_t weight        # tells its checksum from that of another table with the same rows
+    cdef uint64_t weight        # makes the checksums of two tables with the same rows differ
     cdef bint has_datetimes
     cdef dict held              # by the encoded key
     cdef Py_ssize_t additions
@@ -108,7 +108,7 @@ cdef class RowStore:
             key, data = found
             if (key < low) if reverse else (high is not None and key >= high):
                 return
-            # A loop that visited the keys that it adds might never end.
+            # Skip the keys that were added during the loop, or the loop might never end.
             if self.transaction.is_open():
                 held = self.held.get(key)
                 is_new = held is not None and held.added > additions
@@ -133,7 +133,7 @@ cdef class RowStore:
         return data
 
     cdef object fetch(self, bytes key, bytes data):
-        """Returns a row, or MISSING. The caller gives its bytes if it has them."""
+        """Returns a row, or MISSING. `data` is the encoded row if the caller already has it, or None."""
         cdef bint is_open = self.transaction.is_open()
         cdef HeldRow held = self.held.get(key) if is_open else None
         if held is None:
@@ -438,7 +438,7 @@ cdef class TableTransaction:
                 raise error
 
     cdef int note_changes(self, list rows) except -1:
-        """Counts the changes in place, in these rows and in the recent ones."""
+        """Counts the in-place changes to these rows and to the recently used rows."""
         cdef HeldRow held
         rows, self.recent = rows + self.recent, []
         for held in rows:

@@ -48,6 +48,6 @@ def _forget(id_: int) -> None:
 
 @cached
 def _wrap(base: type, name: str) -> None:
-    """Lets a method without a decorator change rows in place, also in a unit test."""
+    """Wraps an undecorated method in a transaction, so it can change rows in place, even in a unit test."""
     if inspect.isfunction(method := vars(base)[name]) and not of_library(base):
         setattr(base, name, in_transaction(method, is_query=False))

@@ -144,7 +144,7 @@ def _is_callback(hint: Any) -> bool:
 
 
 def _is_mutable(hint: Any, seen: list[Any]) -> bool:
-    """Whether an annotation names a mutable class. The commit checks each value, so this may miss one, such as for ``Any``."""
+    """Whether an annotation names a mutable class. A miss, as with ``Any``, is harmless: the commit checks each value."""
     if hint in seen or get_origin(hint) in (
         Literal,
         type,

@@ -64,7 +64,7 @@ def checksums_in(machine: object) -> dict[str, int]:
 
 
 def pinned(machine: object) -> dict[str, Stored]:
-    """Returns the present content of the tables at once. Later commands do not change it."""
+    """Returns a snapshot of the tables without copying rows. Later commands do not change it."""
     tables = stores_in(machine).items()
     return {name: Stored(each.key_type, each.codec.forms.copy(), each.rows.copy()) for name, each in tables}
 
@@ -99,7 +99,7 @@ def read_tables(more: Callable[[], bytes]) -> dict[str, Stored]:
 
 
 def restore_tables(machine: object, stored: Mapping[str, Stored]) -> None:
-    """Replaces the content of the tables with that from the same version. Raises ValueError."""
+    """Replaces the content of the tables with content that the same version has stored. Raises ValueError."""
     tables = stores_in(machine)
     if {name: each.key_type for name, each in stored.items()} != {name: each.key_type for name, each in tables.items()}:
         raise ValueError(f"the tables in the checkpoint do not fit {type(machine).__name__}: {', '.join(stored)}")

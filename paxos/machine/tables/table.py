@@ -102,7 +102,7 @@ class Table(BaseTable, MutableMapping[K, V]):
         return _Items(self, start, stop, prefix, reverse)
 
     def popitem(self) -> tuple[K, V]:
-        """Deletes the row with the last key, and returns both. Raises KeyError if the table is empty."""
+        """Deletes the row with the last key, and returns the key and the row. Raises KeyError if the table is empty."""
         for key in reversed(self):
             return key, self.pop(key)
         raise KeyError(f"{store_of(self).name} is empty")

@@ -5,7 +5,7 @@ The GIL protects the struct Admission. So all callers must hold the GIL. Only th
 
 The expected wait is the amount of unfinished work at this node, divided by the rate at which the node finishes work
 (Little's law). The wait is calculated twice: from the number of values, and from their size in bytes. The shorter of
-these two waits counts, because a mix of large and small values can make the longer one far too long.
+these two waits is used, because a mix of large and small values can make the longer one far too long.
 
 The rate is measured in windows of 100 ms. There are two cases:
 
@@ -18,8 +18,8 @@ A measured rate may be out of date. Therefore proposals are refused only after t
 for a quarter of `max_wait`. While no proposal is finished, for example because there is no leader, the rates do not
 change. The old rates still limit the number of admitted proposals.
 
-The time that a proposal spends on empty links, the *distance*, does not count as waiting. Each window is longer by twice
-the distance. Otherwise the proposals that are merely on their way would make the node seem busy.
+The time that a proposal spends in transit on idle links, the *distance*, does not count as waiting. Each window is extended by
+twice the distance. Otherwise the proposals that are merely on their way would make the node seem busy.
 """
 from libc.stdint cimport int64_t, uint64_t
 from paxos.native.engine._histogram cimport shared_get

@@ -2,12 +2,12 @@
 """Shows the other nodes that this node is alive, and finds nodes that have failed without notice.
 
 The first group notices such a failure by itself, because its leader sends frequent heartbeats. The leaders of the other
-groups send few heartbeats, and none while their group sleeps (native/protocol/_sleep). Instead, each node with such groups
-sends ALIVE to all other nodes. If a node falls silent, the others treat this like a lost connection: each group that it
-has led elects a new leader. And a sleeping leader that no longer hears a majority wakes, so that it steps down.
+groups send few heartbeats, and none while their group sleeps (native/protocol/_sleep). Instead, each node with several groups
+sends ALIVE to all other nodes. If a node falls silent, the others treat this like a lost connection: each group that the silent
+node led elects a new leader. A sleeping leader that no longer hears a majority wakes, so that it steps down.
 
-ALIVE only says that the process lives, and not that it still leads a certain group. If another node has taken over a
-group, that node sends heartbeats, and these heartbeats end the sleep of the group. They may not arrive. So a sleeping
+ALIVE only says that the process is running, not that it still leads a given group. If another node has taken over a
+group, that node sends heartbeats, and these heartbeats end the sleep of the group. But the heartbeats may be lost. So a sleeping
 leader also wakes from time to time while one of its members is silent, and when that member is back.
 
 The heartbeats of the first group and their replies count as signs of life, too. A node that gets them needs no ALIVE.
@@ -45,7 +45,7 @@ from paxos.native.protocol._replica cimport ROLE_LEADER
 from paxos.native.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, Outbox, bit, is_quorum
 
 cdef int64_t WALL_EVERY = 1000000000    # ns between two ALIVE frames to all members
-cdef uint32_t DOUBT_EVERY = 20          # periods between two checks of a sleeping leader that misses a member
+cdef uint32_t DOUBT_EVERY = 20          # periods between two checks of a sleeping leader that has a silent member
 cdef uint32_t DOUBTS_AT_ONCE = 16       # with many groups, the checks are rarer: about this many in each period
 
 
@@ -54,12 +54,12 @@ cdef inline int64_t _period(const Host *h) noexcept nogil:
 
 
 cdef inline int64_t _tell_all_at(const Host *h) noexcept nogil:
-    """With several groups, most members get the wall clock with their signs of life."""
+    """Returns when ALIVE is next due for all members. With several groups it is later: most get the clock with signs of life."""
     return h.alive_told + (2 * WALL_EVERY if h.group_count > 1 else WALL_EVERY)
 
 
 cdef inline int64_t _send_at(const Host *h, uint32_t index) noexcept nogil:
-    """Returns when a member needs the next sign of life. The extra quarter lets a heartbeat come first."""
+    """Returns when a member needs the next sign of life. The extra quarter period lets a heartbeat go out first."""
     if index == h.formation.self or not h.formation.members.present & bit(index):
         return INT64_MAX
     return h.alive_sent[index] + h.alive_period + (h.alive_period >> 2)
@@ -103,7 +103,7 @@ cdef void _rouse(Host *h, HostedGroup *g, uint32_t member_index) noexcept nogil:
 
 
 cdef void _doubt(Host *h) noexcept nogil:
-    """Wakes a few sleeping leaders that do not hear all their members. A silent member may have taken over with the others."""
+    """Wakes a few sleeping leaders that do not hear all their members. The others may have elected a silent member."""
     cdef uint32_t elections_begun = max(DOUBT_EVERY, h.group_count // DOUBTS_AT_ONCE)
     cdef uint32_t k = <uint32_t>(h.now // _period(h) % elections_begun) + 1
     cdef uint32_t i, heard
@@ -154,7 +154,7 @@ cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
 cdef void _check_majority(Host *h, HostedGroup *g) noexcept nogil:
     """Reports the silent members to a leader, if the others are not a majority. A sleeping leader would not notice them itself.
 
-    A leader that is still awake must know it, too. Otherwise it may fall asleep before its own timeout.
+    A leader that is still awake gets the report, too. Otherwise it might fall asleep before its own timeout expires.
     """
     cdef uint32_t i, silent = 0
     for i in range(g.replica.members.count):
@@ -226,7 +226,7 @@ cdef int64_t alive_deadline(const Host *h) noexcept nogil:
 # ---- long log writes ----
 
 cdef void _show(Host *h, HostedGroup *g) noexcept nogil:
-    # The log may also write while the host carries out the effects of a step. So these effects must stay as they are.
+    # The log may also write while the host carries out the effects of a step. So save the outbox, and restore it below.
     cdef Outbox out = g.replica.out
     cdef Effect *e
     cdef size_t i

@@ -18,6 +18,6 @@ cdef void busy_due(Host *h) noexcept nogil
 cdef void busy_rest(Host *h, uint32_t at, int64_t due) noexcept nogil
 # Notes that the log has records of this group that need a seal.
 cdef void busy_unsealed(Host *h, HostedGroup *g) noexcept nogil
-# Delays the election of a group, so that the elections of many groups follow each other. When a node dies, thousands of
+# Delays the election of a group, so that the elections of many groups are staggered. When a node dies, thousands of
 # groups may lose their leader. If all elections began at once, each would take longer than its timeout, and none would end.
 cdef void busy_delay_election(Host *h, HostedGroup *g) noexcept nogil

@@ -111,7 +111,7 @@ cdef void busy_rest(Host *h, uint32_t at, int64_t due) noexcept nogil:
     h.busy_count -= 1
     h.busy[at] = h.busy[h.busy_count]
     g.busy = False
-    # Most groups rest until a later time than before. The old timer then stays, and wakes the group once too early.
+    # The new deadline is usually later than the old one. Then keep the old timer: it only causes one early wakeup.
     if g.timer != 0 and g.due <= due:
         return
     g.due = due

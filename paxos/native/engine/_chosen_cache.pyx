@@ -91,9 +91,9 @@ cdef bint handed_in_here(const Host *h, const Value *value) noexcept nogil:
 
 
 cdef bint awaited(const HostedGroup *g, uint64_t instance) noexcept nogil:
-    """Returns whether a proposal or a read at this node may wait for an instance that was chosen just now.
+    """Returns whether a proposal or a read at this node may be waiting for an instance that was chosen just now.
 
-    Reads under a lease do not pass through the engine.
+    Reads under a lease bypass the engine, so the result is always True while this node holds the lease.
     """
     return g.replica.pending_first < g.replica.pending_end or instance < g.read_index or g.leased
 
@@ -109,7 +109,7 @@ cdef void cache_chosen(Host *h, HostedGroup *g, uint64_t instance, Value *value)
         return
     if instance == g.cursor and queues_room(&h.queues):
         queues_chosen(&h.queues, g.id, instance, index_chain(&g.index, instance), value)
-        h.queues.fresh[h.queues.fresh_count - 1].b = 1      # it has not waited for room in the queue; see stamp_events
+        h.queues.fresh[h.queues.fresh_count - 1].b = 1      # the value did not wait for room in the queue; see stamp_events
         if not awaited(g, instance):
             h.queues.unawaited += 1
             h.queues.patient += g.patient and g.replica.leader != h.options.node

@@ -18,7 +18,7 @@ cdef void held_free(HeldQueue *q) noexcept nogil
 
 # Copies the membership of a replica to all other parts of this node.
 cdef void members_changed(Host *h, HostedGroup *g) noexcept nogil
-# Translates bits of members of a group into bits of members of the first group. The network uses the latter.
+# Converts a bit mask of a group's members to the rows of the first group, which the network uses.
 cdef uint32_t node_member_indexes(const HostedGroup *g, uint32_t members) noexcept nogil
 # Returns a node's row in a group, or NOWHERE. `index` is the node's row in the first group.
 cdef uint32_t group_member_index(const HostedGroup *g, uint32_t index) noexcept nogil

@@ -180,7 +180,7 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
         elif e.type == EFFECT_LEADER:
             tell_leader(h, group, e.code, e.instance, e.end != 0)
             if group == 0:
-                h.met_at = h.now        # after a change of the leader, this node waits before it believes strangers
+                h.met_at = h.now        # after a change of the leader, this node waits before it trusts unknown nodes
         elif e.type == EFFECT_DIVERGED:
             event = queues_event(&h.queues, EVENT_DIVERGED, group)
             event.instance = e.instance
@@ -246,7 +246,7 @@ cdef void _find_member_indexes(Host *h, HostedGroup *g) noexcept nogil:
 
 
 cdef void _without_leader(Host *h, HostedGroup *g) noexcept nogil:
-    """Ends the sleep of a group whose leader is not a member of the first group any more. No other message would do so."""
+    """Wakes a sleeping group whose leader is no longer a member of the first group. No message would wake the group."""
     cdef uint32_t member_index = membership_index(&g.replica.members, g.replica.leader)
     if member_index != NOWHERE and member_index != g.replica.self and g.member_indexes[member_index] == NOWHERE:
         replica_peer(g.replica, h.now, member_index, False)

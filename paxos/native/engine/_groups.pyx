@@ -4,7 +4,7 @@
 **A new group** begins with a RECORD_BASE. It says that nothing was promised or accepted. All other records of the group
 come later in the log. So a restart that finds a vote also finds the group, without the table of groups in Python.
 
-A new group on this node is safe, although its replica has promised nothing. Either this incarnation of the node never
+A new replica can safely start without promises. There are two cases. Either this incarnation of the node never
 had a replica of the group. Or the node has lost its log. Then the node is a new incarnation, which the group does not
 know yet. The node votes only after the group has accepted the new incarnation as a member (rule 10).
 
@@ -90,7 +90,7 @@ cdef void groups_make(Host *h, uint32_t id, const Value *members) noexcept nogil
     begin(h, g)
     # All nodes make the group at the same moment. If two of them stood for election, the first winner would soon lose the
     # leadership, and the outcome of its first values would be unknown. So the nodes stand one after the other,
-    # in another order for each group.
+    # in a different order for each group.
     g.replica.election_deadline += (<uint64_t>g.replica.self + id) % m.count * (h.options.election_min + slack_of_voters(g.replica))
 
 
@@ -101,7 +101,7 @@ cdef bint group_stamp(Host *h, HostedGroup *g) noexcept nogil:
     if h.wall_known:
         r.stamp.kind = STAMP_KIND
         r.stamp.version = g.version
-        # Each group has another name for this clock, because the name seeds the random numbers of its state machines.
+        # Each group gives this clock a different id, because the id seeds the random numbers of the group's state machines.
         r.stamp.clock = r.inc_lo + (<uint64_t>h.options.node << 32) + r.restart_count + g.id * 0x9E3779B97F4A7C15ULL
         r.stamp.clock |= <uint64_t>1 << 63
         r.stamp.reading = clock_now(&h.queues.clock)    # h.now may be older than the proposals in the queue
@@ -232,7 +232,7 @@ cdef void _join(Host *h, const HostedGroup *g) noexcept nogil:
 
 
 cdef bint _endangered(const HostedGroup *g, uint32_t connected) noexcept nogil:
-    """Whether a group has a majority without this node, but would lose it with one more node."""
+    """Whether a group has a majority without this node, but would lose the majority if one more node failed."""
     cdef uint32_t voters = g.replica.members.voters
     return popcount(node_member_indexes(g, voters & ~bit(g.replica.self)) & connected) == popcount(voters) // 2 + 1
 

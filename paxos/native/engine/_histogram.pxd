@@ -20,7 +20,7 @@ cdef enum:
 
 cdef struct Histogram:
     int64_t counts[20]
-    # The sum of all durations has two parts: with thousands of waiting proposals, 64 bits of ns last only for days.
+    # The sum of all durations has two parts: with thousands of waiting proposals, 64 bits of ns overflow within days.
     int64_t micros
     int64_t nanos                   # less than 1,000; only the thread that adds uses it
 

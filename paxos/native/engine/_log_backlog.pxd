@@ -17,7 +17,7 @@ cdef extern from *:
 # record of the formation.
 cdef void log_record(Host *h, uint32_t group, const Effect *e, const uint8_t *head, HostedGroup *g) noexcept nogil
 # Returns whether the log has room for records of `size` bytes. The room that a checkpoint needs to free old segments
-# does not count.
+# is treated as occupied.
 cdef bint log_takes(Host *h, size_t size) noexcept nogil
 # Returns whether the log has room for the values that a leader would propose next.
 cdef bint log_takes_queue(Host *h, const Replica *r) noexcept nogil

@@ -9,12 +9,12 @@ record are not sent, and a vote in the record does not count (rules 1 and 2). A 
 whose write was not finished.
 
 The number of waiting records is limited. A node with a full disk does not lead (_round.watch_disk). A node with
-waiting records ignores frames that could create more records (_round.round_frame). It also ignores a frame if its
-records would use the room that a checkpoint needs to free old segments. So only these records can wait:
+waiting records ignores frames that could create more records (_round.round_frame). A node also ignores a frame whose records
+would use the room that a checkpoint needs to free old segments. So only these records can wait:
 
 - The records of the step during which the log became full. Such a step writes a ballot, a seal, the values of one
-  LEARNED frame, the values that a follower has kept (rule 5) or, on a leader, one window of values. The last two are in
-  memory anyway, and the size of a LEARNED frame is limited.
+  LEARNED frame, the values that a follower has kept (rule 5) or, on a leader, one window of values. The kept values and the
+  window are in memory anyway, and the size of a LEARNED frame is limited.
 - A ballot or a seal that was due in the same round.
 - The records of the formation. There are at most two while the process runs.
 - For each checkpoint made while the disk was full: a RECORD_BASE, and the records of the formation that follow it.

@@ -15,14 +15,14 @@ from paxos.native.protocol._starts cimport starts_answered, starts_newest
 from paxos.native.protocol._types cimport Change, Member, Membership, NOWHERE, Start, bit
 
 cdef enum:
-    ALONE = 10                      # least number of seconds without a leader until this node believes an unknown node
+    ALONE = 10                      # minimum seconds without a leader before this node trusts an unknown node
 
 
 cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
     cdef HostedGroup *g = group_of(h, frame.group)
     cdef const Replica *first = h.groups[0].replica
-    # The first group decides which incarnation of a node belongs to the cluster. A copy of the node may ask the other
-    # groups, too.
+    # The first group decides which incarnation of a node belongs to the cluster. Check this here, because a copy of the node may
+    # send JOIN to the other groups, too.
     if frame.group != 0 and (first == NULL or not membership_has(&first.members, frame.sender, frame.inc_hi,
                                                                  frame.inc_lo)):
         return
@@ -35,7 +35,7 @@ cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
 cdef bint _is_alone(const Host *h, const Replica *r) noexcept nogil:
     """Whether this node has known no leader for some time. The members that it knows may all have been removed.
 
-    A node that is the only voter has chosen its members itself, so that node believes no other node.
+    Always False for a sole voter: it chose its members itself, so it accepts no membership from another node.
     """
     cdef int64_t since = max(h.awake, max(h.met_at, r.heard_leader))
     cdef int64_t max_wait = max(ALONE * <int64_t>1000000000, max(2 * h.options.election_max, 3 * r.leader_every))
@@ -45,7 +45,7 @@ cdef bint _is_alone(const Host *h, const Replica *r) noexcept nogil:
 cdef void members_met(Host *h) noexcept nogil:
     """Notes when this node reached a member after a long time without one. That member may soon name a leader.
 
-    A short break counts for nothing: a node that was removed accepts each connection, and ends it at once.
+    A reconnection after a short break is ignored, because a removed node accepts each connection and closes it at once.
     """
     if h.now - h.contact_at >= ALONE * <int64_t>1000000000:
         h.met_at = h.now
@@ -55,8 +55,8 @@ cdef void members_met(Host *h) noexcept nogil:
 cdef void _outgrown(Host *h, const Frame *frame) noexcept nogil:
     """Raises an alarm if this node is the only voter that it knows, and another node has newer members.
 
-    The only voter has chosen each version itself. So a copy of its data directory runs somewhere (rule 31). This node
-    cannot know which of the two is the copy.
+    A sole voter chooses each membership itself. So a newer one proves that a copy of its data directory runs somewhere (rule 31).
+    This node cannot know which of the two is the copy.
     """
     cdef char text[768]
     cdef Membership members
@@ -106,8 +106,8 @@ cdef bint members_heard(const Host *h, const Frame *frame) noexcept nogil:
 cdef bint _keeps_majority(const Host *h, const Membership *next) noexcept nogil:
     """Whether a majority of the new voters still have their logs, as far as this node knows.
 
-    A node that has lost its log answers with a new incarnation. Its vote comes back when the group has taken this
-    incarnation in. Until then, the group may need the vote of a node that leaves.
+    A node that has lost its log answers with a new incarnation. Its vote comes back when the group has admitted this incarnation.
+    Until then, the group may need the vote of a node that leaves.
     """
     cdef const Start *met
     cdef const Member *m

@@ -17,7 +17,7 @@ class Meter:
     limit: int
     #: ``Callers`` is told about each instance and read for which the state machines need at least this long.
     notable: int
-    #: The meter notes the sums for ``log_time_at`` and ``busy_at`` at most once in this time.
+    #: The meter samples the sums for ``log_time_at`` and ``busy_at`` at most once per ``grain`` ns.
     grain: int
     @property
     def now(self) -> int:
@@ -25,11 +25,11 @@ class Meter:
     def call_begins(self, now: int) -> int:
         """Notes that a call begins now, so that ``log_time_at`` knows this time later. Returns ``now``, or up to 10 µs less."""
     def log_time(self, now: int) -> int:
-        """Returns the time of all log writes so far, including the one that is under way."""
+        """Returns the total duration of all log writes so far, including the one that is under way."""
     def log_time_at(self, at: int) -> int | None:
         """Returns what ``log_time`` was at the beginning of a call. None: it is not known any more."""
     def busy_at(self, at: int) -> int | None:
-        """Returns for how long state machines had run on the applying thread at a time. None: it is not known any more."""
+        """Returns how long state machines had run on the applying thread by the time ``at``. None: no longer known."""
     def unpack(self, moment: int) -> tuple[int, int]:
         """Returns the time at which the engine has queued an event, and ``log_time`` at that time."""
     def commands(self) -> dict[str, tuple[int, float]]:

@@ -26,7 +26,7 @@ __test__: dict[str, str]
 
 @disjoint_base
 class NodeEngine:
-    """The calls that exist once in a node. The real engine and the simulated engine derive from this class."""
+    """The calls that concern the whole node. The real engine and the simulated engine derive from this class."""
 
     def now(self) -> int:
         """Returns the present time of the node's clock in ns. Deadlines use the same clock."""
@@ -75,16 +75,15 @@ class NodeEngine:
         """Like ``drain``, for the events of all groups.
 
         If the group of a chosen value is in ``receivers`` and its fast path is open, applies the value. Appends all other
-        events to ``parts``, which has a list for each group. Events of the whole node belong to the first group. If the list
-        of a group is there already, all its events go into this list. Adds the groups that have applied values to
-        ``applied``.
+        events to ``parts``, which has a list for each group. Events of the whole node belong to the first group. If ``parts``
+        already has a list for a group, all events of the group go there. Adds the groups that have applied values to ``applied``.
 
         If this method raises an error other than MemoryError, ``parts`` has all events that are left.
         """
     def gather(self, begin: bool) -> None:
         """Begins or ends a burst of proposals and messages. The engine takes them together at its end, or after 1 ms.
 
-        Bursts may overlap. Then the last end counts.
+        Bursts may overlap. The engine then waits for the last burst to end.
         """
     def report_alive(self) -> None:
         """Shows the engine that the Python side is alive. Call this between the steps of long work."""
@@ -159,7 +158,7 @@ class NodeEngine:
     def histograms(self) -> tuple[_Histogram, _Histogram]:
         """Returns the times of log writes, and the times from an ACCEPT until its instance is chosen. Never raises."""
     def stuck(self) -> tuple[bool, bool]:
-        """Returns whether the native thread, and whether the applying thread, has stood still for ``stuck_limit``.
+        """Returns two flags, for the native and the applying thread: whether the thread has stalled for ``stuck_limit``.
 
         An idle native thread may sleep for a second. So the limit for that thread is at least two seconds. Never raises.
         """
@@ -198,7 +197,7 @@ class GroupEngine:
     def start(self, applied: int) -> int:
         """Starts this group, and the delivery of its chosen values after instance ``applied`` (-1: of all values).
 
-        The first group also starts the engine. Other groups take part in decisions already before this call. Returns the
+        The first group also starts the engine. Other groups take part in decisions even before this call. Returns the
         chain checksum after instance ``applied``, or 0 if the checksum is not known.
         """
     def deliver_after(self, applied: int) -> None:
@@ -206,12 +205,12 @@ class GroupEngine:
     def pause_delivery(self) -> None:
         """Ends the delivery of the chosen values of this group, until ``deliver_after`` is called."""
     def set_patient(self, patient: bool) -> None:
-        """Lets a follower collect values that no call waits for during 20 ms, in place of 2 ms."""
+        """Lets a follower delay the delivery of values by 20 ms instead of 2 ms, if no call is waiting for them."""
 
     def set_timestamps(self, version: int, wait: bool) -> None:
-        """Says what the timestamps of new batches name while this node leads this group (rule 38).
+        """Sets the version in the timestamps of new batches while this node leads this group (rule 38).
 
-        ``version``: this version of the rules; 0: none. ``wait``: this node proposes no new batches.
+        ``version``: the version of the rules; 0: none. ``wait``: this node proposes no new batches.
         """
 
     # -- reads and the leadership
@@ -289,12 +288,12 @@ class GroupEngine:
         changed.
         """
     def learn_members(self, membership: bytes) -> None:
-        """Passes on the membership that another node knows. An event reports if it is newer than that of this node.
+        """Passes on the membership that another node knows. An event follows if it is newer than this node's membership.
 
         Raises ConfigError if the membership is malformed.
         """
     def promote_only(self, node: int) -> None:
-        """While this node leads, no other learner than ``node`` becomes a voter. 0: each learner may."""
+        """While this node leads, only the learner ``node`` may become a voter. 0: any learner may."""
     def send(self, node: int, data: bytes) -> bool:
         """Sends bytes to the Python side of another node. The bytes may be lost on the way.
 

@@ -222,7 +222,7 @@ cdef class NodeEngine:
     cdef int put_aside(self, DataDir folder, str why) except -1:
         """Moves the damaged log into the quarantine. Then removes the marker that distrust() has written.
 
-        Only the log may know the present members, and the next start needs them, even if the quarantine is gone by then.
+        Saves the members first: the log may hold the only copy, and the next start needs them even if the quarantine is gone.
         """
         folder.open()
         try:
@@ -241,7 +241,7 @@ cdef class NodeEngine:
                             longest=max(segment_size, largest), least=self.least_segment, direct=direct)
         present_size = self.log.store.writer.segment_size
         if present_size < largest:
-            # No node makes such a log, but a tool may. A record that is too large for a segment would end this process. It would
+            # Only a tool can make segments this small. A record that is too large for a segment would end this process. It would
             # also end every other node that receives the record and has segments of this size.
             raise ConfigError(f"the log in {directory} has segments of {present_size} bytes, and this size cannot change. Such "
                               f"segments hold values of {present_size - RECORD_ROOM - sizeof(ChunkHead) - 4} bytes at most: "
@@ -286,7 +286,7 @@ cdef class NodeEngine:
         for n in range(h.group_count):
             g = h.groups[n]
             if g.replica != NULL and g.replica.promised.round > ROUND_MAX:
-                # This promise counts, so the node could never vote again. As a new incarnation it can (rule 10).
+                # This promise is binding, so the node can vote again only as a new incarnation (rule 10).
                 raise DamagedLog(f"the log in {self.log.directory} has promised a ballot of round "
                                  f"{g.replica.promised.round}. No cluster ever reaches this round: a forged message or "
                                  "damaged memory has caused it")
@@ -605,8 +605,8 @@ cdef class GroupEngine:
         now = clock_now(&self.host.queues.clock)
         deadline = now + <int64_t>(timeout * 1e9)
         entry = (completion, deadline, callers.meter.call_begins(now))
-        # From the submission on, this thread keeps the GIL until the caller is in `waiting`. So the applying thread finds it
-        # there. No object that the garbage collector tracks may be allocated in between: a collection could release the GIL.
+        # From the submission on, this thread keeps the GIL until the caller is in `waiting`. So the applying thread cannot miss
+        # the caller. No object that the garbage collector tracks may be allocated in between: a collection could release the GIL.
         callers.waiting[proposals_submit_one(&self.host.queues, self.id, callers.machine, value, now, deadline)] = entry
         return True
 

@@ -28,7 +28,7 @@ from paxos.native.protocol._starts cimport (
 from paxos.native.protocol._types cimport FRAME_STARTS, Frame, Hello, NOWHERE, RECORD_STARTS, Start, bit
 
 cdef enum:
-    EVERY = 100000000               # ns. The others are told, and the log is written, at most once in this time
+    EVERY = 100000000               # minimum ns between two STARTS frames, and between two RECORD_STARTS
 
 
 cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
@@ -49,7 +49,7 @@ cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
 
 
 cdef void _proved(Host *h, uint32_t node, const Start *claim) noexcept nogil:
-    """Handles a HELLO. This HELLO and an earlier one may prove that this run of the node answers at its address."""
+    """Handles a HELLO. Together with an earlier HELLO, it may prove that this run of the sender answers at its address."""
     _claimed(h, node, claim)
     if (h.formation.members.present & ~bit(h.formation.self) & ~h.link.connected(h.link.context)) == 0:
         formation_try(&h.formation)
@@ -68,7 +68,7 @@ cdef bint _lives(Host *h, const Start *next) noexcept nogil:
         return False
     if s.entries[at].inc_hi == next.inc_hi and s.entries[at].inc_lo == next.inc_lo:
         return r.heard[member_index] != 0 and h.now - r.heard[member_index] < h.options.election_max
-    # The sender is a copy of an earlier incarnation, or the node has lost its log and answers at its address.
+    # The incarnations differ. If the sender answered at the member's address, it lost its log. Otherwise treat it as a copy.
     return s.met[at].number != next.number
 
 
@@ -77,9 +77,9 @@ cdef int copies_hello(Host *h, const Frame *frame) noexcept nogil:
     cdef const Start *known
     memcpy(&hello, frame + 1, sizeof(Hello))
     if hello.own.node != frame.sender or hello.own.inc_hi != frame.inc_hi or hello.own.inc_lo != frame.inc_lo:
-        return REFUSE_NONE          # the sender does not tell its run, so its log positions do not count
+        return REFUSE_NONE          # the HELLO does not identify the sender's run, so its log positions are ignored
     if h.formation.state == STATE_FORMED:
-        # The sender may know no cluster yet, because its log was copied before the member had joined.
+        # Check even a sender that knows no cluster yet: its log may be a copy from before the member joined.
         known = starts_find(&h.formation.starts, frame.sender, frame.inc_hi, frame.inc_lo)
         if (known != NULL and not start_follows(known, &hello.own)) or _lives(h, &hello.own):
             return REFUSE_OLD_COPY

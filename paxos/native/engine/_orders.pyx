@@ -47,7 +47,7 @@ cdef void send_peer_message(Host *h, uint32_t group, uint32_t node, Value *bytes
 
 
 cdef uint32_t _accepted_chain(Replica *r, uint64_t instance) noexcept nogil:
-    """Returns the chain checksum after an instance above the watermark, if the accepted values are chosen. 0: one is missing."""
+    """Returns the chain checksum after an unchosen instance, assuming the accepted values get chosen. 0: a value is missing."""
     cdef uint64_t at = r.chosen
     cdef uint32_t chain = r.chain
     cdef Slot *s

@@ -2,7 +2,7 @@
 """The wall clocks of all nodes, as this node knows them (rule 37). The timestamps of all groups take their time from here.
 
 Python tells the engine the wall clock of this node. ALIVE frames bring the other clocks, so no timestamp waits for the Python
-code of another node. Each wall clock is kept as its difference to the steady clock of this node. A frame that is late
+code of another node. Each wall clock is kept as its offset from the steady clock of this node. A frame that is late
 makes a wall clock seem earlier, but never later.
 """
 from libc.stdint cimport int64_t, uint32_t
@@ -15,7 +15,7 @@ from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._types cimport NOWHERE, bit, popcount
 
 cdef int64_t SECOND = 1000000000
-cdef int64_t FRESH = 60 * SECOND        # the wall clock of another node counts for this long after its last frame
+cdef int64_t FRESH = 60 * SECOND        # the wall clock of another node stays valid for this long after its last frame
 cdef int64_t FAR = 5 * SECOND           # a larger difference to the majority raises the alarm
 cdef int64_t LATEST = <int64_t>1 << 62  # later times could overflow
 

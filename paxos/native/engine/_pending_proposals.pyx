@@ -34,7 +34,7 @@ from paxos.native.engine.engine_events import (
 from paxos.errors import NodeClosed, Overloaded, ValueTooLarge
 
 cdef enum:
-    RESERVE = 64                    # a group uses the reserve only for up to this part of `max_pending_bytes`
+    RESERVE = 64                    # a group may use the reserve only while it holds at most `max_pending_bytes` / RESERVE
 
 cdef int DEBUG = logging.DEBUG
 # Names of the alarms in paxos.alarm, by AlarmKind.
@@ -92,7 +92,7 @@ cdef bint _room(const Queues *d, const GroupQueue *q, uint64_t size) noexcept no
     """Returns whether `size` more bytes may wait.
 
     All groups share the limit, and one group can reach it alone. So there is a reserve for groups that have few bytes
-    waiting. It is an eighth of the limit.
+    waiting. The reserve is an eighth of the limit.
     """
     if d.pending_bytes + size <= d.max_pending_bytes:
         return True

@@ -173,8 +173,8 @@ cdef void prune_idle_groups(Host *h) noexcept nogil:
         h.pruning = True
     if not h.pruning or oldest == segment:
         return
-    # A node that has heard nobody yet may have an old copy of its log. Such a log must not grow by itself (rule 31).
-    # But named groups may go on without a majority of the cluster. Their values have then made the log grow already.
+    # A node that has heard nobody yet may run on an old copy of its log, so it must not append records unprompted (rule 31).
+    # The exception is a log that has grown anyway, because named groups can choose values without a majority of the cluster.
     if (not is_majority(h.formation.members.voters, h.greeted_by | bit(h.formation.self))
             and h.store.bytes < h.budget // 4):
         return

@@ -169,7 +169,7 @@ cdef struct GroupQueue:             # what the engine and Python tell each other
     GroupStatus status              # the first group has its status in Queues.status
     uint64_t leased_chosen          # the chosen watermark, valid while this node holds the lease
     int64_t leased_until            # time at which the lease ends; 0: this node does not hold the lease
-    uint64_t *lease_file            # a map of the file that shows both to other processes, or NULL
+    uint64_t *lease_file            # the mapped file from which other processes read the two fields above, or NULL
     uint8_t *members                # the present membership in its encoded form; NULL: not known yet
     size_t members_size
     # GIL
@@ -217,8 +217,8 @@ cdef struct Queues:
     uint64_t order_bytes
     Status status
     GroupQueue first                # the queue of the first group
-    # The queues of all other groups. A thread that changes this map holds the mutex and the GIL. So a thread that holds
-    # one of them may read it.
+    # The queues of all other groups. A thread that changes this map holds the mutex and the GIL. So a thread that holds either
+    # lock may read the map.
     Ids others
     # engine
     Submission *taken               # the submissions of this round. queues_take() swaps this array with `inbox`
@@ -231,9 +231,9 @@ cdef struct Queues:
     uint64_t fresh_bytes
     int64_t seen_due                # `inbox_due` if queues_take() has left submissions in the inbox, else 0
     size_t unawaited                # number of fresh events that no call at this node waits for
-    int64_t wake_every              # such events wake Python at most once in this many ns
-    size_t patient                  # number of such events that may wait longer; see HostedGroup.patient
-    int64_t wake_due                # time at which the engine must wake Python for such events; 0: there are none
+    int64_t wake_every              # unawaited events wake Python at most once in this many ns
+    size_t patient                  # number of unawaited events that may wait longer; see HostedGroup.patient
+    int64_t wake_due                # time at which the engine must wake Python for unawaited events; 0: there are none
     uint64_t seen_bytes             # copy of `bytes` for use without the mutex; `bytes` itself may be lower by now
     bint seen_orders                # true if orders were waiting. The engine must then call queues_orders()
     bint seen_signalled             # copy of `signalled` for use without the mutex
@@ -320,7 +320,7 @@ cdef bint queues_order(Queues *d, uint32_t group, int type, uint32_t node, uint6
 cdef int queues_share_lease(Queues *d, uint32_t group, int descriptor) noexcept nogil
 # Returns the chosen watermark if this node holds the lease of the group now, else -1.
 cdef int64_t queues_leased(Queues *d, uint32_t group) noexcept nogil
-# Begins or ends a burst of submissions. The engine takes them together at its end, or after `gather_for` ns.
+# Begins or ends a burst of submissions. The engine takes them together when the burst ends, or after `gather_for` ns.
 cdef void queues_gather(Queues *d, bint begin) noexcept nogil
 cdef void queues_poke(Queues *d) noexcept nogil             # makes Python call drain()
 cdef void queues_stop(Queues *d) noexcept nogil             # tells the engine to stop

@@ -13,7 +13,7 @@ Waking Python costs more than applying a hundred small values. So values that no
 at most once in `wake_every` ns. The first value after a pause is not delayed.
 
 Applying an instance to a state on disk runs a lot of code. That code is several times as fast while it is in the CPU cache.
-So the values of a *patient* group wait DELAY_FACTOR times as long.
+So the values of a *patient* group wait DELAY_FACTOR times as long, and more of them are applied in a row.
 """
 from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -306,7 +306,7 @@ cdef void queues_publish(Queues *d, const Status *status, bint blocked) noexcept
     wake = d.head != d.tail and not d.signalled
     cdef int64_t due = d.signalled_at + d.wake_every * (DELAY_FACTOR if d.patient == d.fresh_count else 1)
     if d.wake_due:
-        due = min(due, d.wake_due)  # earlier events may be less patient
+        due = min(due, d.wake_due)  # earlier events may have an earlier deadline
     d.wake_due = 0
     if wake and d.unawaited == d.fresh_count and clock_now(&d.clock) < due:
         d.wake_due = due
@@ -529,7 +529,7 @@ cdef void queues_lease(Queues *d, uint32_t group, uint64_t chosen, int64_t until
 
 
 cdef int queues_share_lease(Queues *d, uint32_t group, int descriptor) noexcept nogil:
-    """The caller must hold the GIL. A child of a fork during this call would keep the lock on the file."""
+    """The caller must hold the GIL. Otherwise another thread could fork now, and the child would keep the lock on the file."""
     cdef GroupQueue *q = queues_group(d, group)
     cdef int code = 0
     if q == NULL or d.clock.now != _boottime:      # no other process has a simulated clock

@@ -34,7 +34,7 @@ class Callers:
     def __init__(self, meter: Meter = ...) -> None: ...
     #: Values for ``machine`` of up to this many bytes take the fast path. -1: no value takes it.
     fast_limit: int
-    #: The same for a batch of ``execute`` with its record. Its values were checked, and may be for any state machine.
+    #: The same limit for a batch of ``execute``, including its record. Its values were checked, and may be for any state machine.
     batch_limit: int
     #: The id of the first state machine.
     machine: int
@@ -42,14 +42,14 @@ class Callers:
     submit_one: Callable[[Callers, Any, bytes, float, int], bool] | None
     #: The engine's ``gather``.
     gather: Callable[[bool], None]
-    #: By the number of the chunk: its caller, the deadline in ns, and the time of the call if it counts for the meter.
+    #: By the number of the chunk: its caller, the deadline in ns, and the time of the call if the meter times it.
     #: While the instance waits on the general path, its first entry also has two fields of ``Course``.
     waiting: dict[int, tuple[Any, int, int | None, *tuple[int, ...]]]
     #: A thread holds this lock while it adds a caller to ``waiting``.
     lock: Any
     @property
     def meter(self) -> Meter:
-        """If it has limits, a subclass needs the methods ``slow_apply``, ``slow_write`` and ``slow_read``."""
+        """If the meter has limits, a subclass of Callers needs the methods ``slow_apply``, ``slow_write`` and ``slow_read``."""
     def counted(self, error: _E) -> _E:
         """Counts a proposal that ends with this error. Returns the error."""
     def submit_fast_path(self, completion: Any, value: object, timeout: float, machine: int) -> bool:
@@ -57,7 +57,7 @@ class Callers:
     def answer_all(
         self, results: Sequence[Sequence[object]], settled: Settled, receiver: Receiver | None = None
     ) -> None:
-        """Answers the callers whose proposals an instance contains. ``receiver`` has just applied it with ``timed``."""
+        """Answers the callers whose proposals an instance contains. ``receiver`` has just applied the instance with ``timed``."""
 
 @disjoint_base
 class Receiver:
@@ -90,9 +90,9 @@ class Receiver:
     callers: Callers
     #: The table of callers, with the methods ``enter`` and ``leave``. None: batches of ``execute`` take the general path.
     calls: Any
-    #: Gets the steady time of each instance with a timestamp, before its values. None: the group has no keys and no timer.
+    #: Called with the steady time of each timestamped instance, before its values are applied. None: no keys and no timer.
     after_stamp: Callable[[int], object] | None
-    #: Gets each instance after its values: its number, chain checksum, values and results. None: no timer, and no marks.
+    #: Called after each instance with its number, chain checksum, values and results. None: no timer, and no marks.
     after_values: _AfterValues | None
     def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R, apart: bool = False) -> _T:
         """Returns ``apply(instance, runs)``, and tells the meter how long it took. ``apart``: on another thread."""
@@ -101,6 +101,6 @@ class Receiver:
     ) -> None:
         """Called after the state machine could not apply an instance on the fast path.
 
-        ``values`` also has the records. ``position`` is the index of the value that caused the error, if it is known.
-        ``settled`` has the callers that still wait.
+        ``values`` includes the records. ``position`` is the index of the value that caused the error, if it is known.
+        ``settled`` lists the callers that still wait.
         """

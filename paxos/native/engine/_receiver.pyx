@@ -1,7 +1,7 @@
 # cython: language_level=3
 """The fast path: from the caller of a proposal to the engine, and from the engine to the state machine.
 
-In a node with many groups, most instances have one value. So the cost of an instance counts more than that of a value.
+In a node with many groups, most instances have one value. So the cost per instance matters more than the cost per value.
 Most instances have only values for the only state machine of their group, plain or in batches of ``execute``, and nothing
 else happens in the group. A Receiver applies such an instance at once: without an event object, and without a call of Python
 code of this library, unless the group has keys, a timer or marks.
@@ -108,7 +108,7 @@ cdef bint _only_for(const Event *e, uint32_t machine, bint batches) noexcept nog
 
 
 cdef bint _has_records(const Event *e) noexcept nogil:
-    """Returns whether an event is an instance with records of the library. The timestamp and batches do not count."""
+    """Returns whether an event is an instance with records of the library. Ignores the timestamp and batches."""
     cdef CallHead record
     cdef ChunkHead head
     cdef size_t at = 0
@@ -345,7 +345,7 @@ cdef class Receiver:
         return 0
 
     cdef list unwrap(self, const uint8_t *p, const uint8_t *end, list entries, list starts):
-        """Takes the records of the chunks from `p` to `end`, whose `entries` were read. Returns the values to apply.
+        """Handles the records of the chunks from `p` to `end`, already read into `entries`. Returns the values to apply.
 
         For each chunk, appends to `starts` the index of its first value in the returned list, and the index in `entries`.
         """
@@ -367,7 +367,7 @@ cdef class Receiver:
 
 
 cdef list _takers(const Event *e):
-    """Returns the nodes that have taken the calls of an instance. Timestamps and the records in JSON are no calls."""
+    """Returns the nodes that submitted the calls of an instance. Timestamps and JSON records are not calls."""
     cdef list takers = []
     cdef ChunkHead head
     cdef size_t at = 0
@@ -386,7 +386,7 @@ cdef list _takers(const Event *e):
 
 cdef int _withhold(Receiver receiver, const Queues *d, const Event *e, const uint8_t *end, list entries, list results,
                    list starts, list answers) except -1:
-    """Takes the place of the end of `Receiver.take` after a call has failed. The answers must wait (rule 64)."""
+    """Replaces the last part of `Receiver.take` after a call has failed. The answers must wait (rule 64)."""
     cdef const uint8_t *p = e.value.data
     cdef list settled = []
     cdef ChunkHead head
@@ -447,7 +447,7 @@ cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
 
 
 cdef int _note_moment(Queues *d, const Event *e, item, Receiver receiver) except -1:
-    """Keeps the moment of an event on the general path for the calls that wait for it."""
+    """Saves the time at which an event on the general path was queued, so that the meter can time the waiting calls."""
     if receiver is None:
         return 0
     cdef dict waiting = receiver.callers.waiting

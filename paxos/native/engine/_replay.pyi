@@ -5,7 +5,7 @@ from typing import Any, final
 def voters_in(membership: bytes) -> tuple[tuple[int, int], list[int]] | None:
     """Returns the age of an encoded membership and the ids of its voters, or None if the bytes are malformed.
 
-    The age is the version, and the instance from which on the membership is correct. The newest one is the largest.
+    The age is a pair: the version, and the first instance for which the membership is correct. A larger pair is newer.
     """
 
 @final

@@ -35,7 +35,7 @@ cdef class Replay:
         if formation_restore(&f, RECORD_FORMATION, formation, <uint32_t>len(formation)) != 0:
             raise ValueError(f"this is no formation of a cluster with node {node}")
         if group != 0:
-            # The group's members are in its RECORD_BASE. On a node that joined later, those of the cluster would look newer.
+            # The group's members are in its RECORD_BASE. Clear the cluster's members: on a late joiner they would look newer.
             memset(&f.first, 0, sizeof(Membership))
         self.replica = replica_new(&options, &f.first, f.sig_lo, f.inc_hi, f.inc_lo, restart_count, 1)
 

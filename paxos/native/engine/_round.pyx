@@ -187,7 +187,7 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
         log_too_small(h, frame.sender)
         return ROUND_TOO_LARGE
     if not starts_newest(&h.formation.starts, frame):
-        return ROUND_TAKEN          # ignore the frame until this start answers at the address of the member (rule 31)
+        return ROUND_TAKEN          # ignore the frame until the sender's run answers at the address of the member (rule 31)
     starts_heard(&h.formation.starts, &h.formation.members, frame)
     if shows_life(frame):
         alive_heard(h, frame)
@@ -202,8 +202,8 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
     if (frame.group != 0 and frame.type != FRAME_LEARN and frame.type != FRAME_LEARNED and frame.type != FRAME_LOG_TRUNCATED
             and (_superseded(h, g, frame.sender, frame.inc_hi, frame.inc_lo)
                  or _superseded(h, g, h.options.node, h.formation.inc_hi, h.formation.inc_lo))):
-        # The nodes remember only the log of the new incarnation. So they could not tell if the replaced one ran on an old
-        # copy (rules 10 and 31). Chosen values may still be learned from it.
+        # Ignore the frame. The nodes track only the log of the new incarnation, so they could not detect that the replaced one
+        # runs on an old copy (rules 10 and 31). Chosen values may still be learned from the replaced incarnation.
         return ROUND_TAKEN
     replica_receive(g.replica, h.now, frame)
     execute_effects(h, &g.replica.out, g)
@@ -398,9 +398,9 @@ cdef void publish_restored(Host *h) noexcept nogil:
 
 
 cdef inline void stamp_events(Host *h) noexcept nogil:
-    """Records the present moment in each event that ends the engine's part of a call; see `Meter.unpack`.
+    """Records the present moment in each event that passes a call back from the engine to Python; see `Meter.unpack`.
 
-    The moment is the time and the sum of all log writes, each in units of about 16 us.
+    A moment packs two numbers: the time and the total duration of all log writes, each in units of about 16 us.
     """
     cdef Event *e
     cdef size_t i
@@ -529,7 +529,7 @@ cdef bint round_writes(Host *h) noexcept nogil:
     if h.queues.fresh_count:
         # Python can handle these events during the write. It also gets a status that is not older than the events.
         publish(h, False)
-    # A negative time tells Python since when the log is being written. A call may begin or fail in the middle of a long write.
+    # Publish the negated start time of this write. Python needs it to time calls that begin or fail during a long write.
     shared_set(&h.timings.round_at, -clock_now(&h.queues.clock))
     return True
 
@@ -647,7 +647,7 @@ cdef bint quiet(const HostedGroup *g) noexcept nogil:
 
 
 cdef void rest(Host *h) noexcept nogil:
-    """Ends the work of the quiet groups. Frees memory that a group does not need while it sleeps."""
+    """Removes the quiet groups from the busy list. Frees memory that a group does not need while it sleeps."""
     cdef HostedGroup *g
     cdef uint32_t k = h.busy_count
     while k:
@@ -738,7 +738,7 @@ cdef int host_restore_first(Host *h, uint8_t type, uint32_t group, uint64_t inst
     Ignores all other records.
     """
     cdef HostedGroup *g
-    cdef Membership none            # the first members of all groups but the first are in their RECORD_BASE
+    cdef Membership none            # empty: a named group gets its initial members from its RECORD_BASE
     cdef uint64_t segment = position / h.store.writer.segment_size
     if not newest:
         if type != RECORD_FORMATION and type != RECORD_FORMED:

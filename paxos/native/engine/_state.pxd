@@ -76,7 +76,7 @@ cdef struct HostedGroup:
     bint unserved                   # true if this replica must not lead until Python has started the group
     bint timestamps_wait                # true while new batches wait, because Python does not know yet which version they need
     uint32_t version                # the version of the rules that timestamps name; 0: none
-    uint64_t learned                # as in Stamp. Only a batch moves it, so that an election costs no steady time
+    uint64_t learned                # as in Stamp. Only a batch advances it, so no steady time is lost in an election
     int64_t learned_at
     # see _busy
     bint busy
@@ -138,10 +138,10 @@ cdef struct Timings:                # for metrics and health checks. Any thread 
     int64_t stuck_since             # Host.stuck_since at that time
     LinkFigures links[32]
 
-cdef struct PeerClock:                   # the wall clock of another node; see _walls
+cdef struct PeerClock:                   # the wall clock of another node; see _peer_clocks
     uint32_t node                   # 0: the entry is empty
     int64_t offset                  # Host.now plus this number is the time of that clock
-    int64_t heard                   # time when the node has last told its clock
+    int64_t heard                   # time when the node last reported its clock
 
 cdef struct Host
 
@@ -170,7 +170,7 @@ cdef struct Host:
     uint32_t timer_count
     int64_t next_election_at               # earliest time for the next election that busy_delay_election delays
     uint32_t elections_begun                  # number of delayed elections that have begun in this round
-    uint32_t period                 # number of the present period of one heartbeat
+    uint32_t period                 # number of the present period; a period lasts one heartbeat interval
     int64_t period_end
     uint32_t active                 # number of groups that were busy in this period
     uint32_t active_before          # number of groups that were busy in the period before
@@ -186,18 +186,18 @@ cdef struct Host:
     int64_t alive_sent[32]          # per member: time when this node last sent it a sign of life
     int64_t alive_told              # time when this node last sent ALIVE to all members
     int64_t alive_period            # Alive.every in these frames
-    int64_t doubted_at              # time when this node last looked for sleeping leaders that miss a member
+    int64_t doubted_at              # time when this node last looked for sleeping leaders with a silent member
     uint32_t alive_peers            # bits of the members that were connected in the last round
     PeerClock peer_clocks[32]                  # per member of the first group
-    bint wall_known                 # true after Python has told the wall clock. Only then do batches get timestamps
+    bint wall_known                 # true after Python has set the wall clock. Only then do batches get timestamps
     bint wall_wrong                 # true while the wall clock differs from those of a majority
     int64_t wall_offset             # `now` plus this number is the time of the wall clock of this node
     bint peer_clocks_wanted               # true if a batch has waited for wall clocks in this round
-    int64_t peer_clocks_asked             # time when this node last asked for them
+    int64_t peer_clocks_asked             # time when this node last asked for the wall clocks
     uint32_t oldest_log_user        # id of the group that must make a checkpoint before the log can get shorter
-    bint log_pinned                 # true if there is such a group
+    bint log_pinned                 # true if `oldest_log_user` is valid
     bint moving                     # true while more groups must be logged again before the log can get shorter
-    uint64_t searched_segment       # newest segment when this node last searched for such groups
+    uint64_t searched_segment       # newest segment when this node last searched for groups that pin the log
     uint32_t outside                # number of groups that this node must ask to rejoin
     uint32_t asked                  # index of the group that this node has asked last
     int64_t ask_due                 # time when this node asks the next groups
@@ -219,8 +219,8 @@ cdef struct Host:
     char old_copy_reason[512]       # why the data directory is known to be an old copy (rule 31); "": it is not known
     uint32_t outgrown               # a node with newer members, while this node is the only voter that it knows; 0: none
     uint32_t greeted_by             # bits of the members whose HELLO has arrived since the process began
-    int64_t tell_due                # time from which on the others may be told again which starts this node knows
-    int64_t starts_due              # time from which on the log may get the next RECORD_STARTS
+    int64_t tell_due                # earliest time for the next STARTS frame
+    int64_t starts_due              # earliest time for the next RECORD_STARTS
     uint64_t starts_segment         # the newest RECORD_STARTS is in this segment or a newer one; 0: there is none
     uint64_t hold                   # the log keeps this many instances below a checkpoint for other nodes
     uint64_t budget                 # bytes; a log above this size keeps no instances for other nodes

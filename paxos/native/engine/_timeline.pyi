@@ -25,7 +25,7 @@ class Timeline:
     def stamped(self) -> int:
         """All timestamps so far are in the instances below this one."""
     def take(self, instance: int, record: bytes) -> int:
-        """Takes the timestamp of an instance. Returns the version that the timestamp names."""
+        """Applies the timestamp of an instance. Returns the version that the timestamp names."""
     def last_stamp(self) -> bytes:
         """Returns the name and the reading of the clock in the last timestamp. Random numbers depend on these bytes."""
     def reset_time(self) -> None:

@@ -21,8 +21,8 @@ cdef class Wakeups:
         if self.gather is None:
             self.run()
             return
-        # Many of the tasks propose again. The first of their values would get a log write alone, and all others would wait
-        # for that write.
+        # Many of the tasks propose again. Without a burst, the first value would get a log write of its own, and all others would
+        # wait for that write.
         self.gather(True)
         try:
             self.run()

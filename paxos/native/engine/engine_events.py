@@ -32,7 +32,7 @@ class Chosen(GroupEvent):
     #: One tuple (machine, values) for each series of adjacent chunks of one state machine. The list may be empty.
     runs: list[tuple[int, list[bytes]]]
     settled: Settled
-    #: The nodes that have taken the calls in the instance. Only the events for a running group have them.
+    #: The nodes that submitted the calls in the instance. Set only in the events of a running group.
     takers: Sequence[int] = ()
 
 
@@ -83,7 +83,7 @@ class ChainAnswer(GroupEvent):
     instance: int
     #: The chain checksum after the instance. 0: this node does not know the checksum.
     chain: int
-    #: The same, but the values that this node has only accepted count, too. 0: the log lacks a value.
+    #: Like ``chain``, but includes values that this node has only accepted. 0: the log lacks a value.
     logged: int
 
 

@@ -24,7 +24,7 @@ class EngineLink(Struct, frozen=True, kw_only=True):
     round_trip: int
     #: The bytes of data that wait for the peer, or are in flight.
     queued: int
-    #: The bytes of long messages and fetched values from the peer so far. Parts of a message count.
+    #: The bytes of long messages and fetched values from the peer so far. Includes partly received messages.
     bulk_received: int
     #: True if the peer's last report said that it has more of these bytes queued for this node.
     bulk_arriving: bool

@@ -1,7 +1,7 @@
 """Decides whether other nodes can replace the lost log of a node (rule 9).
 
-The newest table of members that can still be read decides. The option ``cluster=`` does not decide, because a formed
-cluster ignores it, so it may be years old.
+The decision is based on the newest table of members that can still be read. The option ``cluster=`` is not used: a formed cluster
+ignores the option, so it may be years out of date.
 
 While a node runs, it keeps a copy of the table outside its log, in the file ``members`` beside its checkpoints. It writes
 the copy shortly after each change, so after a crash the copy may be old. So this module also searches the checkpoints,
@@ -26,7 +26,7 @@ from paxos.native.log.quarantine_mark import replace
 from paxos.native.protocol._codec import checksum
 
 COPY: Final = "members"
-#: The fields of a table before its rows. They change with each leader, and the rows do not.
+#: The offset of the rows in a table. The fields before this offset change with each leader, but the rows do not.
 ROWS_AT: Final = 56
 #: The part of a manifest before its membership: see docs/internals/checkpoint-format.md.
 MANIFEST: Final = struct.Struct("<4sIIB3sQIIII16s")
@@ -65,7 +65,7 @@ class Others(enum.Enum):
 def decide(node: int | None, voters: Collection[int] | None) -> Others:
     """Decides whether ``voters`` can take ``node`` in again without its old vote.
 
-    ``voters`` is None if no table of members can be read. ``node`` is None if the log does not tell its id.
+    ``voters`` is None if no table of members can be read. ``node`` is None if the log does not contain the node id.
     """
     if not voters:
         return Others.UNKNOWN
@@ -76,7 +76,7 @@ def decide(node: int | None, voters: Collection[int] | None) -> Others:
 
 
 def others_of(folder: DataDir, node: int | None) -> Others:
-    """Decides for the node to which a data directory belongs."""
+    """Decides whether the other nodes can readmit the node that owns a data directory."""
     table = newest(folder)
     found = None if table is None else voters_in(table)
     others = decide(node, None if found is None else found[1])
@@ -123,7 +123,7 @@ def _read(files: Files, name: str) -> bytes:
 
 
 def copy_in(files: Files) -> bytes | None:
-    """Returns the copy of the table of members, or None if there is no sound one."""
+    """Returns the copy of the table of members, or None if there is no intact copy."""
     if COPY not in files.names():
         return None
     data = _read(files, COPY)
@@ -150,7 +150,7 @@ def newest(folder: DataDir) -> bytes | None:
 
 
 def owner_of(folder: DataDir) -> int | None:
-    """Returns the id of the node that has written the newest log in a directory, or None if no log tells it."""
+    """Returns the id of the node that has written the newest log in a directory, or None if no log contains the id."""
     logs = map(_recovered, (folder, *reversed(folder.aside())))
     return next((found.node for found in logs if found is not None and found.node), None)
 

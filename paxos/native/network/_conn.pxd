@@ -29,7 +29,7 @@ cdef enum:                          # why a frame or a connection was refused; a
     REASON_NO_VERSION = 11          # no version of the protocol is known to both nodes
     REASON_OLD_COPY = 12
     REASON_NO_HELLO = 13            # the first frame was not a HELLO, or no HELLO came in time
-    REASON_SENDER = 14              # a frame names another sender than the handshake on this connection
+    REASON_SENDER = 14              # a frame names a different sender than the handshake on this connection
     REASON_NOT_ADMITTED = 15        # after a valid handshake, a frame came from another cluster or incarnation
     REASON_DIRECTION = 16           # a frame of this type must not be sent in this direction; see _net.pxd
     REASON_GROUP = 17               # a frame is for a group that does not exist here; the connection stays open
@@ -136,7 +136,7 @@ cdef struct Net:
     Conn *accepted[64]
     uint32_t accepted_count
     int64_t accept_again            # time when this node accepts connections again; 0: the node accepts connections
-    int64_t paid_at[2]              # time when a budget has paid for all work so far, by Conn.familiar
+    int64_t paid_at[2]              # by Conn.familiar: time from which that budget of _gate admits connections again
     TlsContext *tls                 # NULL: this node uses no TLS
     TlsContext *renewed             # the next context, or NULL. Other threads set it, with stream_renew
     bint insecure                   # true if this node also talks to nodes without TLS, although it has a context
@@ -157,7 +157,7 @@ cdef struct Net:
 
 cdef enum:
     NO_PEER = 0xFFFFFFFF
-    VISITOR = 31                    # a member of another cluster that has dialled this node, and has passed TLS
+    VISITOR = 31                    # a member of another cluster that has dialled this node, and has authenticated with TLS
     MAX_ACCEPTED = 64
     HELLO_TIMEOUT = 5               # maximum number of seconds until a HELLO arrives on a new connection
     BACKOFF_LOW = 10                # ms between the first failed attempt to connect and the next attempt
@@ -165,9 +165,9 @@ cdef enum:
 
 # Counts a refusal. Logs it unless a refusal for the same reason was logged in the last ten seconds.
 cdef void note(Net *net, int reason, const Conn *conn) noexcept nogil
-# Like note, with another text than the usual one for this reason.
+# Like note, but logs `why` instead of the usual text for this reason.
 cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexcept nogil
-# Notes for the status why a handshake has failed. Ignores connections that a stranger could have made (rule 40).
+# Records why a handshake failed, for the status report. Ignores connections that a stranger could have made (rule 40).
 cdef void note_obstacle(Net *net, const Conn *conn, uint32_t node, uint32_t cause) noexcept nogil
 # Logs an error of a system call.
 cdef void complain(Net *net, const char *what, int error) noexcept nogil

@@ -22,7 +22,7 @@ cdef enum:
     SECOND = 1000000000
     MILLISECOND = 1000000
     UNACKNOWLEDGED = 5              # a connection is closed if sent bytes are not acknowledged within this many seconds
-    PROBE_EVERY = 1                 # an idle connection is probed after this many seconds, and then as often
+    PROBE_EVERY = 1                 # an idle connection is probed after this many seconds, and then at the same interval
     PROBES = 4                      # a connection is closed if this many probes are not answered
     UNSENT = 131072                 # maximum unsent bytes in the kernel's buffer of a socket
     NOTE_EVERY = 10                 # minimum number of seconds between two log messages for the same reason
@@ -155,7 +155,7 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
         p.try_next = not conn_held(net, conn)
         if not p.try_next:
             p.backoff = BACKOFF_LOW * MILLISECOND
-        # A peer without TLS says so. A silent close may only mean a flood. The next attempt goes to the same address.
+        # Retry this address without TLS only if the peer said that it has no TLS. A flooded peer may also close silently.
         p.cleartext = net.insecure and conn.tls != NULL and conn.tls.obstacle == OBSTACLE_LACKS_TLS
         if p.cleartext:
             p.try_next = False
@@ -189,5 +189,5 @@ cdef int options(Net *net, int fd) noexcept nogil:
     # A peer that lost its power acknowledges nothing. Without UNACKNOWLEDGED, the connection would hang for 15 minutes.
     # A heartbeat must wait for all data in the kernel's buffer. Without UNSENT, the buffer would hold megabytes.
     # Two followers send each other nothing until the leader fails. Without probes, a firewall would forget their
-    # connection, and the next election would have to wait until they notice it.
+    # connection, and the next election would have to wait until they noticed the dead connection.
     return errno if tcp_limit(fd, &limits) != 0 else 0

@@ -1,9 +1,8 @@
 # cython: language_level=3
-"""Connects this node to its peers. After a failure, the pause before the next attempt grows.
+"""Connects this node to its peers. After a failure, the pause before the next attempt grows; `back_off` in _conn sets this pause.
 
-The name of a peer is resolved again for each attempt, in another thread (see _resolver). If there is no address in
-time, this node uses the addresses in the last good answer. If a name has several addresses, the node tries one after
-the other.
+The name of a peer is resolved again for each attempt, in another thread (see _resolver). If the lookup fails or is too slow, this
+node uses the addresses in the last good answer. If a name has several addresses, the node tries one after the other.
 
 An address may be wrong, and another process may answer there. So a peer has up to three endpoints, which are tried in turn.
 The peer is found when the node that answers has proved in its HELLO that it is the peer (rule 29).
@@ -187,7 +186,7 @@ cdef bint resolved(Net *net, Peer *p) noexcept nogil:
     cdef PeerEndpoint *endpoint = &p.endpoints[p.at]
     if endpoint.lookup == NULL:
         endpoint.lookup = lookup_start(endpoint.host, endpoint.port, &net.queues.wake_engine)
-    if lookup_answered(endpoint.lookup):        # the answer counts even if it came late
+    if lookup_answered(endpoint.lookup):        # use the answer even if it came late
         if endpoint.lookup.count:
             memcpy(endpoint.found, endpoint.lookup.found, sizeof(endpoint.found))
             endpoint.found_count = endpoint.lookup.count

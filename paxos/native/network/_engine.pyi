@@ -51,7 +51,7 @@ class Engine(NodeEngine):
     def renew(self, credentials: Credentials) -> None:
         """Replaces the credentials within a second. Raises ConfigError if the new ones cannot be used."""
     def obstacles(self) -> dict[int, int]:
-        """Returns why nodes that answer have no connection, as causes of ``_obstacle.pxd``."""
+        """Maps each node that answers but is not connected to the cause, a code from ``_obstacle.pxd``."""
     def start(self, applied: int) -> int:
         """Starts the native thread. May be called only once. Raises NodeClosed after stop().
 

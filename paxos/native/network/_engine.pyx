@@ -63,8 +63,8 @@ cdef object listen(object node, object where, object option):
             if sock is not None:
                 sock.close()
             problem = problem or (error, address)
-            # A name may have an IPv6 address although this machine has no IPv6, or the other way round. The two errors
-            # below mean this, and the next address is tried. Any other error, such as a port in use, is final.
+            # A name may have an IPv6 address although this machine has no IPv6, or the other way round. The two errors below
+            # indicate that case, so try the next address. Any other error, such as a port in use, is final.
             if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                 break
     error, address = problem

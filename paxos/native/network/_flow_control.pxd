@@ -11,7 +11,7 @@ cdef struct Flow:                   # the measurements of one connection; all ti
     int64_t delivered_at            # time of the last receipt, or at which data began to flow after a pause
     int64_t last_trip               # round trip of the last probe; 0: none has come back
     int64_t last_transit            # its arrival by the clock of the peer, minus its departure by the clock of this node
-    int64_t least_transit           # the same without queues
+    int64_t least_transit           # that difference without queueing delay
     bint steady                     # true if the last probe agrees with LinkState.round_trip
     int64_t cutoff[2]               # per lane: `sent_at` of a probe of the peer ...
     int64_t cutoff_at[2]            # ... and the time of its arrival
@@ -27,7 +27,7 @@ cdef inline void flow_sent(Flow *f, LinkState *link, int64_t now, size_t size) n
     link.in_flight += size
 
 cdef void flow_open(Flow *f, LinkState *link, int64_t now) noexcept nogil
-cdef int64_t flow_deadline(const Flow *f, const LinkState *link) noexcept nogil     # time of the next probe at the latest
+cdef int64_t flow_deadline(const Flow *f, const LinkState *link) noexcept nogil     # latest time for the next probe
 # Fills in a new probe, except for the field `oldest`.
 cdef void flow_probe(Flow *f, const LinkState *link, int64_t now, Probe *probe) noexcept nogil
 # Handles a probe of the peer, and changes it into the receipt.

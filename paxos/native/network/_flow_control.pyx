@@ -5,12 +5,12 @@
     flow_probe    |-- data, data, PROBE: 64 KiB are in flight ------------->| flow_probed
     flow_receipt  |<-------------- RECEIPT: the probe, and when it arrived --|
 
-A connection keeps the order. So a receipt proves that the process of the peer has read all bytes before the probe. The
+A connection delivers bytes in order. So a receipt proves that the process of the peer has read all bytes before the probe. The
 acknowledgements of TCP prove less, because a proxy or the kernel of a hung process sends them, too.
 
-A heartbeat cannot overtake bytes that have left this process. So the window keeps all later queues short, in kernels, proxies
-and routers alike. The rate is sampled as in BBR (Cheng et al., "Delivery Rate Estimation", section 3). The queue is measured
-in one direction as in LEDBAT (RFC 6817, section 2.4), so data in the other direction does not shrink the window.
+A heartbeat cannot overtake bytes that have left this process. So the window keeps all downstream queues short, in kernels,
+proxies and routers alike. The rate is sampled as in BBR (Cheng et al., "Delivery Rate Estimation", section 3). The queue is
+measured in one direction as in LEDBAT (RFC 6817, section 2.4), so data in the other direction does not shrink the window.
 """
 from libc.stdint cimport INT64_MAX, uint32_t
 from paxos.native.protocol._links cimport DELAY_MAX, LANES
@@ -50,8 +50,8 @@ cdef void flow_probe(Flow *f, const LinkState *link, int64_t now, Probe *probe) 
 
 
 cdef inline bint _unqueued(const LinkState *link, int64_t in_flight) noexcept nogil:
-    """Whether the data of this node cannot explain a delay. If a route gets longer under load, the window shrinks until
-    this is true."""
+    """Whether this node has too few bytes in flight to cause a queueing delay. If a route gets longer under load, the window
+    shrinks until this is true."""
     return in_flight <= (2 * WINDOW_MIN if link.window == WINDOW_MIN else PIECE_MIN)
 
 
@@ -110,6 +110,6 @@ cdef void flow_receipt(Flow *f, LinkState *link, int64_t now, const Probe *recei
     window = <int64_t>min(rate * <double>(trip - queued + allowed), <double>WINDOW_MAX)
     # Receipts that wait behind the peer's data come in bursts. This node then sends bursts, too, which queue briefly.
     if queued > (2 * allowed if receipt.busy else allowed):
-        link.window = max(window - PIECE_MIN, link.window * 7 // 8, <int64_t>WINDOW_MIN)    # one piece goes beyond a window
+        link.window = max(window - PIECE_MIN, link.window * 7 // 8, <int64_t>WINDOW_MIN)    # a piece may overshoot the window
     else:
         link.window = max(window, link.window)      # the rate may be low only because this node had little to send

@@ -1,14 +1,15 @@
 # cython: language_level=3
 """Limits the time that the engine's thread spends on unauthenticated connections (rule 40).
 
-A TLS handshake costs as much as hundreds of values, and anybody can ask for one. So such connections have a budget of
+A TLS handshake costs as much as hundreds of values, and anybody can ask for one. So unauthenticated connections have a budget of
 processor time. Strangers must not use up the budget that a member needs after its restart. So there are two budgets:
 one for the IP addresses of members, and one for all other addresses.
 
-While a budget is used up, the node accepts its new connections and closes them at once. No budget limits this work. If
-they waited, they would fill the queue of the listening socket, and the kernel would drop the attempts of members, too.
+While a budget is used up, the node accepts new connections from those addresses and closes them at once. No budget limits this
+work. If the connections waited, they would fill the queue of the listening socket, and the kernel would drop the attempts of
+members, too.
 
-An address proves nothing. It only decides which budget pays.
+An address proves nothing. It only decides which budget is charged.
 """
 from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint32_t

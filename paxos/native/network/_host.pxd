@@ -15,7 +15,7 @@ cdef struct Native:
 cdef void native_init(Native *n) noexcept nogil
 # Before a node takes part, it exchanges HELLOs with all other members (rule 31). This function waits for them, but at
 # most for one election timeout, or two with TLS.
-# Afterwards, host.copied says whether the data directory is an old copy.
+# Afterwards, host.old_copy_reason says whether the data directory is an old copy.
 cdef void native_ask(Native *n) noexcept nogil
 # Runs the loop until the node is told to stop.
 cdef void native_run(Native *n) noexcept nogil

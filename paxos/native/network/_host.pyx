@@ -68,7 +68,7 @@ cdef enum:
     SECOND = 1000000000
     ROUND_BYTES = 1048576           # maximum bytes that one round reads from one connection
     LOOK_EVERY = 20                 # ms between two checks of a connection with election frames in flight
-    FAR_ANSWER = 3                  # s that a starting node waits longer, at most, if its peers may be far
+    FAR_ANSWER = 3                  # maximum extra seconds that a starting node waits if its peers may be far away
     EXIT_LOG = 74                   # exit status EX_IOERR; see fatal()
 
 
@@ -101,7 +101,7 @@ cdef void _report(void *context, Status *s) noexcept nogil:
 
 
 cdef void _send(void *context, uint32_t peers, const uint8_t *head, size_t size, Value *value) noexcept nogil:
-    """Sends a frame. A PEER_MESSAGE for no peer goes to all nodes that ask to join. Each of them picks its own answer."""
+    """Sends a frame. A PEER_MESSAGE with `peers` 0 goes to all nodes that ask to join. Each picks the answer meant for it."""
     cdef Net *net = <Net *>context
     cdef Conn *conn
     cdef uint32_t i
@@ -175,7 +175,7 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
     memcpy(out + sizeof(Frame) + sizeof(Refuse), text, body.size)
     f.crc = crc32c(0, out + 12, size - 12)
     memcpy(out, &f, sizeof(Frame))
-    if hello.to == <uint32_t>TO_NOBODY:         # this is no fault, so it is neither logged nor counted
+    if hello.to == <uint32_t>TO_NOBODY:         # a probe by `paxos doctor` is not a fault, so it is neither logged nor counted
         net_hello(&n.net, conn, conn.version, out, size)
         drop(&n.net, conn)
         return
@@ -209,7 +209,7 @@ cdef void prove(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
 
 
 cdef void dial_back(Native *n, uint32_t index) noexcept nogil:
-    """Tells the process at the address of a peer soon what this node knows about its log (rule 31)."""
+    """Makes sure that the process at a peer's address soon learns what this node knows about the peer's log (rule 31)."""
     cdef Peer *p = &n.net.peers[index]
     cdef uint8_t hello[HELLO_FRAME]
     if p.dialled == NULL:
@@ -223,7 +223,7 @@ cdef void dial_back(Native *n, uint32_t index) noexcept nogil:
 
 
 cdef void note_old_copy(Net *net, Conn *conn, uint32_t index, uint32_t cause) noexcept nogil:
-    """Sets or ends the obstacle, unless the sender is only a second process beside the member."""
+    """Sets or clears OBSTACLE_OLD_COPY, unless the sender is only a second process that runs alongside the real member."""
     cdef Peer *p = &net.peers[index]
     if p.accepted == NULL and p.dialled != NULL and p.dialled.state == CONN_OPEN and net_same(p.dialled, conn):
         note_obstacle(net, p.dialled, p.node, cause)
@@ -232,8 +232,8 @@ cdef void note_old_copy(Net *net, Conn *conn, uint32_t index, uint32_t cause) no
 cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
     """Returns whether an unknown node may report newer members.
 
-    A certificate alone must not make a member (rule 40), so cluster= must name the node, too. A sole voter believes no
-    such report anyway, but raises an alarm.
+    A certificate alone must not grant membership (rule 40), so cluster= must name the node, too. A sole voter lets every report
+    through, because it only raises an alarm and never adopts the members.
     """
     cdef uint32_t i
     for i in range(n.net.configured_count):
@@ -244,7 +244,7 @@ cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
 
 
 cdef void asked_to_init(Native *n, Conn *conn, const Hello *hello) noexcept nogil:
-    """Answers a question of `paxos init`. Its sender has passed the same TLS as a member."""
+    """Answers a question of `paxos init`. The sender has passed the same TLS checks as a member."""
     cdef uint8_t out[INIT_ANSWER + 128]
     cdef Frame f
     cdef size_t size = sizeof(Frame) + sizeof(PeerMessage)
@@ -260,9 +260,9 @@ cdef void asked_to_init(Native *n, Conn *conn, const Hello *hello) noexcept nogi
 
 
 cdef void asked_to_join(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
-    """Handles a HELLO for any member. Python gets it as the message AskToJoin, and answers on this connection.
+    """Handles a HELLO addressed to any member. Python gets it as the message AskToJoin, and answers on this connection.
 
-    The connection belongs to no node. So the sender can send nothing else, and cannot disturb a member with its id.
+    The connection belongs to no node. So the sender can send nothing else, and cannot disturb a member that has the same id.
     """
     cdef const Hello *hello = <const Hello *>(frame + 1)
     cdef Value *message
@@ -473,7 +473,7 @@ cdef void greet(Native *n) noexcept nogil:
                 size = formation_members(&n.host.formation, members)
             if size != 0:
                 net_send(&n.net, bit(i), members, size, NULL)
-            out_fill(&n.net.peers[i].out, n.net.now)        # the first probe. A peer may take it only after the members
+            out_fill(&n.net.peers[i].out, n.net.now)        # the first probe. It must follow the MEMBERS frame
         if down & bit(i):
             round_peer(&n.host, i, False)
         if up & bit(i):
@@ -481,7 +481,7 @@ cdef void greet(Native *n) noexcept nogil:
 
 
 cdef bint forgotten(Net *net, Conn *conn) noexcept nogil:
-    """Returns whether the machine of the peer has acknowledged neither sent bytes nor their repetition.
+    """Returns whether the machine of the peer has acknowledged neither sent bytes nor their retransmission.
 
     The kernel of the peer acknowledges bytes, however slow its process is. So a busy or paused peer keeps its connection.
     Sets the time of the next check, unless all bytes are acknowledged.
@@ -489,7 +489,7 @@ cdef bint forgotten(Net *net, Conn *conn) noexcept nogil:
     cdef TcpState tcp
     conn.deadline = INT64_MAX
     if not tcp_waits(conn.fd, &tcp):
-        return False                # if the kernel does not tell, the usual time limit of the connection remains
+        return False                # if the kernel gives no information, the usual timeout of the connection applies
     conn.deadline = net.now + LOOK_EVERY * <int64_t>MILLISECOND
     # A new connection gets a grace period, so a bad network causes at most one dial in a second.
     return (conn_held(net, conn) and tcp.repeated and tcp.since_acknowledged > tcp.since_sent
@@ -499,8 +499,8 @@ cdef bint forgotten(Net *net, Conn *conn) noexcept nogil:
 cdef void replace_forgotten(Native *n) noexcept nogil:
     """Closes the connections on which an election gets no answer, for example because a firewall has forgotten them.
 
-    The kernel would need seconds to give them up. net_send sets the deadline of an open connection when it sends a frame of
-    an election. So the work does not depend on the number of groups that elect.
+    The kernel would need seconds to time them out. net_send sets the deadline of an open connection when it sends a frame of
+    an election. So the work does not depend on the number of groups that hold elections.
     """
     cdef bint closed = False
     cdef uint32_t i
@@ -517,7 +517,7 @@ cdef void replace_forgotten(Native *n) noexcept nogil:
     for i in range(n.host.group_count):
         g = n.host.groups[i]
         if g.replica != NULL and g.replica.role == ROLE_PRE_CANDIDATE:
-            election_start(g.replica)       # the question is lost, so ask again when the new connection should be open
+            election_start(g.replica)       # the PREVOTE is lost, so repeat it when the new connection should be open
             busy_wake(&n.host, g)
 
 
@@ -579,8 +579,8 @@ cdef bint _all_far(const Native *n) noexcept nogil:
 cdef uint32_t _strangers(Native *n) noexcept nogil:
     """Also connects to the nodes that only cluster= names. Returns the bits of these peers.
 
-    The directory may be a copy from a time when this node was the only voter. Then its table names no node that knows
-    more, and the node would take writes alone.
+    The directory may be a copy from a time when this node was the only voter. Then its table of members names no node with newer
+    data, and this node would accept writes alone.
     """
     cdef Formation *f = &n.host.formation
     cdef Membership m = f.members

@@ -1,4 +1,4 @@
-"""The one question of a node that wants to join, before it has an engine."""
+"""The request with which a node asks to join, before it has an engine."""
 
 from collections.abc import Callable
 from socket import socket
@@ -20,9 +20,10 @@ def ask(
     take: Callable[[int, bytes], _T | None],
     trial: bool = False,
 ) -> _T:
-    """Sends a HELLO for any member on a connected socket. Returns the first result of ``take`` that is not None.
+    """Sends a HELLO, addressed to any member, on a connected socket. Returns the first result of ``take`` that is not None.
 
     ``signature`` names the cluster whose data the node has, or is empty. ``take`` gets the reason and the text of a refusal, or
-    0 and a message. Raises ConfigError if TLS fails, EOFError if the connection ends, and OSError, also after ``seconds``.
-    The EOFError has a text if only one side uses TLS. A ``trial`` asks for nothing: the other node refuses it, and names itself.
+    0 and a message. Raises ConfigError if TLS fails, EOFError if the connection ends, and OSError for other failures or a timeout
+    after ``seconds``. The EOFError has a text if only one side uses TLS. A ``trial`` asks for nothing: the other node refuses it,
+    and names itself.
     """

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The one question of a node that wants to join, before it has an engine. The stub _join_request.pyi describes the function."""
+"""The request with which a node asks to join, before it has an engine. The stub _join_request.pyi describes the function."""
 import socket
 import time
 

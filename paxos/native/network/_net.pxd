@@ -4,8 +4,8 @@
 Each node dials every other node. So there are two connections between two nodes. A node sends frames only on the
 connection that it has dialled, and receives frames only on the connection that it has accepted. There is one exception:
 a node answers a HELLO on the same connection, with a HELLO, a REFUSE, or both. Between them may be a MEMBERS frame,
-which proves to a removed node that it was removed (rule 30). Only after the HELLO in the answer, the node that has
-dialled sends other frames (rule 29).
+which proves to a removed node that it was removed (rule 30). The dialling node sends other frames only after it has received the
+answering HELLO (rule 29).
 
 Only net_poll blocks. All other functions return at once.
 """

@@ -228,7 +228,7 @@ cdef const Frame *whole_frame(Net *net, Conn *conn) noexcept nogil:
         frame = next_frame(net, conn)
         if frame == NULL:
             if member and conn.start != conn.end:
-                net.links[conn.peer].data_at = net.now      # even one piece may take long, if the link has just become thin
+                net.links[conn.peer].data_at = net.now      # even one piece may take long if the bandwidth has just dropped
             return NULL
         if member and frame.sender == conn.node and out_heard(&net.peers[conn.peer].out, net.now, frame):
             continue

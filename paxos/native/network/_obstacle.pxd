@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Why a peer that answers has no connection. obstacles.py has the texts. The protocol does not depend on this."""
+"""Why a peer that answers has no connection. obstacles.py has the texts. The protocol does not use these causes."""
 from libc.stdint cimport int64_t
 
 cdef enum:                          # the causes 1 to 7 are those of RefuseReason
@@ -12,7 +12,7 @@ cdef enum:                          # the causes 1 to 7 are those of RefuseReaso
     OBSTACLE_NO_NODE = 105
     OBSTACLE_SILENT = 106
     OBSTACLE_ONE_WAY = 107
-    OBSTACLE_OLD_COPY = 108         # the peer takes the connection of this node, but this node refuses that of the peer
+    OBSTACLE_OLD_COPY = 108         # the peer accepts this node's connection, but this node refuses the peer's
     OBSTACLE_EXPIRED = 109
     OBSTACLE_NOT_YET_VALID = 110
     OBSTACLE_OWN_EXPIRED = 111

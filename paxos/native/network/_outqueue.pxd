@@ -46,20 +46,20 @@ cdef struct OutQueue:
     LinkState *link
     Flow flow
     int64_t bulk_credit             # if both lanes wait, LANE_BULK is next while this number is positive
-    int64_t passed                  # bytes that have passed the lanes since a lane last moved
+    int64_t passed                  # bytes that have bypassed the lanes since a lane last sent anything
     OutLane lanes[2]
 
 cdef inline bint out_ready(const OutQueue *q) noexcept nogil:
     """Whether there are bytes for the socket after out_fill."""
     return q.bytes != 0 or ((q.lanes[0].first != NULL or q.lanes[1].first != NULL) and q.link.in_flight < q.link.window)
 
-# Prepares a queue of zeros for a new peer. The queue then keeps `link` up to date.
+# Prepares a zeroed queue for a new peer. The queue then keeps `link` up to date.
 cdef void out_init(OutQueue *q, uint32_t node, LinkState *link, const int64_t *log_write) noexcept nogil
 cdef void out_open(OutQueue *q, int64_t now) noexcept nogil     # a connection begins
-cdef void out_reset(OutQueue *q) noexcept nogil                 # it has ended: removes all frames, but keeps the memory
+cdef void out_reset(OutQueue *q) noexcept nogil                 # the connection ended: removes all frames, keeps the memory
 cdef void out_drop(OutQueue *q) noexcept nogil                  # removes all frames and frees the memory
 cdef int out_lane(uint8_t type, size_t size) noexcept nogil     # returns the Lane for a frame
-# Adds a frame, unless it is long and a copy is queued already. The copy may have another header, such as an older watermark.
+# Adds a frame, unless it is long and a copy is queued already. The copy may differ in its header, such as by an older watermark.
 cdef void out_push(OutQueue *q, int64_t now, const uint8_t *head, size_t size, Value *value) noexcept nogil
 # Readies the due probes, and some of the data that the window allows. Call it before each out_iovecs, and at out_deadline.
 cdef void out_fill(OutQueue *q, int64_t now) noexcept nogil

@@ -7,7 +7,7 @@
 
 A lane keeps the order of the frames of each group. A short frame may overtake those of other groups.
 
-A control frame may tell of a value that still waits in a lane. So a probe first tells the peer that frames wait, and the
+A control frame may refer to a value that still waits in a lane. So a probe first tells the peer that frames wait, and the
 peer does not ask for the value.
 """
 from libc.stdint cimport INT64_MAX
@@ -25,7 +25,7 @@ from paxos.native.protocol._types cimport (
 cdef enum:
     PART = 65536                    # when a part of memory has this many bytes, no further frame is added to it
     READY = 131072                  # the lanes wait while this many bytes are ready, because nothing can overtake ready bytes
-    STUCK = 1048576                 # with more ready bytes, the peer does not read. It gets no probes or receipts
+    STUCK = 1048576                 # more ready bytes mean that the peer is not reading. It then gets no probes or receipts
     DATA_SHARE = 3                  # bytes of LANE_DATA for each byte of LANE_BULK, if both wait
 
 cdef struct ProbeFrame:
@@ -153,7 +153,7 @@ cdef void probe(OutQueue *q, int64_t now) noexcept nogil:
 
 
 cdef inline void probe_news(OutQueue *q, int64_t now) noexcept nogil:
-    """Sends a probe if a lane has filled or emptied, or if enough bytes have no probe behind them."""
+    """Sends a probe if a lane has filled or emptied, or if enough bytes were sent since the last probe."""
     if (q.lanes[0].announced != (q.lanes[0].first != NULL) or q.lanes[1].announced != (q.lanes[1].first != NULL)
             or q.flow.sent - q.flow.probed >= <uint64_t>flow_step(q.link)):
         probe(q, now)
@@ -276,7 +276,7 @@ cdef size_t advance(OutQueue *q, int index, int64_t now) noexcept nogil:
 cdef bint goes_at_once(OutQueue *q, const OutLane *lane, uint32_t group, int64_t size) noexcept nogil:
     if q.lanes[0].first == NULL and q.lanes[1].first == NULL:
         return size <= flow_step(q.link) and q.link.in_flight < q.link.window and q.bytes < READY
-    # Short frames need not wait for the long ones of other groups. They get at most half of the link in this way.
+    # Short frames need not wait for the long ones of other groups. Frames that overtake get at most half of the bandwidth.
     if lane.frames[group % 64] != 0 or q.passed + size > flow_step(q.link):
         return False
     q.passed += size

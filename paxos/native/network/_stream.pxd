@@ -12,5 +12,5 @@ cdef bint stream_waits(const Peer *p) noexcept nogil            # returns whethe
 cdef void stream_flush(Net *net, Peer *p) noexcept nogil        # sends from the queue of a peer
 # Hands a new context over to the engine's thread. Any thread may call this function.
 cdef void stream_renew(Net *net, TlsContext *context) noexcept nogil
-# Begins to use that context, if there is one. Closes the connections with nodes that it does not trust.
+# Switches to the context from stream_renew, if any. Closes the connections with nodes that the new context does not trust.
 cdef void stream_take_renewed(Net *net) noexcept nogil

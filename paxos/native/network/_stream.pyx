@@ -22,7 +22,7 @@ cdef extern from * nogil:
 cdef enum:
     FLUSH_BYTES = 16777216          # maximum bytes that one call of stream_flush sends
     IOVECS = 128
-    UNPROVED_READS = 48             # a handshake that needs more reads only wants to keep this node busy
+    UNPROVED_READS = 48             # a handshake that needs more reads is treated as an attempt to keep this node busy
     UNPROVED_BYTES = 1024           # maximum bytes for each of these reads
 
 
@@ -112,7 +112,7 @@ cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t room) noexcep
 cdef bint stream_send(Net *net, Conn *conn, const uint8_t *frame, size_t size) noexcept nogil:
     cdef iovec whole = iovec(<void *>frame, size)
     cdef bint sent
-    # The kernel takes all of the first bytes, unless the connection is gone.
+    # The send buffer is still nearly empty, so the kernel accepts the whole frame, unless the connection is gone.
     if conn.tls != NULL:
         sent = tls_write(conn.tls, &whole, 1) == size and tls_flush(conn.tls) == 0
     else:

@@ -7,7 +7,7 @@ cdef struct Secret:
     uint8_t name[16]                # travels unencrypted, and says which key a node uses
     uint8_t key[32]
 
-cdef struct TlsContext:             # how this node proves itself, and whom it trusts
+cdef struct TlsContext:             # how this node authenticates itself, and whom it trusts
     void *ssl                       # the SSL_CTX
     uint32_t references
     char cluster[256]               # "paxos://CLUSTER/node/", as in the certificate of this node; "": it has none
@@ -24,12 +24,12 @@ cdef struct Tls:                    # the session of one connection
     uint32_t dialled                # id of the node that this node has dialled; 0: it has accepted the connection
     uint32_t node                   # id in the certificate of the other side; 0: that side has used `secret`
     const Secret *secret
-    size_t may_receive              # maximum bytes for the next system call; 0 after the only one of a tls_read
+    size_t may_receive              # maximum bytes for the next system call; 0 once tls_read has made its single call
     bint more                       # true if another tls_read may return more
     bint heard                      # true after the first bytes have arrived, unless they say that there is no TLS
     bint closed                     # true after the socket has ended
     bint failed                     # true if the session cannot be used any more
-    char why[320]                   # the reason for that; "": the socket has just ended
+    char why[320]                   # why the session failed; "": the socket was simply closed
     uint32_t obstacle               # the same reason, as a cause from _obstacle.pxd
     uint32_t records                # number of records that were sent with the present key
     uint8_t *out                    # encrypted bytes; out[sent:size] still wait for the socket

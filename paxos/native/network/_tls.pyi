@@ -10,12 +10,12 @@ def openssl_version() -> str:
 def check_credentials(credentials: Credentials, node: int) -> tuple[int, int]:
     """Checks the credentials of a node. With ``node`` 0, checks the certificate and the key of a port for clients.
 
-    Returns the end and the start of the certificate in the chain that expires first, in seconds since the epoch. Raises
-    ConfigError if the other side would refuse them.
+    Returns the expiry and start times of the first certificate in the chain to expire, in seconds since the epoch. Raises
+    ConfigError if the other side would refuse the credentials.
     """
 
 def holders(file: CredentialFile) -> dict[bytes, tuple[int, int]]:
-    """For each name and key in a file of certificates, returns the end and the start of its certificate that lasts longest.
+    """For each name and key in a file of certificates, returns the expiry and start times of the certificate that expires last.
 
     Raises ConfigError if the file is unusable.
     """

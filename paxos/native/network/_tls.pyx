@@ -148,7 +148,7 @@ cdef bint _cheap(const uint8_t *message, size_t size) noexcept nogil:
 cdef void _screen(int sent, int version, int type, const void *data, size_t size, o.SSL *ssl, void *unused) noexcept nogil:
     """Checks each message before OpenSSL parses the message, and refuses certificates that may take long to decode.
 
-    OpenSSL decodes all keys before it checks any signature. A key with a curve of its own can take 0.2 s.
+    OpenSSL decodes all keys before it checks any signature. A key with a custom curve can take 0.2 s.
     """
     cdef uint8_t *message = <uint8_t *>data
     cdef Tls *t
@@ -266,7 +266,7 @@ cdef int64_t _seconds(const o.ASN1_TIME *time) noexcept:
 
 
 cdef tuple _facts(o.X509 *certificate):
-    """Returns who holds a certificate, and its end and start. A renewal with the same name and key has the same holder."""
+    """Returns a certificate's holder, expiry and start time. A renewal with the same name and key has the same holder."""
     cdef const o.ASN1_STRING *key = o.X509_get0_pubkey_bitstr(certificate)
     cdef bytes bits = o.ASN1_STRING_get0_data(key)[:o.ASN1_STRING_length(key)]
     holder = f"{o.X509_subject_name_hash(certificate)} ".encode() + bits
@@ -344,7 +344,7 @@ cdef int _check_own(TlsContext *c, object credentials, int purpose, dict trusted
         chain = o.X509_STORE_CTX_get0_chain(check)
         for i in range(o.sk_X509_num(chain)):
             holder, times = _facts(o.sk_X509_value(chain, i))
-            if i > 0:               # a renewed authority may stand beside the old one, and takes over when that expires
+            if i > 0:               # a renewed authority may be listed with the old one, and takes over when the old one expires
                 times = trusted.get(holder, times)
             if i == 0 or times[0] < c.expires:
                 c.expires, c.issued = times
@@ -356,7 +356,7 @@ cdef int _check_own(TlsContext *c, object credentials, int purpose, dict trusted
 cdef int _use_certificates(TlsContext *c, object credentials, uint32_t node) except -1:
     cdef o.SSL_CTX *ssl = <o.SSL_CTX *>c.ssl
     o.X509_STORE_set_flags(o.SSL_CTX_get_cert_store(ssl), o.X509_V_FLAG_PARTIAL_CHAIN)      # an authority need not be a root
-    # Nobody knows which authorities the clients trust. So their port is checked against its own chain.
+    # This node cannot know which authorities the clients trust. So a client port's certificate is checked against its own chain.
     trusted = _load_certificates(ssl, credentials.authorities if node else credentials.certificate, True)
     _load_certificates(ssl, credentials.certificate, False)
     _load_key(ssl, credentials.key, credentials.certificate)
@@ -379,7 +379,7 @@ cdef int _use_certificates(TlsContext *c, object credentials, uint32_t node) exc
 
 cdef int _begin() except -1:
     global SOCKET
-    # The configuration file of the system belongs to another OpenSSL than the one in a wheel.
+    # The OpenSSL bundled in a wheel must not load the system's configuration file, which belongs to a different OpenSSL.
     if not o.OPENSSL_init_ssl(o.OPENSSL_INIT_NO_ATEXIT | o.OPENSSL_INIT_NO_LOAD_CONFIG if PAXOS_OWN_OPENSSL else 0, NULL):
         raise ConfigError(f"{openssl_version()} cannot start: {_reason().decode()}")
     guard_exit()
@@ -394,7 +394,7 @@ cdef int _begin() except -1:
 
 
 cdef int _configure(o.SSL_CTX *ssl) except -1:
-    # Both ciphers use SHA-256, as a secret needs. Other key exchanges would let a stranger cause much more work.
+    # Both ciphers use SHA-256, which shared secrets require. Other key exchanges would let a stranger cause much more work.
     if (ssl == NULL or not o.SSL_CTX_set_min_proto_version(ssl, o.TLS1_3_VERSION)
             or not o.SSL_CTX_set_ciphersuites(ssl, "TLS_AES_128_GCM_SHA256:TLS_CHACHA20_POLY1305_SHA256")
             or not o.SSL_CTX_set1_groups_list(ssl, "X25519:P-256")

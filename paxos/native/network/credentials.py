@@ -13,7 +13,7 @@ from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, Options
 from paxos.errors import ConfigError
 from paxos.native.network._tls import check_credentials, holders
 
-#: Takes the place of the id of a node, for the credentials of a port for clients.
+#: Used instead of a node id when the credentials belong to a port for clients.
 CLIENTS: Final = 0
 _LARGEST: Final = 1 << 20  # bytes in a file
 _MOST_SECRETS: Final = 4
@@ -83,7 +83,7 @@ class Credentials:
 
 
 def _any_valid(file: CredentialFile, now: float) -> bool:
-    # One at a time, because `holders` knows only the newest certificate of an authority.
+    # Check the certificates one at a time, because `holders` returns only the newest certificate of an authority.
     blocks = re.findall(rb"(?s)-----BEGIN (?:X509 )?CERTIFICATE-----.*?-----END [^\n]*", file.data)
     each = (holders(CredentialFile(file.path, block)) for block in blocks)
     return any(issued <= now < expires for one in each for expires, issued in one.values())

@@ -51,7 +51,7 @@ cdef enum:
     EXPIRE_EVERY = 10000000         # least ns between two checks of the deadlines of chunks
     SECOND = 1000000000
     DOUBLINGS = 3                   # the pause between two copies of a frame doubles this many times
-    FORWARD_WAIT = 30               # s after which a chunk is forwarded again, although the leader has more to send
+    FORWARD_WAIT = 30               # seconds until a chunk is forwarded again even if the leader is still sending data
     SLOWER = 4                      # the other groups have this many times fewer heartbeats than the first
     NOTICE_DELAY = 1000000          # ns after which a HEARTBEAT sends a new watermark if no Accept has sent it. See also
                                     # Replica.notice_wait
@@ -107,20 +107,20 @@ cdef bint proposer_crowded(const Replica *r) noexcept nogil:
 # ---- flow control ----
 
 cdef int64_t proposer_distance(const Replica *r) noexcept nogil:
-    # A slack is three round trips. The voters count twice, because a proposal may first wait for a free instance.
+    # A slack is three round trips. The trip to the voters is doubled, because a proposal may first wait for a free instance.
     if r.options.group == 0 and r.pending_first == r.pending_end:
         return 0                    # no proposal waits, and the engine asks the first group again in each round
     return (slack(r, remote_leader(r)) + 2 * slack_of_voters(r)) // 3
 
 
 cdef int64_t _room(const Replica *r, uint32_t index) noexcept nogil:
-    """Returns how many more bytes should be queued for a member. One window of them keeps the link busy."""
+    """Returns how many more bytes should be queued for a member. One window of queued bytes keeps the link busy."""
     cdef const LinkState *link = link_to(r, index)
     return link.window - link.waiting[0] if link.window else INT64_MAX
 
 
 cdef int64_t _portion(const Replica *r, uint32_t index) noexcept nogil:
-    """Returns the best size of a frame for a member. A node acts only on whole frames, so a thin link needs several at once."""
+    """Returns the best frame size for a member. A node acts only on whole frames, so a slow link needs several small ones."""
     cdef const LinkState *link = link_to(r, index)
     return 2 * link.window // min(r.options.window, 8) if link.thin else INT64_MAX
 
@@ -151,7 +151,7 @@ cdef uint32_t _left_behind(const Replica *r) noexcept nogil:
     cdef const LinkState *link
     for i in range(r.members.count):
         link = link_to(r, i)
-        # A member that has almost caught up keeps early values. It can vote again only if none of them is left out.
+        # A member that has almost caught up buffers values that arrive early. It can vote again only if it gets all of them.
         spare = link.window if r.known[i] + RING > r.chosen else 0
         if r.known[i] + ALPHA + r.options.window < r.chosen and link.waiting[0] + link.waiting[1] > spare and link.thin:
             mask |= bit(i)
@@ -159,7 +159,7 @@ cdef uint32_t _left_behind(const Replica *r) noexcept nogil:
 
 
 cdef bint _still_forwarding(const Replica *r, uint32_t old) noexcept nogil:
-    """Whether chunks from before the last election are on their way to the old leader. It cannot have refused them yet."""
+    """Whether chunks from before the last election are on their way to the old leader. If so, refusals may still come."""
     return moving(r, old) and link_sending(link_to(r, old), r.promised_at + r.options.election_min)
 
 
@@ -269,7 +269,7 @@ cdef void _propose_batch(Replica *r, uint64_t most) noexcept nogil:
 
 
 cdef void _propose_batches(Replica *r, uint64_t end) noexcept nogil:
-    """Proposes what the links have room for. The rest stays in the queue, where it is certainly not executed."""
+    """Proposes as many chunks as the links have room for. The others stay queued, so they are certainly not executed."""
     if r.next_instance == r.chosen and r.queue_head.next == NULL:
         _propose_batch(r, 0)        # a lone call need not look at the links
         return
@@ -385,14 +385,14 @@ cdef void proposer_durable(Replica *r) noexcept nogil:
 
 
 cdef inline int64_t _pause(const Replica *r, uint32_t index, const Value *value, uint32_t doublings) noexcept nogil:
-    """Returns the time before the next copy of an Accept. The part for the distance does not double, because the earlier copies
-    may all have gone to a near member."""
+    """Returns the time before the next copy of an Accept. The part that covers network latency does not double, because the
+    earlier copies may all have gone to a nearby member."""
     cdef int64_t distance = 2 * slack(r, index)
     return distance + ((answer_time(r, index) - distance + disk_time(value.size)) << doublings)
 
 
 cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
-    """Returns the members in `missing` that have had the Accept for a while. A member may ignore a frame, for example while
+    """Returns the members in `missing` that are due another copy of the Accept. A member may ignore a frame, for example while
     its disk is full. The pause doubles with each copy."""
     cdef uint32_t i, under_way = 0
     cdef uint32_t doublings = min(s.rounds - 1, <uint32_t>DOUBLINGS)
@@ -439,7 +439,7 @@ cdef inline bint _rests(const Replica *r) noexcept nogil:
 
 cdef inline int64_t _every(const Replica *r) noexcept nogil:
     """Returns the time between two heartbeats. The host notices failed nodes for all groups but the first, so the leaders
-    of these groups need fewer heartbeats. But a member that has not answered for `election_min` counts as silent."""
+    of these groups need fewer heartbeats. The interval stays below `election_min`, or members would seem silent."""
     if r.options.group == 0:
         return idle_heartbeat(&r.options) if _rests(r) else r.options.heartbeat
     return min(r.options.heartbeat * SLOWER, r.options.election_min * 2 // 3)
@@ -449,7 +449,7 @@ cdef bint _spared(const Replica *r) noexcept nogil:
     """Returns whether the Accepts since the last heartbeat, and their answers, make the next heartbeat unnecessary.
 
     This saves most heartbeats of a group that always has new values. The first group, and groups with leases, always need
-    their heartbeats. All others need one per second, because only heartbeat replies carry some facts, such as priorities.
+    their heartbeats. All others need one per second, because some facts, such as priorities, travel only in the replies.
     """
     cdef uint32_t i
     if (r.options.group == 0 or r.members.lease or not r.leader_settled or r.now - r.accept_at >= _every(r)
@@ -635,16 +635,16 @@ cdef bint _came_back(Replica *r, uint64_t seq) noexcept nogil:
 
 
 cdef bint _forward_lost(Replica *r) noexcept nogil:
-    """Whether the leader may have ignored the oldest forwarded chunk. It answers only by choosing the chunk."""
+    """Whether the leader may have ignored the oldest forwarded chunk. The only acknowledgement is that it gets chosen."""
     cdef const LinkState *link = link_to(r, remote_leader(r))
     cdef uint64_t oldest = _oldest_forwarded(r)
     cdef const Pending *next = &r.pending[(oldest + 1) & (r.pending_room - 1)]
     if next.seq == oldest + 1 and next.chosen != 0:
-        return True                 # a leader proposes chunks in the order of their arrival
+        return True                 # the next chunk is chosen, although a leader proposes chunks in order of arrival
     if oldest != r.forward_first or link_sending(link, r.forward_since):
         return False
     if link.round_trip != 0 and _came_back(r, oldest):
-        return False                # the links to the other voters are slower
+        return False                # the leader has the chunk, and is waiting for voters with slower links
     # The chunk may be among the data that the leader is sending.
     return link.backlog_at < r.forward_at or r.now - r.forward_since >= FORWARD_WAIT * <int64_t>SECOND << r.forward_copies
 
@@ -665,7 +665,7 @@ cdef void proposer_forward_again(Replica *r) noexcept nogil:
 
 
 cdef void _notice(Replica *r) noexcept nogil:
-    """Sends a new watermark, unless the next Accept comes first. Members that wait for a value get it at once."""
+    """Sends a new watermark, unless the next Accept comes first. Members that wait for a value get the watermark at once."""
     if r.noticed < r.chosen and r.notice_due == 0:
         r.notice_due = r.now + NOTICE_DELAY + r.notice_wait
     if r.notice_due == 0 or r.now < r.notice_due:
@@ -681,8 +681,8 @@ cdef void _notice(Replica *r) noexcept nogil:
 
 
 cdef bint _brief_successor(Replica *r) noexcept nogil:
-    """Sends the last notice to the next leader. Returns False while it would overtake an Accept. Without both, that node
-    would fetch the values during its election."""
+    """Sends the final watermark to the next leader. Returns False while that frame would overtake an Accept. The next leader
+    needs both the Accepts and the watermark, or it would have to fetch the values during its election."""
     cdef const LinkState *link = link_to(r, r.hand_to - 1)
     if link.waiting[0] != 0 and link_sending(link, r.accept_at):
         return False

@@ -1,7 +1,7 @@
 """The objects of an archive: their names, their bytes, and their encryption; see docs/internals/backup-format.md.
 
-A *pack* has the values of all groups from about one second. The packs of one process form *volumes*. The head of a pack says
-what it has, and some heads say so for their whole volume. So a reader finds the values of one group with few requests.
+A *pack* has the values of all groups from about one second. The packs of one process form *volumes*. The head of a pack indexes
+that pack, and some heads index their whole volume. So a reader finds the values of one group with few requests.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ class Index(msgspec.Struct, omit_defaults=True):
     steady: int = 0
     spans: dict[int, list[Span]] = {}
     copy: bool = False
-    """Whether the cluster is a copy of another one. Only heads with the first group say so."""
+    """Whether the cluster is a copy of another one. Set only in heads that include the first group."""
     rows: dict[int, GroupRow] = {}
     skips: dict[int, list[tuple[ValueId, int]]] = {}
     """The skipped values, each with the instance of its decision."""
@@ -182,7 +182,7 @@ class Saved(NamedTuple):
 
 
 class Notice(msgspec.Struct, frozen=True):
-    """Says what has expired. Readers ignore it at once, and a node deletes it later. The keys are ids of groups."""
+    """Names the expired objects. Readers ignore them at once, and a node deletes them later. The keys are ids of groups."""
 
     date: Date = Date()
     floors: dict[int, int] = {}
@@ -192,7 +192,7 @@ class Notice(msgspec.Struct, frozen=True):
 
 
 class Archive:
-    """A store, with the days that it keeps and with the key. It may have the objects of several clusters."""
+    """A store, with its retention in days and its encryption key. It may have the objects of several clusters."""
 
     def __init__(self, store: ObjectStore, days: float, key: str | None = None) -> None:
         self.store = store
@@ -313,7 +313,7 @@ class ClusterArchive:
         return [name for name in self.store.names(f"{self.id}/{folder}") if re.fullmatch(pattern, name)]
 
     def delete(self, names: Iterable[str]) -> None:
-        """Only adds a failure to ``undeleted``, if that was given. A locked object must not stop the rest of an audit."""
+        """If ``undeleted`` was given, a failure is added to it and not raised: a locked object must not stop an audit."""
         try:
             self.store.delete([f"{self.id}/{name}" for name in names])
         except StorageError as error:
@@ -327,7 +327,7 @@ class ClusterArchive:
         return {name: head for name, head in zip(names, heads, strict=True) if head is not None}
 
     def sound_head(self, name: str, kind: type[T], damage: list[str]) -> T | None:
-        """Like :meth:`head`, but only adds to ``damage`` if the object is damaged."""
+        """Like :meth:`head`, but for a damaged object it adds the error to ``damage`` and returns None."""
         try:
             return self.head(name, kind)
         except DamagedBackup as error:

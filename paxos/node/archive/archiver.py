@@ -1,4 +1,4 @@
-"""Keeps the archive of a node current. Once in a second, it uploads the new chosen values of all its groups as one pack.
+"""Keeps the archive of a node current. Once a second, it uploads the new chosen values of all its groups as one pack.
 
 The values come from the log, on other threads. So no write waits for the archive, and any node can go on where another one has
 stopped (rule 74).
@@ -103,7 +103,7 @@ class Archiver:
         for id_, tracked in self.backlog.pending.items():
             if (group := tracked.group).closed or self._uploaders.archive is None:
                 continue
-            # The tail may have values that the log has lost. But they help nobody while a request is stuck.
+            # The tail may still hold values that the log has lost, but it cannot upload them while a request is stuck.
             reads = self._tail is not None and self._tail.follows(id_) and not self._requests.stuck
             lacks = not reads and group.engine.first_instance() > self.backlog.of(id_).end
             if lacks or group.error is not None or group.state.outside is not None:
@@ -135,7 +135,7 @@ class Archiver:
         if not self._claim_at or (self._tasks.now() >= self._claim_at and self._own()):
             await self._claim()
         if self._uploaders.uploads(0):  # a node may upload the record of a schema before it has applied it
-            with suppress(OSError):  # the next pack reports it
+            with suppress(OSError):  # the upload of the next pack reports the error
                 await self._requests.put_schemas()
         at_end = False
         while not at_end and (own := self._own()) and not self._groups.starting:
@@ -195,15 +195,15 @@ class Archiver:
         if not (runs := [run for run in own if self.backlog.of(run.group).may_lack(run)]):
             return
         date, volume = self._uploaders.date(), self._volumes.get(expires)
-        # Another node may begin these groups at the same time, at another instance. Each node reads after its upload, so
-        # the later one sees both. A new group of a running uploader is not worth these requests.
+        # Another node may begin these groups at the same time, at another instance. Each node reads the archive after its upload,
+        # so the later node sees both uploads. A new group of a running uploader is not worth these requests.
         begun = {run.group for run in runs if not self.backlog.of(run.group).end and (run.first or volume is None)}
         is_full = volume is None or volume.packs == PACKS or volume.size >= VOLUME_BYTES
         if volume is None or is_full or date.steady - volume.begun.steady > self._requests.window * LATEST * 1000:
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
         head = index_of([groups[run.group] for run in runs], date.steady)
         name, head = volume.add(runs, replace(head, reached=self.backlog.reached()))
-        # This process may end before it gets the answer, and no other one would notice the gap.
+        # Report a gap before the upload: this process may end before the store answers, and no other would notice the gap.
         self._report_gap(self._gaps(runs), "the log no longer had these values")
         await self._requests.make(lambda archive: archive.put(name, head, runs), sum(len(run.data) for run in runs))
         await self._find_gaps(begun)  # before the news is sent: a node that has heard it does not search for gaps
@@ -251,7 +251,7 @@ class Archiver:
         ):  # otherwise check again soon: another node may be adding a lower number
             self._claim_at = self._tasks.now() + CLAIM_EVERY
             return
-        with suppress(StorageError):  # the audit reports it. But this process may end before its first audit
+        with suppress(StorageError):  # the audit reports a failure. Renew now: this process may end before an audit
             await self._requests.once(lambda archive: archive.renew_descriptions(date))
         coverage, steady = await self._requests.make(read_coverage)
         if self._uploaders.archive not in (None, *numbers):
@@ -275,7 +275,7 @@ class Archiver:
         return {id_ for id_, has in coverage.items() if has.first > has.checkpoint}
 
     def _report_unrenewed(self, ids: list[int]) -> None:
-        if self._requests.is_folder:  # it has no lifecycle rules, so an alarm that cannot end would only hide others
+        if self._requests.is_folder:  # a folder has no lifecycle rules, so an alarm that cannot end would only hide others
             ids = [id_ for id_ in ids if self.backlog.groups[id_].group.checkpoints.able]
         if ids and set(ids) != set(self._unrenewed):
             groups = [self.backlog.groups[id_].group for id_ in ids]

@@ -39,7 +39,7 @@ class Coverage(NamedTuple):
         return run.end > self.end or run.first < min(run.end, self.first)
 
     def merged(self, other: Coverage) -> Coverage:
-        """Returns what follows from both. The order makes no difference."""
+        """Returns the combined coverage. The order makes no difference."""
         low, high = (self, other) if self.end < other.end else (other, self)
         first = min(low.first, high.first) if high.first <= low.end else high.first
         return max(self, other, key=lambda each: each[3:])._replace(first=first, end=high.end, chain=high.chain)
@@ -87,7 +87,7 @@ def read_gaps(archive: ClusterArchive) -> set[int]:
 def read_ages(archive: ClusterArchive, ids: set[int], now: Date) -> dict[int, float]:
     """Returns the seconds since the newest checkpoint of these groups, or else since their first values.
 
-    The higher result of both clocks counts, because a bucket also counts the time for which the nodes were down.
+    Uses the clock that gives the higher age, because objects in a bucket also age while the nodes are down.
     Blocks, and raises StorageError.
     """
     dates = {saved.group: saved.date for saved in archive.checkpoints()}
@@ -119,7 +119,7 @@ class Tracked:
     def watermark(self) -> tuple[int, int]:
         """Returns the chosen watermark, and its chain checksum."""
         group = self.group
-        if group.closed and group.state.log_end is not None:  # the tombstone shows a restore that no write is missing
+        if group.closed and group.state.log_end is not None:  # the tombstone proves that no write is missing
             return group.state.log_end
         if group.closed or (group.applier.chain is not None and group.applied + 1 == self.chosen()):
             return group.applied + 1, group.applier.chain or 0
@@ -156,7 +156,7 @@ class Backlog:
         return Coverage(row.start, row.start, CHAIN) if row and row.start else Coverage()
 
     def note(self, id_: int, coverage: Coverage) -> None:
-        """Takes news about the archive."""
+        """Merges new coverage of a group into the known coverage."""
         coverage = self._coverage[id_] = coverage.merged(self.of(id_))
         if (tracked := self.groups.get(id_)) is not None:
             if not tracked.group.closed:
@@ -164,12 +164,12 @@ class Backlog:
             self._settle(id_, tracked)
 
     def note_chosen(self, id_: int, chosen: int) -> None:
-        """Takes a chosen watermark of another node, which may be unable to bring its values into this archive."""
+        """Records the chosen watermark of another node, which may be unable to upload its values to this archive."""
         if id_ not in self.groups and id_ in self._coverage:
             self._reached[id_] = max(self._reached.get(id_, 0), chosen)
 
     def reached(self) -> dict[int, int]:
-        """Returns ``Index.reached``. Without it, a restore would take a group whose uploads have ended for an idle one."""
+        """Returns ``Index.reached``. Without it, a restore could not tell whether a group is idle or its uploads stopped."""
         lacking = {id_: end for id_, end in self._reached.items() if end > self.of(id_).end}
         return lacking | dict.fromkeys(filter(self._table.was_dropped, self._coverage.keys() - self._table.rows), GONE)
 
@@ -207,7 +207,7 @@ class Backlog:
             waiting.popleft()
         if not waiting:
             self.pending.pop(id_, None)
-        # The other nodes go on with a group that has moved away.
+        # If a group has moved away, the other nodes upload its remaining values.
         if tracked.group.closed and (id_ in self._table.rows or tracked.chosen() <= coverage.end):
             self.forget(id_)
 

@@ -106,7 +106,7 @@ class CheckpointUploads:
                 self._under_way[id_] = self._tasks.start(self._attempt(tracked, least)), least
 
     def _takes_room(self, id_: int, least: int) -> bool:
-        """Whether an upload keeps a checkpoint on the disk that the node would delete, and whose room it needs."""
+        """Whether an upload pins an old checkpoint that the node would otherwise delete, while disk space is short."""
         if (tracked := self._backlog.groups.get(id_)) is None:
             return False
         checkpoints = tracked.group.checkpoints
@@ -139,7 +139,7 @@ class CheckpointUploads:
         try:
             # A renewal needs a new instance. Its pack repeats the facts in the old heads, and the old checkpoint can expire.
             renews = group.applied + 1 == self._backlog.of(group.id).checkpoint < least
-            # An idle state may have changed since its last check. A check after the checkpoint would make another one due.
+            # An idle state may have changed since its last check. Check first: a later check would make a new checkpoint due.
             if renews or (
                 group.checks.enabled and not (group.applier.machines.results.unrecorded or group.engine.alone)
             ):
@@ -190,7 +190,7 @@ class CheckpointUploads:
                 await group.proposals.commit(CheckAgain().encode(), self._tasks.now() + DECLINED)
             answer: Future[bool | None] = Future()
             applier.when_idle(partial(lambda answer: answer.set_result(confirmed()), answer))
-            # A checkpoint ahead of the values would make the next uploader leave them out.
+            # Wait until the values below the checkpoint are archived. Otherwise the next uploader would skip them.
             if await answer.wait(deadline) and answer.result() and self._backlog.of(group.id).end >= instance:
                 return
             ask = answer.done() and answer.result() is None

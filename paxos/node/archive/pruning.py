@@ -1,7 +1,7 @@
 """Deletes the objects of an archive that have left its window (rule 76).
 
-A notice first says what has expired, and new restores ignore that. The deletion follows a day later. So a restore that is under
-way keeps its files, and needs no right to write.
+A notice first names the expired objects, and new restores ignore them. The deletion follows a day later. So a restore that is
+under way keeps its files, and needs no right to write.
 """
 
 from __future__ import annotations

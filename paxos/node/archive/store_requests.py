@@ -23,9 +23,9 @@ T = TypeVar("T")
 #: Like ``Background.run``.
 RunApart = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], object]], object]
 
-#: Seconds after the first failures of a request. The alarm comes with the last of these pauses, which is then repeated.
+#: The pauses in seconds between the attempts of a request. At the last pause, which repeats, the node raises the alarm.
 PAUSES: Final = 0.5, 1.0, 5.0
-#: Another node takes over if a request needs more than this many seconds, and one more for each ``SLOW`` bytes.
+#: Another node takes over if a request needs more than ``TIMEOUT`` seconds, plus one second for each ``SLOW`` bytes.
 TIMEOUT, SLOW = 5.0, 256 << 10
 #: A request hangs after this many seconds, and one more for each ``SLOW`` bytes. Less time would cause gaps at slow stores.
 HANGS: Final = 120.0

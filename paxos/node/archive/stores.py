@@ -26,7 +26,7 @@ R = TypeVar("R")
 
 #: A folder leaves a quarter of its volume free, or this many bytes and inodes if that is less. A node may use the same volume.
 RESERVE, RESERVED_INODES = 8 << 30, 1 << 18
-#: A patient reader repeats a request for this many seconds, with this pause. It says so once in ``TELL_EVERY`` seconds.
+#: A patient reader repeats a request for ``OUTAGE`` seconds, ``PAUSE`` seconds apart. It warns every ``TELL_EVERY`` seconds.
 OUTAGE, PAUSE, TELL_EVERY = 900.0, 2.0, 30.0
 #: The variables of the environment that configure the connections to a bucket, without a prefix such as ``AWS_``.
 CLIENT_OPTIONS: Final = (
@@ -72,7 +72,7 @@ class ObjectStore(Protocol):
 
 
 def open_store(url: ArchiveUrl, *, patient: bool) -> ObjectStore:
-    """Returns the store without using it. ``patient``: reads wait for a bucket that is away. Raises ConfigError."""
+    """Returns the store without using it. ``patient``: reads wait for an unreachable bucket. Raises ConfigError."""
     return FolderStore(Path(url.location)) if url.is_folder else Bucket(url.location, patient=patient)
 
 
@@ -114,7 +114,7 @@ class FolderStore:
             ("inodes", volume.f_files, volume.f_favail - len(Path(name).parts), RESERVED_INODES),
         ):
             reserve = min(total // 4, most)
-            # A full archive shrinks only after a notice. Some file systems do not count, and give a total of 0.
+            # A notice may use half the reserve: a full archive shrinks only after one. Some file systems report a total of 0.
             if total and left < (reserve // 2 if "/expired/" in name else reserve):
                 raise StorageError(
                     f"{self.location} is full, because an archive leaves {reserve:,} {unit} of its volume free. "
@@ -186,7 +186,7 @@ class Bucket:
                 ) from None
             raise (_Away if _TRANSIENT.search(str(error)) else StorageError)(f"{self.location}: {text}") from None
         except BaseException as error:
-            if type(error).__name__ != "PanicException":  # no module has this class of Rust
+            if type(error).__name__ != "PanicException":  # no module exports this Rust class
                 raise
             raise StorageError(
                 f"{self.location}: obstore cannot make a request. Look in the environment for an endpoint without https://, and "
@@ -240,7 +240,7 @@ class Bucket:
             except self._errors.GenericError as error:
                 if "416 Range Not Satisfiable" not in str(error):
                     raise
-                return b""  # an empty object is damage, and no failure of the store
+                return b""  # an empty object is damage, not a failure of the store
 
         return self._read(get)
 
@@ -260,7 +260,7 @@ class Bucket:
 def _client_options(location: str) -> Any:
     """If obstore gets one of these options, it no longer looks for the others in the environment."""
     prefix = {"s3": "AWS_", "gs": "GOOGLE_", "az": "AZURE_"}[location[:2]]
-    options = {"timeout": "5m"}  # an object may need so long on a thin link
+    options = {"timeout": "5m"}  # an object may take this long on a slow link
     return options | {name.lower(): value for name in CLIENT_OPTIONS if (value := os.environ.get(prefix + name))}
 
 

@@ -1,6 +1,6 @@
 """Decides which node uploads which group. No agreement is needed, because two uploaders only repeat each other's work.
 
-The nodes with the same archive form a queue. The first one that holds a group uploads it, and tells the others how far it is.
+The nodes with the same archive form a queue. The first one that holds a group uploads it, and sends its progress to the others.
 A node goes to the end of the queue when it starts, and when its requests fail.
 """
 
@@ -21,7 +21,7 @@ SILENT: Final = 3.5
 OVERDUE: Final = 4 * 10**9
 #: For this many ns, a node leaves a group to the others after it could not upload it.
 DECLINED: Final = 30 * 10**9
-#: The highest steady time in ms that a node takes over. Any object may name one, and it must fit into the news.
+#: The highest steady time in ms that a node adopts. Any object may supply the time, which must fit into ``ArchiveNews``.
 LONGEST: Final = 1 << 47
 
 
@@ -34,7 +34,7 @@ class Uploaders:
         #: The number that names the archive of this node. The same path may be another folder on each machine.
         self.archive: int | None = None
         self._rank = 0
-        #: By node with this archive: the seconds that it wants to keep. A node that is down still counts.
+        #: By node with this archive: its retention in seconds. The entry stays while the node is down.
         self.windows = {self._engine.node_id: window}
         self._heard: dict[int, tuple[ArchiveNews, int]] = {}  # by node: its last news, and when they expire
         self._declined: dict[int, int] = {}  # by group: until when
@@ -104,7 +104,7 @@ class Uploaders:
         self._peers.tell([node for node in up if up[node]], news)
 
     def _awaited(self, tracked: Tracked) -> int:
-        """Returns the oldest watermark that waits. It is the newest one if the others may wait although they are uploaded."""
+        """Returns the oldest waiting watermark, or the newest if older ones may still be listed after their upload."""
         return tracked.waiting[-1 if self.archive is None or tracked.group.closed else 0][0]
 
     def _hear(self, node: int, news: ArchiveNews) -> None:

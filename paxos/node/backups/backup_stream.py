@@ -60,8 +60,8 @@ def _refuse_thread(applying: threading.Thread | None) -> None:
 class BackupStream(PartStream):
     """The bytes of a backup; see :meth:`paxos.Admin.open_backup`.
 
-    A read waits for the thread ``applying``, so another thread must do it. ``close`` may be called on any thread, never waits,
-    and ends a read that is waiting. ``wait`` returns when one of its futures is done. The simulator runs its nodes there.
+    A read waits for the thread ``applying``, so read on another thread. ``close`` may be called on any thread, never waits,
+    and ends a read that is waiting. ``wait`` returns when one of its futures is done. Simulated nodes run inside ``wait``.
     """
 
     def __init__(
@@ -84,7 +84,7 @@ class BackupStream(PartStream):
         return self
 
     def progress(self) -> tuple[int, int] | None:
-        """Returns the bytes that the awaited checkpoint has, and about how many it will have. None: no checkpoint advances."""
+        """Returns the bytes of the awaited checkpoint so far, and its estimated final size. None: no checkpoint advances."""
         return None if (group := self._taking.awaited) is None else group.checkpoints.advance()
 
     def _fetch(self) -> bytes:
@@ -128,7 +128,7 @@ class _Taking:
             self._check_all_here()
         schemas = first.agreed.versions.schemas  # the checkpoint has at least these
         manifest = self._checkpoint(first)
-        # The table of the node may be newer by now, but a restore sees the one in the checkpoint.
+        # Use the table in the checkpoint, as a restore will. The table of the node may be newer by now.
         table = self._read(first, manifest.instance, partial(table_in, first.checkpoints.store, manifest))
         yield msgspec.json.encode(BackupHead(manifest.signature.hex(), first.node_id, began, len(table.rows)))
         yield from self._saved(0, first, manifest)

@@ -83,7 +83,7 @@ def excerpt_of(
 
     Without ``first``, the excerpt has a checkpoint, and the instances after it. Without ``end``, too, it has all
     checkpoints that the log continues, and the instances from the earliest start on. With ``wall``, the checkpoint is from
-    before this time in ns, and the last instance is the first one that has reached it. Raises PaxosError.
+    before this time in ns, and the last instance is the first one that reaches this time. Raises PaxosError.
     """
     try:
         with ExitStack() as pins:
@@ -102,7 +102,7 @@ def _records(
     engine, node, row = group.engine, group.engine.node, groups.table.rows.get(group.id)
     if name and row is None:
         raise group.state.gone()
-    # The directory is listed with a store of its own, because the node's store notes what a listing finds.
+    # List the directory with a separate store, because a listing would change the state of the node's store.
     store, skips = CheckpointStore(engine.files()), SkipList(engine.files())
     with group.checkpoints.store.pinned(range(1 << 64)):
         checkpoints = usable_checkpoints(store, skips, node.signature(), row.start if row else 0)

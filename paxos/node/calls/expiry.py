@@ -27,8 +27,8 @@ class Proposing:
     """Makes the attempts of one call of ``execute`` or ``abandon``, on any thread. ``deadline`` is a time of the engine in ns.
 
     The coroutines raise the error for the caller if the call has failed. ``proposed_at`` is the time of a first attempt that
-    compiled code has made. If the group has a leader, the call may take ``more`` seconds after the deadline. Its client
-    would otherwise send a value again that only waits for a thin link.
+    compiled code has made. If the group has a leader, the call may take ``more`` seconds after the deadline. Otherwise its client
+    would resend a value that is merely delayed by a slow link.
     """
 
     __slots__ = ("_more", "_proposed_at", "group", "node", "retry")
@@ -55,7 +55,7 @@ class Proposing:
             if (refusal := group.state.refusal(None)) is not None or not versions.formed:
                 await self._failed(refusal or group.state.explain(NotAvailable(_NO_MAJORITY)), empty=True)
                 continue
-            # In this order: a lifetime that is replaced meanwhile was still in force at the time that was seen.
+            # Read the time first. Then a lifetime that is replaced after these reads was still in force at the time `seen`.
             seen, lifetime = group.agreed.times.steady, group.agreed.keys.lifetime
             now = versions.timestamps.steady_bound(group)
             if now is not None and (has_time or now <= seen + lifetime // 2):

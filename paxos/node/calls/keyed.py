@@ -89,7 +89,7 @@ def _chunk(
 
 
 class _KeyedBatch:
-    """Calls with keys, which take the place of the name of a batch. ``callers`` are their completions, if this node has them."""
+    """A batch that needs no name, because its calls have keys. ``callers`` are their completions, if this node has them."""
 
     def __init__(
         self,

@@ -64,7 +64,7 @@ class Applying:
 class LocalGroup:
     """The calls of one group.
 
-    ``reference`` is set as long as they must find it by its name; see :mod:`paxos.node.cluster.lookups`.
+    ``reference`` is set while the calls must look the group up by name; see :mod:`paxos.node.cluster.lookups`.
     """
 
     __slots__ = ("_applying", "_last", "_reference", "_runtime")
@@ -165,7 +165,7 @@ class LocalGroup:
             try:
                 self._execute(value, key, into, self.group, attempt, timeout)
             except UnknownGroup as error:
-                attempt.set_exception(error)  # a new handle goes on to the next group with its name
+                attempt.set_exception(error)  # a new handle then tries the next group with this name
 
     def _execute(
         self,
@@ -231,7 +231,7 @@ class LocalGroup:
         machine: int | None,
         with_cursor: bool,
     ) -> None:
-        reference, group, queries = self._reference, self._last, tuple(queries)  # the choice would use up an iterator
+        reference, group, queries = self._reference, self._last, tuple(queries)  # `choice.of` would use up an iterator
         attempt: Completion | None = done
         if reference is not None:
             again = LocalGroup._read, self, queries, single, consistency, max_staleness, machine, with_cursor
@@ -382,7 +382,7 @@ def _submit(record: Record, group: GroupRuntime, done: Completion, timeout: floa
 
 
 def _tell(done: Completion, fact: object, timeout: float) -> None:
-    nanoseconds(timeout)  # the answer takes no time, but a client would refuse a wrong timeout
+    nanoseconds(timeout)  # refuse a wrong timeout as a client does, although the answer takes no time
     done.set_result(fact)
 
 

@@ -25,7 +25,7 @@ SLOT_HELD: Final = 3_000_000_000
 PASS_EVERY: Final = 200_000_000
 #: The largest number of groups that one call checks.
 CHECKED_AT_ONCE: Final = 64
-#: Seconds between two looks for states on disk that have shrunk.
+#: Seconds between two checks for states on disk that have shrunk.
 SHRUNK_EVERY: Final = 10
 
 
@@ -75,7 +75,7 @@ class CheckpointScheduler:
             and self._engine.now() >= self._pass_at
             and self._engine.log_used() * 2 >= oldest.budget()
         ):
-            # The engine names only one group at a time. To wait for it after each checkpoint would take far too long.
+            # The engine names only one group at a time. Waiting for each next name would be far too slow, so check all groups.
             self._unchecked.extend(self._running)
             self.start_waiting()
 
@@ -110,7 +110,7 @@ class CheckpointScheduler:
     def _crowded(self) -> bool:
         """Whether enough groups are making a checkpoint.
 
-        If one of these checkpoints hangs, the others would probably hang, too. Then no caller waits longer for them.
+        If one of these checkpoints hangs, the others would probably hang, too. So callers then need not wait for a turn.
         """
         self._forget_finished()
         return len(self._busy) >= AT_ONCE and not any([group.checkpoints.hangs for group in self._busy])

@@ -2,10 +2,10 @@
 
 First the node proposes nothing more, and applies what is under way. So each value is in the checkpoint of the node that has
 proposed it. The checkpoints are written after the last instance. They replace neither the log nor a regular checkpoint.
-Like each checkpoint, they have the checksums that no record has yet. So the comparison goes on after the start (rule 19).
+Like any checkpoint, they store the checksums that are not in the log yet. So the comparison goes on after the start (rule 19).
 
-If the code has stopped a group, its objects may have half of an instance. So the node builds the state before that instance
-again, while it still has this code. Corrected code can begin there; see ``paxos admin accept-code`` (rule 38).
+If the code has stopped a group, its objects may reflect a half-applied instance. So the node rebuilds the state before that
+instance, while it still has this code. Corrected code can begin there; see ``paxos admin accept-code`` (rule 38).
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ class Closing:
             writing.take(machines.machines)
             manifest = writing.commit(at_close=True)
         store.prove(manifest, copy.step)
-        # The log may begin at an earlier checkpoint of a close. Without that one, no replay could use the log.
+        # The log may begin at the checkpoint of an earlier close. Keep that checkpoint, or no replay could use the log.
         first = engine.first_instance()
         base = [each.instance for each in older if 0 < first <= each.instance][-1:]
         regular = [each.instance for each in older if not each.at_close]
@@ -143,7 +143,7 @@ class Closing:
             store.remove(instance)
 
     def _rebuilt(self, group: GroupRuntime, cut: Cut, copy: CopyMonitor) -> Machines:
-        """Does the work of a mirror in this process, because the files may have the corrected code by now."""
+        """Does the work of a mirror in this process, because a child might load corrected code from the source files."""
         failed, typed, node = group.applier.machines, group.agreed.typed, group.engine.node
         made = make_machines(self._kinds.factory(group.kind))
         if any(made[id_] is each for id_, each in typed.machines.items()):

@@ -1,4 +1,4 @@
-"""Tries the snapshots of small typed states. So the author soon hears of a value that no checkpoint can hold."""
+"""Takes trial snapshots of small typed states, so that the programmer soon learns of a value that no checkpoint can hold."""
 
 from __future__ import annotations
 

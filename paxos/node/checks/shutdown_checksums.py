@@ -1,11 +1,11 @@
 """Keeps the checksums of the last instances across a restart, if the log does not have them yet (rule 19).
 
-A record follows its values after some seconds, and never if the group fails. If all nodes end before that, and start with other
-code, they may all agree on other results. So each node stores its own checksums, and its next replay must compute the same ones.
+The log gets the checksums some seconds after the values, or never if the group fails. If all nodes stop earlier, and start with
+other code, they may all agree on other results. So each node stores its own checksums, and its next replay must match them.
 
 - A closing node writes them durably, with a sample of each state.
 - A running node writes those of its failed groups, and of its typed states in memory, to a second file. It does so in the
-  background, and without a sync. This file outlasts ``kill -9``. A loss of power may damage it, but not the first one.
+  background, and without a sync. This file outlasts ``kill -9``. A loss of power may damage it, but not the first file.
 """
 
 from __future__ import annotations
@@ -152,7 +152,7 @@ class ShutdownChecksums:
                 self._unwritten, self._written = False, True
                 with suppress(FileExistsError):
                     self._files.create(RECENT).close()
-                # In place, because some file systems write a file to the disk when it replaces another one.
+                # Write in place, because some file systems write a file to the disk when it replaces another one.
                 with self._files.open(RECENT, write=True) as file:
                     file.write(0, self._encoded(file.size))
 
@@ -177,10 +177,10 @@ class ShutdownChecksums:
             applier, end = group.applier, group.applied + 1
             results = applier.machines.results
             if applier.applying or applier.stopped or _unsure(group) or _end(self._next.get(id_)) > end:
-                continue  # the old checksums still count for the next replay
+                continue  # the next replay is checked against the old checksums
             self._next.pop(id_, None)
             if results.unrecorded and results.revision is not None:
-                # The methods of a state machine with its own thread may hang.
+                # Take no sample of a state machine with its own thread: its methods may hang.
                 samples = results.choose(end) if not applier.own_thread and now() + results.cost < until else []
                 self._next[id_] = applier.machines.own_check(end, samples)
 

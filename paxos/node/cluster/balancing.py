@@ -1,8 +1,8 @@
 """Spreads the leaderships of the groups over the nodes, and moves them away from a node that is far or has a slow disk.
 
 Each node hands over only groups that it leads itself, and never to a node with a lower priority. First the busy groups are
-spread. Then the others even out the number of all groups. Only groups with the same voters are counted together. A node does
-not see what others lead in groups without it, so each node would believe that it leads the most.
+spread. Then the other groups are moved to even out the totals. Only groups with the same voters are counted together. Otherwise
+each node would believe that it leads the most, because it sees only the leaders of its own groups.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from paxos.status import Leader
 SPARED: Final = 60 * 10**9
 #: ns until a node that has taken over none of the groups offered to it may get groups again.
 GIVE_AGAIN: Final = 10 * 10**9
-#: The largest number of groups that a node hands over at a time. It may have old information.
+#: The largest number of groups that a node hands over at a time, because its view of the leaders may be out of date.
 MOST: Final = 50
 #: ``transfer_all`` offers a group to one node this many times, before it tries the next node.
 ATTEMPTS: Final = 10
-#: A group becomes busy with this many instances within PERIOD ns. It stays busy as long as it has a quarter of them.
+#: A group becomes busy with this many instances within PERIOD ns. It stays busy as long as it keeps a quarter of that rate.
 BUSY: Final = 100
 PERIOD: Final = 10 * 10**9
 

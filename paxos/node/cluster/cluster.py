@@ -45,7 +45,7 @@ from paxos.node.cluster.missing_voters import MissingVoters
 from paxos.node.cluster.restore_group import STRIDE, GroupRestorer
 from paxos.status import GroupInfo
 
-#: Seconds between two attempts to report the own kinds.
+#: Seconds between two attempts to report the kinds of this node.
 REPORT_AGAIN: Final = 0.25
 #: A refused request for a group is repeated only while this many ns, or half of its time, are left. A later attempt would
 #: run into the deadline, and its error would hide the reason of the refusal.
@@ -279,7 +279,7 @@ class ClusterRuntime:
                 if not members or removed.intersection(voters or ()):
                     obstacle = ChangeRefused(f"group {name!r}: the nodes {leaving} are leaving the cluster")
                 elif early:
-                    # Until the leader has reported its kinds, it may begin such a change at any moment.
+                    # Until the leader has reported its kinds, it may begin a membership change that ignores groups.
                     obstacle = NotAvailable("no leader has answered in time")
                 elif (hindrance := self._check_first_of_kind(name, kind, members)) is not None:
                     obstacle = hindrance
@@ -321,7 +321,7 @@ class ClusterRuntime:
     async def _confirmed_wall(self, deadline: int) -> int:
         """Returns the present time in ns, as the wall clocks of a majority confirm it.
 
-        An epoch never falls. So one clock that is ahead would keep all later restores from differing (rule 43).
+        An epoch never falls. So if one clock far ahead set the epoch, later restores would not get distinct epochs (rule 43).
         """
         if abs((own := self._wall()) - self._first.agreed.times.wall) <= CLOCKS_AGREE:
             return own
@@ -357,7 +357,7 @@ class ClusterRuntime:
     def _leaving(self, members: Iterable[tuple[int, str]], kind: str) -> list[int]:
         """Returns those of the members that a new group must do without, because they leave the cluster.
 
-        A node that waits for its successor is a voter as any other, unless it has died before it could report the kind.
+        A node that waits for its successor is a normal voter, unless it died before it could report the kind.
         """
         present, leaving = self._first.members.present(), self._table.leaving.copy()
         gone = {*present.leaving, *(member.replaces for member in present.members)}
@@ -369,7 +369,7 @@ class ClusterRuntime:
 
 @contextmanager
 def _about_group(name: str) -> Iterator[None]:
-    """Adds the name of the group and the way out to the errors after which a call may be repeated."""
+    """Adds the name of the group, and the advice to repeat the call, to errors that allow a retry."""
     try:
         yield
     except (NotAvailable, OutcomeUnknown) as error:

@@ -33,7 +33,7 @@ ASK_AGAIN: Final = 2
 MOST: Final = 50
 #: The largest number of groups whose members a node checks in one second.
 MOST_CHECKED: Final = 500
-#: The groups have this many ns to do without a node that leaves. Then the first group does not wait for them any more.
+#: The groups get this many ns to remove a leaving node. After that, the first group stops waiting for them.
 GRACE_PERIOD: Final = 5 * 10**9
 #: A group that needs a voter takes another node if its new host has been down for this many ns.
 HOST_DOWN: Final = 10 * 10**9
@@ -71,7 +71,7 @@ class MemberSteps:
     def find_members(self) -> None:
         """Asks for the members of the groups whose members on this node are out of date.
 
-        The group itself cannot tell them if all members that this node knows were replaced: while this node was away, or
+        The group cannot supply its members if all those that this node knows were replaced, either while this node was away, or
         before it got the group. Then only the table of groups names nodes that know the group.
         """
         for id_, version in self._table.versions.items():
@@ -97,7 +97,7 @@ class MemberSteps:
         leaving = dict.fromkeys(cluster.departing, 0) | self._table.leaving
         staying = staying_voters(cluster.members(0), leaving)
         rows, groups = self._table.rows, self._running
-        # When this node becomes the leader of another group, an event will say so. While a group applies, events wait.
+        # Forget groups that others lead: an event reports a new leadership. Keep applying groups, whose events are delayed.
         there = [id_ for id_ in self._unfit if id_ in rows and id_ in groups]
         self._unfit = {id_: None for id_ in there if groups[id_].leads() or groups[id_].applier.applying}
         for id_ in [id_ for id_ in self._unfit if groups[id_].leads()][:MOST_CHECKED]:
@@ -178,9 +178,9 @@ class MemberSteps:
         return [node for node in sorted(cluster.departing) if not self.held(node)][:1]
 
     def _let_go(self, cluster: MembershipTable, node: int, instead: int) -> bool:
-        """Does the next step for the node whose turn it is to leave. Returns whether the first group must do without it."""
+        """Does the next step for the node whose turn it is to leave. Returns whether the first group must remove that node."""
         row, successor, down = cluster.find(node), cluster.find(instead), self._down_since
-        if row is None or (instead and successor is None):  # it has left, or it stays
+        if row is None or (instead and successor is None):  # the node has left, or stays for lack of a successor
             self.propose_once(NodeLeaving(node, None).encode())
         elif instead:
             waits = self.held(node) and not (self.overdue(node) and (node in down or instead not in down))
@@ -198,7 +198,7 @@ class MemberSteps:
         return False
 
     def overdue(self, node: int) -> bool:
-        """Whether the first group has waited long enough for the other groups to do without a node."""
+        """Whether the first group has waited long enough for the other groups to remove a node."""
         return node in self._leaves_since and self._first.engine.now() - self._leaves_since[node] >= GRACE_PERIOD
 
     def propose_once(self, *records: bytes) -> None:
@@ -236,13 +236,13 @@ class MemberSteps:
         return found
 
     def hold(self, node: int, given_up: Collection[str]) -> bool:
-        """Whether a node votes in other groups, or may get a vote there. If so, asks the groups to do without it."""
+        """Whether a node votes in other groups, or may get a vote there. If so, asks the groups to remove the node."""
         if not self.any():
             return False
         if node in self._first.members.present().leaving and self.held(node, given_up):
             return True  # the groups know that the node leaves, so it need not keep other nodes from leaving
         if node in self._table.leaving.values() and node not in self._first.members.present().voters:
-            # Nodes leave one at a time, but this node is to replace the one that is leaving. Each would wait for the other.
+            # Nodes leave one at a time, but this node is to replace the one that is leaving. Queuing would deadlock them.
             return bool(self.held(node, given_up))
         if other := self._waiting_for(node):
             # The records go together, so that a request to remove the other node cannot take the turn between them.

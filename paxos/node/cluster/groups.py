@@ -1,6 +1,6 @@
 """The groups that run on one node. This module starts and closes them as the table of groups says.
 
-The first group exists as long as the node. All others stand in its table; see :mod:`paxos.group.system.group_table`.
+The first group exists as long as the node. All others are listed in its table; see :mod:`paxos.group.system.group_table`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ SLICE: Final = 20_000_000
 
 
 class TableChanges:
-    """Remembers the changes of the table until :class:`Groups` follows them. The table may run on another thread."""
+    """Remembers the changes of the table until :class:`Groups` acts on them. The table may run on another thread."""
 
     def __init__(self) -> None:
         #: Each changed row, and whether its group still exists.
@@ -76,8 +76,8 @@ class Groups:
         self._builder = builder
         self._versions = versions
         self._files = files
-        self._following = False  # whether a change has left the queue, but is not followed yet
-        self._restores = 0  # the restores of the first group that this object has followed
+        self._following = False  # whether a change has left the queue, but is not carried out yet
+        self._restores = 0  # the restores of the first group that this object has handled
         # The groups in a checkpoint that are not started yet. Meanwhile, the engine votes in them.
         self._unstarted: dict[int, GroupRow] = {}
         #: Why the state machine of a group could not be made, by id.
@@ -89,7 +89,7 @@ class Groups:
         self._changed: dict[int, None] = {}  # groups whose rows have changed since `take_changed`
         self._early = False  # whether the table has groups that must wait until this node has joined the cluster
         self.first.state.watch(self._follow_own_membership)
-        files.erase()  # an earlier process may have ended too soon
+        files.erase()  # an earlier process may have ended before it deleted the files
 
     def claim_thread(self) -> None:
         """Notes that the present thread is the applying thread. Another thread may have opened the node."""
@@ -129,7 +129,7 @@ class Groups:
                 self._following = False
 
     def _follow_checkpoint(self) -> None:
-        """Follows a table that was restored from a checkpoint.
+        """Adapts the groups of this node to a table that was restored from a checkpoint.
 
         The log may have newer groups than the checkpoint. They stay, because they hold the votes of this node.
         """
@@ -208,7 +208,7 @@ class Groups:
             self.running[group.id], self.appliers[group.id] = group, group.applier
 
     def _follow_own_membership(self, change: StateChange) -> None:
-        """Stops all groups after this node has been removed or replaced. It would never hear of a drop or a successor."""
+        """Stops all groups after this node has been removed or replaced. The node would never hear of a drop or a successor."""
         if change is StateChange.LEAVE:
             for group in self.snapshot().values():
                 if group.id:
@@ -337,7 +337,7 @@ class Groups:
                 self._start(row)
 
     def get(self, name: str, id_: int = 0) -> GroupRuntime:
-        """Returns the group that has this name, as far as this node knows. With ``id_``, returns no other group than this one.
+        """Returns the group that has this name, as far as this node knows. With ``id_``, returns only the group with that id.
 
         Raises UnknownGroup, or NotAvailable if the group does not run on this node.
         """

@@ -78,7 +78,7 @@ class Kinds:
         self.codes[kind], self._spare[kind] = code_of(machines), machines
 
     def objects(self, kind: str) -> Mapping[int, StateMachine]:
-        """Returns state machines of a kind that no group has. Raises each exception of the user's factory."""
+        """Returns state machines of a kind that belong to no group. Raises each exception of the user's factory."""
         if kind not in self._spare:
             self._spare[kind] = make_machines(self._source(kind))
         return self._spare[kind]

@@ -24,7 +24,7 @@ FACTOR, MARGIN = 2, 0.01
 EVERY, LOSSES = 5, 4
 #: ns for which a node declines to lead after it has handed over. It may have been slow only because it was the leader.
 REST: Final = 600 * 10**9
-#: A rise of a round trip does not count while more bytes are queued. Any other leader would fill its links, too.
+#: A longer round trip is ignored while more than this many bytes are queued: any other leader would fill its links, too.
 FULL: Final = 8192
 
 
@@ -50,7 +50,7 @@ class Scores:
         self._written = 0, 0.0  # the number and the seconds of all log writes
         self._writes: deque[float] = deque(maxlen=EVERY)  # the mean of each second; infinite without writes
         self._heard: dict[int, tuple[int, Delays]] = {}  # by node: its newest message, and the time of arrival
-        self._losses: dict[Voters, list[Delays]] = {}  # the own delays in the last lost comparisons
+        self._losses: dict[Voters, list[Delays]] = {}  # this node's delays in the last lost comparisons
         self._rests: dict[Voters, tuple[int, int]] = {}  # the end and the length of the last rest
         #: For the voters whose groups this node should hand over: the scores and ids of the better nodes, the best first.
         self.better: dict[Voters, list[tuple[float, int]]] = {}
@@ -85,11 +85,11 @@ class Scores:
         question = self._own(AskDelays)
         for node in sorted(set().union(*doubtful, *question.declines).intersection(own.round_trips)):
             at, last = self._heard.get(node, (0, None))
-            if not isinstance(last, AskDelays) or now - at >= EVERY * 10**9:  # one question serves both nodes
+            if not isinstance(last, AskDelays) or now - at >= EVERY * 10**9:  # one exchange informs both nodes
                 self._peers.send(node, question)
 
     def _better(self, own: Delays, voters: Voters, willing: Collection[int]) -> list[tuple[float, int]]:
-        # The probes of a leader follow its values, so they wait for log writes. The other end may know the link better.
+        # A leader's probes queue behind its values and wait for log writes. So use the peer's measurement if it is lower.
         theirs = {node: other.round_trips.get(self._node_id, math.inf) for node, (_, other) in self._heard.items()}
         own = replace(
             own, round_trips={node: min(trip, theirs.get(node, trip)) for node, trip in own.round_trips.items()}
@@ -105,7 +105,7 @@ class Scores:
         return sorted(found)
 
     def present(self, voters: Voters) -> float:
-        """Returns the score of this node in seconds. Its disk counts even if it is idle."""
+        """Returns the score of this node in seconds. Includes the time of a log write even if the disk is idle."""
         self._measure_links()  # this node may just have started
         return _distance(self._own(), voters) + self._engine.log_write() / 1e9
 
@@ -127,7 +127,7 @@ class Scores:
 
     def _own(self, kind: type[Delays] = Delays) -> Delays:
         now = self._engine.now()
-        # Only the best second counts, because a burst or a busy processor does not make a disk slow.
+        # Use only the best second, because a burst or a busy processor does not make a disk slow.
         write = min(self._writes, default=math.inf)
         declines = {*self._losses, *(voters for voters, (end, _) in self._rests.items() if now < end)}
         return kind(self._priority, self._trips, write if write < math.inf else None, sorted(declines))

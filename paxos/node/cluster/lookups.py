@@ -44,7 +44,7 @@ class Lookups(FastLookups):
         self._tasks = tasks
 
     def _group_for(self, name: str, id_: int) -> GroupRuntime | None:
-        """Returns the group for a new handle, or None if this node cannot tell it yet."""
+        """Returns the group for a new handle, or None if this node cannot identify the group yet."""
         try:
             return self._groups.find(checked_name("group", name), id_)
         except (NotAvailable, UnknownGroup):
@@ -83,7 +83,7 @@ class Lookups(FastLookups):
                 break
         group = self._groups.get(reference.name, reference.id)
         alive = not group.state.tombstoned
-        # Later calls go with this one. Otherwise a call that finds the group at once could overtake them.
+        # Begin all calls queued for this group now. Otherwise a call that finds the group at once could overtake them.
         for begun, other in self._waits.copy().items():
             if begun.done():
                 continue  # the thread of that call is about to take it out of the queue

@@ -1,7 +1,7 @@
 """Finds the groups that can never elect a leader again, for the alarm ``majority-lost``.
 
 A voter that has lost its disk gets its vote back only from a majority of the group (rule 10). So does the successor of a
-removed voter. A group without such a majority has all its nodes running, and its errors alone would not tell the cause.
+removed voter. A group may lack that majority although all its nodes run, so its errors alone would not show the cause.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 
-#: A group raises the alarm after this many ns. A node that has just got a group knows only its first members for a moment.
+#: A group raises the alarm after this many ns. It waits because a new host briefly knows only the group's first members.
 GRACE_PERIOD: Final = 10 * 10**9
 #: The largest number of groups that one call checks again.
 MOST: Final = 200

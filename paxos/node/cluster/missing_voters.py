@@ -9,7 +9,7 @@ from paxos.group.group import GroupRuntime
 from paxos.group.members.group_members import staying_voters, wanted_everywhere
 from paxos.group.system.group_table import GroupTable
 
-#: A group raises the alarm after it has missed voters for this many ns, if the cluster has no node for it.
+#: A group raises the alarm after it has lacked voters for this many ns, if the cluster has no node for it.
 WITHOUT_NODES: Final = 3 * 10**9
 #: The same if the cluster has enough nodes. A new voter needs some time to catch up.
 WITH_NODES: Final = 60 * 10**9
@@ -30,11 +30,11 @@ class MissingVoters:
     def __init__(self, first: GroupRuntime, table: GroupTable) -> None:
         self._first = first
         self._table = table
-        #: The groups that miss voters, by id. Any thread may read this dictionary, because it is only replaced.
+        #: The groups that lack voters, by id. Any thread may read this dictionary, because it is replaced, never mutated.
         self.groups: dict[int, Shortage] = {}
         self._counted: object = None  # the state of the cluster that `groups` describes
         self._nodes = 0  # the number of nodes that can hold groups
-        self._since: dict[int, int] = {}  # the time since which a group misses voters, until it has raised its alarm
+        self._since: dict[int, int] = {}  # the time since which a group lacks voters, until it has raised its alarm
 
     def check(self) -> None:
         """Counts the voters after a change, and raises the alarms that are due. Call this every second."""

@@ -1,7 +1,6 @@
-"""Gives a new group an old state, while the cluster runs (rule 73). :mod:`paxos.offline.backups.restore_group` is the side of
-the tool.
+"""Gives a new group an old state, while the cluster runs (rule 73). :mod:`paxos.offline.backups.restore_group` is the tool.
 
-The old state comes as the *initial checkpoint*. Its instance ``start`` is far above all that the empty group chooses.
+The old state comes as the *initial checkpoint*. Its instance ``start`` is far above any instance that the empty group chooses.
 
 1. ``RestoreGroup`` makes the group. While it is ``restoring``, it takes no calls.
 2. The process that has made the group receives the checkpoint, and installs it. The other nodes fetch it.
@@ -153,7 +152,7 @@ class GroupRestorer:
         return restore, group, start
 
     async def offer(self, ticket: str, data: bytes, deadline: int) -> None:
-        """Takes the manifest of the initial checkpoint."""
+        """Receives the manifest of the initial checkpoint."""
         restore, group, start = self._find(ticket)
         manifest, node = Manifest.decode(data), group.engine.node
         if restore.offered or manifest.instance != start:
@@ -166,7 +165,7 @@ class GroupRestorer:
         restore.incoming = await self._tasks.submit(partial(group.checkpoints.store.incoming, initial))
 
     async def put(self, ticket: str, entry: int, piece: int, data: bytes, deadline: int) -> None:
-        """Takes a piece of the initial checkpoint. Installs the checkpoint after its last piece."""
+        """Receives a piece of the initial checkpoint. Installs the checkpoint after its last piece."""
         restore, group, start = self._find(ticket)
         incoming, restore.incoming = restore.incoming, None
         if incoming is None:
@@ -204,7 +203,7 @@ class GroupRestorer:
         return False
 
     async def cancel(self, ticket: str, group: int, deadline: int) -> bool:
-        """Drops the group, unless it is open. ``group`` is 0 if the tool has not heard it. Returns whether it is surely gone."""
+        """Drops the group, unless it is open. Returns whether it is surely gone. ``group`` is 0 if the tool lacks the id."""
         if not group and (restore := self._restores.get(ticket)) is not None:
             async for _ in self._tasks.attempts(deadline):
                 if restore.made.done():

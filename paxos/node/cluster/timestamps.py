@@ -18,16 +18,16 @@ from paxos.group.tasks.messages import Closes
 from paxos.group.tasks.runner import Tasks
 from paxos.machine.inspection import UNVERSIONED
 
-#: The shortest wait for a timer, in seconds. It limits the instances of a state machine that always wants to be woken.
+#: The shortest wait for a timer, in seconds. It limits the rate of instances if a state machine's timer is always due.
 SOON: Final = 0.01
 #: Seconds until a node looks again whether a due stamp was chosen.
 AGAIN: Final = 0.25
-#: The longest wait for a timer, in seconds. A longer one is repeated.
+#: The longest wait for a timer, in seconds. A longer wait is split into several.
 LONGEST: Final = 3600
 #: Only the clocks of running processes know the time since the last timestamp, so restarts lose it. Therefore a leader writes a
 #: timestamp after SHARE of the wait for a timer: at least SAVE_AFTER seconds, and at most ``LONGEST``.
 SHARE, SAVE_AFTER = 1 / 20, 60
-#: A close writes no timestamp for a timer that is due within this many ns. It might wake the timer after the last checkpoint.
+#: A close writes no timestamp for a timer that is due within this many ns. The timer might fire after the last checkpoint.
 SHORT: Final = 10**9
 #: A node that has begun to close counts as gone until its connection has ended, but at most for this many ns.
 CLOSE: Final = 5 * 10**9
@@ -96,7 +96,7 @@ class Timestamps:
         self._closing[node] = self._tasks.now() + CLOSE
 
     def _forget_closed(self) -> None:
-        """The next connection of a node is that of a new process."""
+        """Forgets a closing node once it disconnects or times out. Its next connection comes from a new process."""
         if self._closing:
             now, up = self._tasks.now(), self._engine.peers()
             self._closing = {node: until for node, until in self._closing.items() if now < until and up.get(node)}
@@ -141,7 +141,7 @@ class Timestamps:
     # -- the steady time, as callers need it
 
     def note_answer(self, group: GroupRuntime, proposed_at: int) -> None:
-        """Call this when a record is applied that this node has proposed at ``proposed_at`` (ns, by its own clock)."""
+        """Call this after applying a record that this node proposed at ``proposed_at`` (ns, by its own clock)."""
         self.bounds[group.id] = group.agreed.times.steady - proposed_at
 
     def steady_bound(self, group: GroupRuntime) -> int | None:
@@ -204,7 +204,7 @@ class Timestamps:
         if agreed.due is None or seen is None:
             return None
         if group.leads() and group.leadership.now != seen.leader:
-            return 0  # a new leader writes down what it has measured, because a restart would lose that
+            return 0  # a new leader logs the time that it has measured, which a restart would lose
         wait = (agreed.due - seen.steady) / RATE / 1e9
         spread = 1 - group.id * 37 % 256 / 1024  # many groups must not wake together
         return min(wait, min(max(wait * SHARE, SAVE_AFTER), LONGEST) * spread) - (self._tasks.now() - seen.at) / 1e9

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class GroupSnapshot:
-    """The figures of a group that are cheap enough to copy them for many thousand groups."""
+    """The figures of a group that are cheap enough to copy for thousands of groups."""
 
     def __init__(self, group: GroupRuntime, reports: Reports) -> None:
         self.name = group.name
@@ -66,7 +66,7 @@ class NodeSnapshot:
     groups_starting: bool
     #: By id. The first group has id 0.
     groups: dict[int, GroupSnapshot]
-    #: The number of voters that groups miss, by id. It has only such groups, also those on other nodes.
+    #: The number of voters that each group lacks, by id. Lists only groups that lack some, including those on other nodes.
     missing_voters: dict[int, int]
 
 

@@ -15,7 +15,7 @@ from paxos.node.status.room_to_grow import Room
 
 
 class LimitWatcher:
-    """Watches the limits of a node. The first group also has those of the whole node. A simulated node has no ``volume``."""
+    """Watches the limits of a node. The first group also reports the node-wide limits. A simulated node has no ``volume``."""
 
     def __init__(self, groups: Groups, room: Room, volume: Path | None) -> None:
         self._groups, self._room, self._volume = groups, room, volume

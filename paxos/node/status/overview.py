@@ -35,7 +35,7 @@ FRESH: Final = 3 * 10**9
 CLOCKS_AGREE: Final = 5 * 10**9
 #: A disk is slow if its mean log write exceeds this many seconds, or a fifth of that if another member is ten times as fast.
 SLOW_DISK: Final = 0.05
-#: A disk has little room with fewer free bytes. These are four segments of the log, at their default size.
+#: A disk has little room below this many free bytes: four segments of the log, at their default size.
 LITTLE_ROOM: Final = 256 << 20
 _CHECK_NETWORK: Final = "Check the network and the firewall between them"
 
@@ -323,7 +323,7 @@ def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk:
 
 
 def _notable(groups: Groups, facts: dict[int, Facts], reached: Collection[int]) -> list[GroupInfo]:
-    """Describes the groups that need attention. Thousands of groups have the same voters, so one stands for the others."""
+    """Describes the groups that need attention. Thousands of groups may have the same voters, so only one is checked."""
     table, rows = groups.table, groups.table.rows.copy()
     ids = {*table.dropping.copy(), *table.joining.copy(), *(id_ for told in facts.values() for id_ in told.troubles)}
     ids.update(table.restoring.copy())

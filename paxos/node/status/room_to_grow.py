@@ -1,4 +1,4 @@
-"""Estimates how much the states on disk may still grow. Only the status tells it, so no state machine can depend on it."""
+"""Estimates how much the states on disk may still grow. Only the status shows this, so no state machine can depend on it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def largest_states(room: int, policy: CheckpointPolicy) -> int:
 
 
 class Room:
-    """The room of this node, and the last report of each other one. Any thread may call :meth:`of`."""
+    """The room of this node, and the last report of every other node. Any thread may call :meth:`of`."""
 
     def __init__(self, running: Mapping[int, GroupRuntime], policy: CheckpointPolicy, free: Callable[[], int]) -> None:
         self._running, self._policy, self._free = running, policy, free
@@ -40,7 +40,7 @@ class Room:
         if (now := self._engine.now()) >= self._summed_until:
             groups = [group for group in list(self._running.values()) if group.applier.marked is not None]
             found = [(group.checkpoints.stored_bytes(), group.checkpoints.retention.server.stored) for group in groups]
-            # A state that has shrunk still has its large checkpoints for a while. They count like foreign files.
+            # A state that has shrunk still has its large checkpoints for a while. Treat the excess like unrelated files.
             saved = sum([min(stored, self._policy.kept * size) for size, stored in found])
             self._sums = sum([size for size, _ in found]), saved
             self.has_states = bool(self._sums[0])
@@ -55,7 +55,7 @@ class Room:
         return RoomLeft(max(most - size, 0), free // 2)
 
     def limit(self) -> tuple[int, int]:
-        """Returns the bytes of the states on the disk of this node, and up to how many they can grow. Both are 0 without any."""
+        """Returns the bytes of the states on the disk of this node, and their largest possible size. No states: both are 0."""
         size = self._stored()[0]
         return size, size and size + self._own().grow
 
@@ -63,7 +63,7 @@ class Room:
         self._heard[node] = room, self._stored()[0]
 
     def report(self) -> None:
-        """Tells the other nodes. Call this once a second."""
+        """Sends the room left on this node to the other nodes. Call this once a second."""
         if self._stored()[0]:
             own = self._own()
             for node in [node for node, up in self._engine.peers().items() if up]:

@@ -1,6 +1,6 @@
 """Collects the facts that only a member itself knows, such as its disk and its alarms; see :mod:`paxos.node.status.overview`.
 
-A node asks the other members only while somebody wants an overview. Nothing of this goes into the log.
+A node asks the other members only while somebody wants an overview. None of this goes into the log.
 """
 
 from __future__ import annotations
@@ -182,7 +182,7 @@ class Survey:
         )  # fmt: skip
 
     def _code(self) -> list[str] | None:
-        """Returns the checksums of the code in force. Older code counts until each group of its kind has a later checkpoint."""
+        """Returns the checksums of the code in force. Includes older code until each group of its kind has a later checkpoint."""
         schemas = self._first.agreed.versions.schemas
         newest = schemas.versions()
         behind = {

@@ -158,7 +158,7 @@ class Catalog:
 
     def _read_heads(self) -> None:
         archive = self.archive
-        # A node uploads a checkpoint after its values. In this order, a busy archive shows no gap before a checkpoint.
+        # A node uploads a checkpoint after its values. So list the checkpoints first, or a busy archive may show a false gap.
         for saved in archive.checkpoints():
             if saved.instance >= self._floors.get(saved.group, 0):
                 self.checkpoints[saved.group].append(saved)

@@ -29,8 +29,8 @@ CodeOf = Callable[[str], StateMachineFactory | None]
 
 
 class ArchivedCluster:
-    """Fetches the groups to ``files`` and ``spool``. If ``before`` is an instance, it is one of the group ``name``, and all other
-    groups end at its time. Raises the errors of ``group_in_archive``."""
+    """Fetches the groups to ``files`` and ``spool``. If ``before`` is an instance, it refers to the group ``name``, and all other
+    groups end at the time of that instance. Raises the errors of ``group_in_archive``."""
 
     def __init__(self, catalog: Catalog, before: Moment | None, name: str, files: Files, spool: IO[bytes]) -> None:
         self._catalog, self._files, self._spool = catalog, files, spool

@@ -111,7 +111,7 @@ def fetched_group(
 ) -> Iterator[GroupSource]:
     """Yields the group in the buffered ``stream`` of an excerpt. Its instances may have gaps.
 
-    If the excerpt has no checkpoint, they can be read only once, unless ``again`` is set.
+    If the excerpt has no checkpoint, the instances can be read only once, unless ``again`` is set.
     """
     with ExitStack() as stack:
         (copy := _Copy(name, progress, stack)).read_excerpt(stream, stack, again)

@@ -131,7 +131,7 @@ def opened_backup(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
             nonlocal at
             try:
                 data = file.read(size)
-            except OSError as error:  # the caller would blame the disk of the new cluster
+            except OSError as error:  # for an OSError, the caller would blame the disk of the new cluster
                 raise DamagedBackup(f"{name}, offset {at}: it cannot be read ({error}). Use another copy") from error
             at += len(data)
             return data

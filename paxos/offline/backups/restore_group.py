@@ -112,7 +112,7 @@ class GroupRestore:
         """See :func:`restore_group`."""
         source, report = self._source, Rehearsal(self._source.name)
         plan = msgspec.json.decode(await self._call("PLANRESTORE", CALL_TIMEOUT, **self._target), type=SeedPlan)
-        if not has_checkpoints(machines_of(factory)):  # only now, because the node may refuse a second object
+        if not has_checkpoints(machines_of(factory)):  # after the plan, because the node may forbid a second object
             raise ConfigError(f"{group_title(source.name)} cannot be brought back: give it snapshot() and restore()")
         with scratch_files() as files, replayed(source, factory, revision, None, report) as copy:
             store, end = CheckpointStore(files), copy.next
@@ -126,7 +126,7 @@ class GroupRestore:
                 source.progress("writing the checkpoint", 1, 1)
                 try:  # nothing has changed up to here
                     epoch = await self._begin(plan, start, copy.state.agreed.epoch + 1)
-                    # The table of groups gives out the epoch. So the system state comes last.
+                    # The table of groups assigns the epoch. So the system state, which holds the epoch, is written last.
                     copy.state.agreed.begin_again(NewEpoch(epoch, paused=True))
                     writing.take({SYSTEM: copy.state.system})
                     await self._send(store, writing.commit())

@@ -1,6 +1,6 @@
 """Makes frozen copies from an earlier checkout.
 
-A child process imports the checkout, because its modules have the names of the live ones.
+A child process imports the checkout, because its modules have the same names as the live ones.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Cuts the code that a class reaches out of the user's modules, as the files of a frozen copy."""
+"""Builds the files of a frozen copy: extracts from the user's modules all code that a class can reach."""
 
 from __future__ import annotations
 
@@ -205,7 +205,7 @@ class Extract:
                 yield text.end(before) if before else text.start(member), text.end(member), "" if before else "pass"
 
     def _imports(self, module: Module, node: ast.Import | ast.ImportFrom, *, at_top: bool) -> Iterator[str]:
-        """Yields the statements that replace an import. In a ``try``, an unused import of a library has a meaning."""
+        """Yields the statements that replace an import. A nested library import stays even if unused: a ``try`` may test it."""
         used = sorted([how.alias for _, how in self._reach.trail if how.statement is node], key=ast.unparse)
         dots = "." * (module.name.count(".") + 1 + ("__path__" in module.names))
         if isinstance(node, ast.ImportFrom):

@@ -147,7 +147,7 @@ def _way_forward(old: StateSpec, new: StateSpec) -> Iterator[str]:
 
 
 def _way_back(new: StateSpec, old: StateSpec) -> Iterator[str]:
-    """Yields a warning if earlier code cannot come as a new release. Raises TypeError if no rollback leads to it either."""
+    """Yields a warning if only a rollback can return to earlier code. Raises TypeError if even a rollback cannot."""
     steps = conversions_in(schema_of(new)).steps_to(conversions_in(schema_of(old)))
     drop = schema_of(new)[STORAGE] == IN_ATTRIBUTES and needed_drops(schema_of(new), old, steps, new.rules.owner)
     if drop or steps.down:
@@ -187,7 +187,7 @@ class CopySeries:
         try:
             self._files = proven_files(machine)
         except ConfigError as error:
-            raise refusal_of([self._owner]) or error from None  # the scan knows the line
+            raise refusal_of([self._owner]) or error from None  # prefer the scan's error, which names the line
         folder = folder_of(self._owner)
         assert folder is not None
         self._folder = folder
@@ -318,7 +318,7 @@ class CopySeries:
         for path, data in files.items():
             (draft / path).parent.mkdir(parents=True, exist_ok=True)
             (draft / path).write_bytes(data)
-        if not (self._folder / INIT).exists():  # packaging tools take only such folders
+        if not (self._folder / INIT).exists():  # packaging tools skip a folder without this file
             (self._folder / INIT).write_text(_ABOUT, encoding="utf-8")
         if folder.exists():
             shutil.rmtree(folder)

@@ -130,7 +130,7 @@ class SalvagedGroup:
 
 
 def _unchecked(value: Value) -> Value:
-    """Takes the checksums and verdicts out of a value. They may refer to values that were not kept (rules 19, 64)."""
+    """Removes the checksums and verdicts from a value. They may refer to values that were not kept (rules 19, 64)."""
 
     def change(machine: int, data: bytes) -> bytes:
         if machine == SYSTEM and data.startswith(Check.BEGINNING) and isinstance(record := decode(data), Check):

@@ -568,7 +568,7 @@ class Judgement:
     def _highest_round(self) -> int:
         """Returns the highest round of all ballots found.
 
-        Rounds that no cluster ever reaches do not count (rule 32). The new cluster has a new signature, so its rounds
+        Rounds that no cluster ever reaches are ignored (rule 32). The new cluster has a new signature, so its rounds
         may be lower.
         """
         rounds = [slot.ballot[0] for survivor in self.survivors for slot in survivor.slots.values()]

@@ -157,7 +157,7 @@ class _Walk:
         if instance < self.runs[-1].end:
             return
         old = self.slots.get(instance)
-        if old is None or new.ballot >= old.ballot:  # the highest ballot counts, not the last record (rule 14)
+        if old is None or new.ballot >= old.ballot:  # the highest ballot wins, not the last record (rule 14)
             self.slots[instance] = new
 
 

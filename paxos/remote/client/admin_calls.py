@@ -42,7 +42,7 @@ def ask(link: ClientLink, done: Completion, group: TargetGroup, name: str, timeo
 
 
 class Watch:
-    """Follows the leader, the members or the groups, for one iteration or callback. The call ``name`` waits for a change.
+    """Watches the leader, the members or the groups, for one iteration or callback. The call ``name`` waits for a change.
 
     While no node answers, the leader is None, and the members stay as they are.
     """
@@ -62,7 +62,7 @@ class Watch:
 
     async def _call_after_changes(self, link: ClientLink, call: Callable[[Any], object]) -> None:
         try:
-            value = await self._next(link, [])  # as at a node, the first value is no change
+            value = await self._next(link, [])  # as at a node, the first value is not reported as a change
             while value is not ENDED and (value := await self._next(link, [value])) is not ENDED:
                 try:
                     call(value)
@@ -100,7 +100,7 @@ class Watch:
                 await pause
 
     def _taken(self, value: Leader | Members | int | None, moves: int) -> list[object]:
-        """Returns a list with the value for the caller, or an empty one. ``value`` is None if no node has told one.
+        """Returns a list with the value for the caller, or an empty one. ``value`` is None if no node has reported one.
 
         The next node of a client may lag behind, but the versions of one cluster must not go back.
         """

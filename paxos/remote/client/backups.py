@@ -16,7 +16,7 @@ from paxos.remote.client.link import Call, ClientLink, TargetGroup
 class FetchedBackup(PartStream):
     """The bytes of a backup at a client; see :meth:`paxos.Admin.open_backup`.
 
-    The backup has a connection of its own. So it delays no calls, and stays at its node when the client goes on at another
+    The backup has a connection of its own. So it delays no calls, and stays at its node when the client switches to another
     one. ``post`` is :meth:`ClientLink.post` for any thread. ``close`` may be called on any thread, and ends a waiting read.
 
     ``args`` begin the backup. A read fails after ``stall`` seconds without a reply. ``progress`` tracks checkpoints.
@@ -64,7 +64,7 @@ class FetchedBackup(PartStream):
             self._own.append(link.apart())
         elif not (self._own[0].connected or link.closed):
             raise NotAvailable("the connection to the node has ended")
-        # Only the first call may go to another node. A checkpoint may take any time.
+        # Only the first call may go to another node. `hold` is infinite, because a checkpoint may take arbitrarily long.
         tried = len(link.addresses) if args == ("NEXT",) else 0
         call = Call(
             part, TargetGroup(), "BACKUP", self._timeout, (self._timeout, *args), True, tried=tried, hold=math.inf

@@ -1,7 +1,7 @@
 """Lets a waiting thread make its call on a second connection, without a hand-over to the thread of the link (rule 39).
 
 This *direct connection* leads to the present node of the link, and carries one call at a time. It makes only the first
-attempt, and takes only a result. The link gets every other outcome, and goes on as if it had made that attempt itself.
+attempt, and handles only success. Every other outcome goes to the link, which continues as if it had made that attempt itself.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _Form = Callable[[Any], object] | None
 
 
 class _DirectConnection:
-    """A connection beside ``wire``. Only the thread that has taken it may use it."""
+    """A second connection to the node of ``wire``. Only the thread that has taken it may use it."""
 
     def __init__(self, link: ClientLink, wire: Wire) -> None:
         self._link, self.wire, self.moves = link, wire, link.cluster_identity.moves
@@ -53,7 +53,7 @@ class _DirectConnection:
         self._last: tuple[object, bytes] = None, b""  # what the last request says, and its bytes
         self.poller = select.poll()
         self.socket = socket.socket(wire.transport.get_extra_info("socket").family)
-        #: The most bytes of a value. Its request fits the empty buffer of the socket, so sending never waits.
+        #: The size limit for a value. Within this limit, a request fits the empty buffer of the socket, so sending never waits.
         self.room = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2
 
     def __del__(self) -> None:
@@ -91,7 +91,7 @@ class _DirectConnection:
 
     def exchange(self, call: Call) -> Any:
         """Makes a call, and returns its outcome as in :class:`Sent`."""
-        # A database repeats one read all the time. It may keep its number, because a lost reply ends the connection.
+        # SQL repeats one read constantly, so reuse its bytes. Reusing its number is safe: a lost reply ends the connection.
         request = call.arguments, call.name, call.group.wire_name, call.timeout
         if call.changes or request != self._last[0]:
             self._number += 1
@@ -135,7 +135,7 @@ class Direct:
 
     def __init__(self, link: ClientLink, resume: Callable[..., None]) -> None:
         self._link, self._resume, self._pid = link, resume, os.getpid()
-        # `pop` takes the connection. Unlike a lock, it cannot stay taken after Ctrl-C: it is then gone, and a new one opens.
+        # A thread claims the connection with `pop`. Ctrl-C could leave a lock held; here the connection is just replaced.
         self._idle: list[_DirectConnection] = []
         self._conn: Callable[[], _DirectConnection | None] = lambda: None
         self._calls = 0
@@ -267,7 +267,7 @@ class Direct:
         return [conn.socket] if (conn := self._conn()) is not None and conn.socket.fileno() >= 0 else []
 
     def close(self) -> None:
-        """Call this after the end of the link. A thread that has the connection notices that end itself."""
+        """Call this after the end of the link. A thread that is using the connection closes it itself."""
         with suppress(IndexError):
             while True:
                 self._idle.pop().socket.close()

@@ -47,7 +47,7 @@ class _Member:
     group: TargetGroup
     """The group of the subscriber's handle."""
     since: float | None
-    """The time of the loop since which no node serves the feed. None: a node does."""
+    """The loop time since which the feed has had no node. None while a node delivers its events."""
 
     def added(self, id_: int) -> Added:
         feed, machine = self.feed, self.feed.machine
@@ -87,7 +87,7 @@ class _Channel:
         self._reset()
 
     def _reset(self) -> None:
-        """Forgets the node. The answers of its calls no longer count."""
+        """Forgets the node. Answers to earlier calls are ignored from now on."""
         self.number = 0
         self._added = dict.fromkeys(self._members)  # the feeds that the node does not have yet
         self._removed: list[int] = []
@@ -162,7 +162,7 @@ class _Channel:
             return
         self._calls.remove(reply)
         self._begun = True
-        self._send()  # at once, because a connection that the link has left ends with its last call
+        self._send()  # at once: if the link has switched nodes, the old connection closes when it has no call
 
     def _take(self, news: News) -> None:
         if news.classes is not None:

@@ -70,7 +70,7 @@ class Heard(NamedTuple):
 
 
 class Sent(NamedTuple):
-    """A call that has taken ``seconds`` on the connection beside ``wire``; see :mod:`paxos.remote.client.direct`."""
+    """A call that has taken ``seconds`` on the direct connection of ``wire``; see :mod:`paxos.remote.client.direct`."""
 
     wire: Wire
     moves: int
@@ -96,7 +96,7 @@ class TargetGroup:
         return "\0" in self.wire_name
 
     def pass_on(self, handles: Sequence[TargetGroup]) -> None:
-        """Binds the new handles for which this group has answered."""
+        """Binds the unbound ``handles`` to this group, which has answered their calls."""
         for handle in handles if self.bound else ():
             if "\0" not in handle.wire_name:
                 handle.wire_name, handle.moves, handle.heard = self.wire_name, self.moves, self.heard
@@ -108,7 +108,7 @@ class TargetGroup:
         )
 
     def bind(self, id_: int) -> None:
-        """Notes the group that has answered. 0: no group has."""
+        """Binds this target to the id of the group that has answered. 0 means that no group has answered."""
         if id_ and "\0" not in self.wire_name:
             self.wire_name += f"\0{id_}"
 
@@ -117,7 +117,7 @@ class TargetGroup:
         self.heard = heard
 
     def follow(self, moves: int) -> UnknownGroup | None:
-        """Notes the moves of the client. Returns an error instead if the handle names a group of an earlier cluster."""
+        """Updates the count of cluster moves. Returns an error instead if the handle names a group of an earlier cluster."""
         if self.moves != moves:
             name, bound, _ = self.wire_name.partition("\0")
             if bound:
@@ -130,7 +130,7 @@ class TargetGroup:
 class KnownGroups:
     """The targets of the last writes. New handles share them, so they need not ask for the id and the limits of their group.
 
-    The group of a name may have been dropped since. That is safe, because a write names its id (rule 41).
+    A remembered group may have been dropped since. That is safe, because each write carries the group's id (rule 41).
     """
 
     def __init__(self) -> None:
@@ -177,7 +177,7 @@ class Call:
     more: float = 0.0
     watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
-    follows: Call | None = None  # an earlier call; this one makes sense only on the connection that has answered it
+    follows: Call | None = None  # an earlier call; this call must use the same connection
     wire: Wire | None = None  # the last connection on which a call that watches was sent
 
     def packed(self, number: int, timeout: float) -> bytes:
@@ -208,7 +208,7 @@ class ClientLink:
     The link uses only nodes that ``cluster_identity`` allows, and keeps ``cluster_identity`` up to date.
 
     ``step_timeout`` is for the command line, where a person waits. The link then tries each address only once, but gives a node
-    these seconds for each step of a connection, and for an answer after its time limit.
+    that many seconds for each step of connecting. It also waits that much longer for a late answer.
     """
 
     def __init__(
@@ -227,7 +227,7 @@ class ClientLink:
         #: The numbers of the batches of ``execute``; see :mod:`paxos.remote.client.writes`.
         self.numbers = Numbers()
         self.known = KnownGroups()
-        #: Returns this many random bytes. In a simulated loop, they follow from the seed.
+        #: Returns this many random bytes. In a simulated loop, they are derived from the seed.
         self.random_bytes: Callable[[int], bytes] = getattr(self.loop, "random_bytes", os.urandom)
         #: The calls that will share a request, by what they have in common; see :meth:`collect`.
         self.collected: dict[object, Any] = {}
@@ -395,7 +395,7 @@ class ClientLink:
 
     def _end_late(self, wire: Wire, call: Call, thin: bool) -> None:
         kind = OutcomeUnknown if call.changes else NotAvailable
-        self._leave(wire)  # perhaps its machine has died; first, because the completion may try again at once
+        self._leave(wire)  # the machine may be dead. Leave first, because the completion may retry at once
         why = _THIN if thin else f"has not answered within {call.timeout:g} s"
         call.end(kind(f"the node at {wire.address} {why}"))
 
@@ -543,7 +543,7 @@ class ClientLink:
                 await self._greet(wire, "AUTH", *args)
             begun = self.loop.time()
             self.named(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
-            wire.round_trip = self.loop.time() - begun  # a near proxy may have accepted the connection
+            wire.round_trip = self.loop.time() - begun  # measure again: a nearby proxy may have accepted the connect
         except TimeoutError:
             self._reasons[address] = _SILENT
         except ssl.SSLError as error:
@@ -650,7 +650,7 @@ class Wire(asyncio.BufferedProtocol):
         self._link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
 
     async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
-        """Makes the handshake. It is a step of its own, so that its time limit can follow the distance."""
+        """Makes the handshake. It is a step of its own, so that its time limit can depend on the round-trip time."""
         try:
             secure = self.open and await self._link.loop.start_tls(self.transport, self, context, server_hostname=host)
             if not (secure and self.open):

@@ -34,7 +34,7 @@ class LinkThread:
             self._runner.run(_end_tasks())  # after Ctrl-C, `connecting` still runs
             self._runner.close()
             raise
-        # A closed loop drops its callbacks. So the calls wait here, where the loop or `_refuse` takes each of them once.
+        # A closed loop drops its callbacks. So calls wait in this queue, until either `_take` or `_refuse` removes them.
         self._posted: deque[tuple[Callable[..., None], tuple[Any, ...], Completion, bool]] = deque()
         self._woken = False  # whether `_take` will be called
         self._closed = False

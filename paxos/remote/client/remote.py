@@ -34,7 +34,7 @@ _Value = bytes | Command[Any]
 
 
 class ClientConnection(Protocol):
-    """Brings calls to a link, which runs in the event loop of the caller or on a thread of its own.
+    """Passes calls to a link, which runs in the event loop of the caller or on a thread of its own.
 
     The link ends when nothing refers to this object any more, and its last call has ended.
     """
@@ -104,7 +104,7 @@ def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
 
 
 class _Verbs:
-    """Has a method for each entry of ``VERBS``. It sends the call to the node, which runs its own method with this name."""
+    """Has a method for each entry of ``VERBS``. Each sends its call to the node, which runs the method of the same name."""
 
     def __init__(self, connection: ClientConnection, target: TargetGroup) -> None:
         self._connection, self._target = connection, target

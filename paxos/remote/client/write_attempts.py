@@ -1,6 +1,6 @@
 """The attempts of a write at a client. The node repeats the proposal, and the client repeats the call if the node is gone.
 
-All attempts that may have an effect have the same expiry (rule 39). The expiry is a steady time of the group. Each reply tells
+All attempts that may have an effect have the same expiry (rule 39). The expiry is a steady time of the group. Replies report
 that time, and the client extrapolates it with its own clock. So only the first write in a group needs the call LIMITS.
 
 A wrong clock is harmless. The group applies nothing after the expiry, and a node refuses an expiry that is too far away. After
@@ -84,13 +84,13 @@ class Attempts:
         limits, now = heard.limits, self.link.loop.time()
         lasts = min(int(max(self.retry.until - now, 0) * 1e9) + MARGIN, LONGEST)
         expiry = limits.now + int((now - heard.at) * 1e9) + lasts
-        self.expiry = min(expiry, limits.key_expiry) if self._keyed else expiry  # a later abandon() outlasts it
+        self.expiry = min(expiry, limits.key_expiry) if self._keyed else expiry  # so a later abandon() expires later
         self.moves = heard.moves
         return limits
 
     def _is_current(self, heard: Heard) -> bool:
         link, limits = self.link, heard.limits
-        # The next connection may lead to a restored cluster. A write that was never sent can still be executed there.
+        # Without a connection, ask for new limits: the next node may be in a restored cluster, where an unsent write can run.
         if not link.connected or heard.moves != link.cluster_identity.moves or self.moves not in (None, heard.moves):
             return False
         return not self._keyed or 2e9 * (link.loop.time() - heard.at) < limits.key_expiry - limits.now
@@ -156,7 +156,7 @@ class Attempts:
         return heard
 
     async def failed(self, error: BaseException) -> None:
-        """Takes the error of an attempt, and waits until it is time for the next one."""
+        """Handles the error of an attempt, and waits until the next attempt is due."""
         now = self.link.loop.time()
         late = now >= self._begun + self._length / 2
         self._length *= 2 if late else 1

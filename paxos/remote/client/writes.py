@@ -55,9 +55,9 @@ def _has_errors(outcomes: list[Any]) -> bool:
 
 
 class _Callers:
-    """The calls that share a request. It goes to ``group``. ``keys`` is empty without keys.
+    """The calls that share a request. The request goes to ``group``. ``keys`` is empty if the calls have no keys.
 
-    If the calls are those of new handles, ``name`` is their name, and ``handles`` has their targets. Otherwise both are empty.
+    If the calls come from new handles, ``name`` is the group's name, and ``handles`` has their targets. Otherwise both are empty.
 
     This object is also the completion of its remaining calls. So a coroutine returns results only for these calls.
     """
@@ -187,14 +187,14 @@ def _send_batch(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) ->
 async def _follow_name(
     call: Awaitable[list[object]], attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]
 ) -> list[object]:
-    """Awaits the batch of new handles. If their group turns out to be dropped, a new one may have its name (rule 42)."""
+    """Awaits the batch of new handles. If their group was dropped, resends it: a new group may have the name (rule 42)."""
     link = attempts.link
     try:
         return await call
     except UnknownGroup:  # a refusal, so no attempt was executed (rule 18)
         link.known.forget(callers.name, callers.group)
         if not callers.group.bound:
-            raise  # the node has asked the first group for the name
+            raise  # the node has already looked the name up in the first group
     if link.loop.time() >= attempts.retry.until:
         raise NotAvailable(f"the client has not found the present group {callers.name!r} in time: try again")
     callers.group = link.known.of_name(callers.name)
@@ -221,7 +221,7 @@ async def _prepare(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
 async def _execute(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> list[object]:
     """Sends calls without keys until their outcome is known.
 
-    A node takes all values of a batch, or none. If it refuses some, the others are sent again under the same name, because an
+    A node proposes a whole batch or nothing. If it refuses some, the others are sent again under the same name, because an
     earlier attempt may have been applied. The attempts differ in length, so the number of results shows which one was applied.
     """
     earlier: dict[int, list[int]] = {}  # the indexes of the calls in earlier attempts, by the length of the attempt
@@ -251,7 +251,7 @@ async def _execute(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
 
 
 async def _execute_keyed(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> list[object]:
-    """Sends calls with keys until each has its own outcome. Its key makes the next attempt safe."""
+    """Sends calls with keys until each has its own outcome. The keys make retries safe."""
     while True:
         if attempts.expiry is None:
             await _prepare(attempts, callers, args)

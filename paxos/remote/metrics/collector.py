@@ -36,7 +36,7 @@ class Collector:
     nor ready. In a forked child process, the collector reports nothing.
 
     :param nodes: objects of the classes ``Node`` and ``SyncNode``, with different node ids.
-    :param max_groups: the number of named groups that have series of their own. These are the oldest groups. As many
+    :param max_groups: the number of named groups that have series of their own. These are the oldest groups. Up to that many
         further groups have series while they are in trouble. The metrics of the whole node cover all groups.
     :raises ConfigError: an argument is not valid.
     """

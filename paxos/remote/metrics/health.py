@@ -27,7 +27,7 @@ class Health:
     healthy: bool
     """Whether the threads of the node work. This does not depend on other nodes."""
     ready: bool
-    """Whether the node can serve proposals and reads. Named groups count only until the node is ready for the first time,
+    """Whether the node can serve proposals and reads. Named groups matter only until the node is ready for the first time,
     because one broken group must not keep clients away from all others."""
     reason: str
     """Why the node is not ready, or "". The text contains none of your data."""
@@ -41,7 +41,7 @@ class Health:
 
 
 def health_in(snapshot: NodeSnapshot | None, runtime: NodeRuntime) -> Health:
-    """Judges a snapshot. ``runtime`` only identifies the node, because a node waits for its named groups only once."""
+    """Returns the health in a snapshot. ``runtime`` only identifies the node, which waits for its named groups only once."""
     if snapshot is None:
         return Health(False, False, "the node was closed")
     native, python = snapshot.stuck
@@ -60,7 +60,7 @@ def health_in(snapshot: NodeSnapshot | None, runtime: NodeRuntime) -> Health:
 
 
 def require_group(node: object, name: str) -> None:
-    """Lets a named group count for readiness like the first group. This is for a node that serves nothing else."""
+    """Makes readiness depend on a named group, as on the first group. This is for a node that serves nothing else."""
     if (runtime := RUNTIMES.get(node)) is not None:
         _required[runtime] = name
 

@@ -66,7 +66,7 @@ class MetricsPage:
         if path in _FILES:
             return HTTPStatus.OK, *_FILES[path]
         if self._node is not None and self._maker is None and time.monotonic() >= self._until:
-            # The overview waits for other nodes. Health checks must not wait with it, so it gets a thread.
+            # The overview waits for other nodes. It runs on its own thread, so that it does not delay health checks.
             arguments = asyncio.get_running_loop(), self._node[0], list(self._node[1].points)
             maker = threading.Thread(target=self._make, args=arguments, name="paxos-metrics-page", daemon=True)
             maker.start()

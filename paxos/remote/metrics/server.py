@@ -1,4 +1,4 @@
-"""Serves metrics, health checks and the status page on a thread of its own, so also while the event loop is blocked.
+"""Serves metrics, health checks and the status page on its own thread, so they work while the event loop is blocked.
 
 The server of ``prometheus_client`` starts a thread for each connection, without a limit of number or time. With it, anybody
 who reaches the port could use up the descriptors and the memory of the node.
@@ -28,7 +28,7 @@ from paxos.remote.rpc.addresses import give_up
 from paxos.remote.server.listener import Listener, listen
 from paxos.remote.server.strangers import SECONDS, Stranger, takes_too_many_files
 
-#: Largest number of answers that wait in the memory of the node for slow clients. A further one ends the oldest.
+#: The most answers that may wait in memory for slow clients. One more answer aborts the connection of the oldest.
 MAX_UNSENT: Final = 16
 #: Largest size of a request in bytes.
 MAX_REQUEST: Final = 16384
@@ -196,7 +196,7 @@ class _Connection(asyncio.Protocol):
 
 
 def _after_fork() -> None:
-    """Without this, a child would keep the port after its parent has closed the node."""
+    """Gives up the sockets in a forked child, which would otherwise keep the port after its parent has closed the node."""
     while _open:
         _inherited.append(server := _open.pop())
         give_up([server._socket, *[transport.get_extra_info("socket") for transport in server.connections]])

@@ -11,7 +11,7 @@ from paxos.node.runtime import NodeRuntime
 #: Seconds between two points, and the number of points that are kept.
 EVERY: Final = 1.0
 RETAINED: Final = 300
-#: A point looks at the lag of this number of groups in turn. So its cost does not grow with the number of groups.
+#: Each point samples the lag of this many groups, in rotation. So its cost does not grow with the number of groups.
 PER_SAMPLE: Final = 100
 
 
@@ -36,7 +36,7 @@ class Trends:
         self._meter = runtime.slow.measure()
         self._before = self._counters()
         self._due: list[int] = []  # the groups that have not had their turn
-        self._worst = 0  # the group with the largest lag. It stays in view until it has caught up
+        self._worst = 0  # the group with the largest lag. Every point samples it until it has caught up
         self.points: deque[Point] = deque(maxlen=RETAINED)
 
     def add_point(self) -> None:

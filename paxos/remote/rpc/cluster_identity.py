@@ -20,12 +20,12 @@ class Identity(msgspec.Struct, frozen=True):
     ancestors: tuple[str, ...] = ()
     """The signatures of the clusters from which this one was restored or recovered, directly or not. A copy has none.
 
-    A node that has not caught up may tell a lower epoch and fewer ancestors than its cluster has, but never more.
+    A node that has not caught up may report a lower epoch and fewer ancestors than its cluster has, but never more.
     """
     node_id: int = 0
     """0 while the node belongs to no cluster."""
     crowded: bool = False
-    """Whether the node has no room for a connection that only makes a client faster."""
+    """Whether the node has no room for a client's optional direct connection."""
 
     @classmethod
     def of(cls, reply: Any) -> Identity:
@@ -38,7 +38,7 @@ class Identity(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class ClusterIdentity:
-    """The cluster of a client. The first node that names a cluster decides it."""
+    """The cluster of a client. The client adopts the first cluster that a node reports."""
 
     signature: str = ""
     epoch: int = 0

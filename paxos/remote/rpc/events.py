@@ -64,7 +64,7 @@ class News(msgspec.Struct, array_like=True):
     entries: list[Entry] = []
     feeds: list[FeedNews] = []
     number: int = 0
-    """All feeds that follow have got their events up to this number."""
+    """All feeds that are still attached have received their events up to this number."""
     classes: dict[int, list[tuple[str, str]]] | None = None
     """In the first result: the names of the classes of the state machines, by their ids."""
 

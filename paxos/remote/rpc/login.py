@@ -47,5 +47,5 @@ class Login:
         return () if self.user is None and self.password is None else (self.user or "default", self._password())
 
     def context(self) -> ssl.SSLContext | None:
-        """Reads the files for a new connection, so that a renewed certificate counts. Returns None without TLS."""
+        """Reads the files for a new connection, so that a renewed certificate is used. Returns None without TLS."""
         return None if self.tls_ca is None else client_context(self.tls_ca, self.tls_cert, self.tls_key)

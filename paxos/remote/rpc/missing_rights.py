@@ -15,7 +15,7 @@ SHARE: Final = (
 
 
 def missing_right(path: str, mode: int) -> str | None:
-    """Names the first folder or file on the way that this process may not use. ``mode`` is that of ``os.access``."""
+    """Names the first folder or file along ``path`` that this process may not use. ``mode`` is that of ``os.access``."""
     file = Path(os.path.realpath(path))
     for each in [*reversed(file.parents), file]:
         try:

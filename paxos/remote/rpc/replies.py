@@ -44,7 +44,7 @@ class Limits(NamedTuple):
     """The times and limits of a group, which a client needs for its next writes. Times are steady times in ns."""
 
     now: int
-    """The steady time has not passed this."""
+    """An upper bound for the current steady time."""
     key_expiry: int
     """The latest expiry for a call with a key."""
     size: int
@@ -63,7 +63,7 @@ class Limits(NamedTuple):
 
 
 def _only_bytes(replies: Sequence[Any]) -> bool:
-    """Returns whether a list needs no loop in Python. The results of typed calls are such a list."""
+    """Returns whether all replies are bytes, as the results of typed calls are. Encoding them then needs no Python loop."""
     return set(map(type, replies)) == _BYTES
 
 
@@ -106,7 +106,7 @@ def unsent(error: Applied | RecursionError) -> Applied:
 
 
 def final(result: object) -> object:
-    """Returns what to send for a result. ``apply`` may return an exception, which a client must not take for a refusal."""
+    """Returns what to send for a result. ``apply`` may return an exception, which a client must not mistake for a refusal."""
     if isinstance(result, BaseException):
         return Applied(f"the state machine has answered with {error_repr(result)}")
     if type(result) is list:

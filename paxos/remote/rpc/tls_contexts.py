@@ -48,7 +48,7 @@ def load_authority(context: ssl.SSLContext, authority: Path) -> None:
 def client_context(
     authority: str | os.PathLike[str], certificate: str | os.PathLike[str] | None, key: str | os.PathLike[str] | None
 ) -> ssl.SSLContext:
-    """Returns the context of a client. Without ``key``, the file of the certificate has it. Raises ConfigError."""
+    """Returns the context of a client. Without ``key``, the key is in the certificate's file. Raises ConfigError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     load_authority(context, Path(authority))
     if certificate is not None:

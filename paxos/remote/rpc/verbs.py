@@ -31,7 +31,7 @@ class Scope(enum.Enum):
     GROUP = enum.auto()
     """A group. The call sees all earlier creates and drops (rule 42)."""
     KNOWN_GROUP = enum.auto()
-    """A group as the node knows it. The node asks no other node for it."""
+    """A group as the node knows it. The node looks the group up without asking other nodes."""
 
 
 class VerbEffect(enum.Enum):

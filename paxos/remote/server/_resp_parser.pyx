@@ -1,6 +1,6 @@
 """Parses the bytes of a connection into commands.
 
-Bytes wait as they are until the last byte of their command has arrived. So a connection needs no more memory than the
+Bytes stay in the buffer until the last byte of their command has arrived. So a connection needs no more memory than the
 bytes that it has sent, whatever the headers of an unfinished command announce. No byte is searched twice, so the time
 grows with the number of bytes only.
 
@@ -35,7 +35,7 @@ cdef class RequestReader:
     cdef bytearray _data
     cdef Py_ssize_t _start  # the first byte of the next command
     cdef Py_ssize_t _at  # the first byte that was not parsed yet, at the start of a header or in an inline command
-    cdef Py_ssize_t _missing  # number of arguments of the command that were not parsed yet; -1: nor was its header
+    cdef Py_ssize_t _missing  # the number of arguments still to parse; -1 until the command's header is parsed
     cdef Py_ssize_t _limit
     cdef readonly bint more
 
@@ -116,7 +116,7 @@ cdef class RequestReader:
         return args
 
     cdef bint _header(self, char kind, Py_ssize_t most, Py_ssize_t* number) except -1:
-        """Parses a header such as ``*3`` or ``$5`` at ``_at``, and moves behind it. Returns False if its last byte has
+        """Parses a header such as ``*3`` or ``$5`` at ``_at``, and moves past it. Returns False if its last byte has
         not arrived."""
         cdef const char* data = PyByteArray_AS_STRING(self._data)
         cdef Py_ssize_t size = PyByteArray_GET_SIZE(self._data)

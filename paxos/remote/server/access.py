@@ -19,7 +19,7 @@ class Gate:
     """The users and certificates of one server. Each port has a subclass. Raises ConfigError if a file is unusable."""
 
     port: ClassVar[Port]
-    #: Where the rights of the users hold, for messages.
+    #: Where the users' rights are defined, for error messages.
     source = "in the ACL file of the node"
 
     def __init__(self, access: Access | None = None) -> None:

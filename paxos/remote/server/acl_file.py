@@ -140,12 +140,12 @@ def _commands(word: bytes, port: Port, *, gives: bool) -> frozenset[bytes]:
         return found
     command, _, argument = word.rpartition(b"|")
     if gives and argument and not any(name.startswith(command + b"|") for name in (*port.rights, *port.lacking)):
-        # Redis takes any first argument of a command without subcommands, but only after a plus.
+        # For a command without subcommands, Redis accepts any +COMMAND|ARGUMENT, but no -COMMAND|ARGUMENT.
         if b"|" not in command and command in port.lacking:
             return found
         if b"|" not in command and command in port.rights:
             raise ValueError(
                 "a right for one first argument is not supported. Allow the whole command, or remove the rule"
             )
-    # Check after a minus, too, because a typing error there would leave the user a right.
+    # Refuse an unknown name after a minus, too: with a typo there, the user would keep the right.
     raise ValueError(f"there is no such command or subcommand. Check its spelling; see {port.commands_page}")

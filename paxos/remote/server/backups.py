@@ -30,7 +30,7 @@ PART: Final = 1 << 18
 #: Each part costs a round trip. So the parts grow up to this size, as long as the client's delay is in the range FAR.
 LARGEST_PART: Final = 1 << 22
 FAR: Final = 0.02, 4.0
-#: Seconds after a reply within which the client must ask again. A backup keeps an old checkpoint on the disk.
+#: Seconds after a reply within which the client must ask again. A stalled backup would keep an old checkpoint on the disk.
 IDLE: Final = 600.0
 #: Seconds between two replies that only show progress.
 TELL_EVERY = 1.0

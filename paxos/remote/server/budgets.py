@@ -31,11 +31,11 @@ from paxos.remote.server.users import NOBODY, User
 CONNECTIONS: Final = 16_000
 SUBSCRIPTIONS: Final = 1 << 17
 BYTES: Final = min(max(available_memory() // 8, 256 << 20), 1 << 30)
-#: A connection with at most this many bytes goes on while its user is tight. So a status still gets its answer.
+#: A connection that holds at most this many bytes is not paused while its user is tight. So a status call is still answered.
 SMALL: Final = 1 << 16
 #: Seconds for which a user may be tight. Its largest connections then end, because their clients may have stalled.
 GRACE_PERIOD: Final = 10.0
-#: A connection that takes more commands at once must call :meth:`Budgets.begin_rounds`.
+#: A connection that starts more than this many commands at once must call :meth:`Budgets.begin_rounds`.
 MANY: Final = 32
 #: In seconds: the minimum charge for a command, and the shortest and the longest time slice of a user in a round.
 _COMMAND, _SHORTEST, _LONGEST = 10e-6, 40e-6, 0.01
@@ -79,7 +79,7 @@ class Share:
 
 
 class Budget:
-    """A total, of which an eighth is only for operators. A user may have seven eighths of what the others leave."""
+    """A limit that all users share. An eighth is reserved for operators. A user may hold 7/8 of what the others leave."""
 
     def __init__(self, what: str, total: int) -> None:
         self._what, self.total = what, total
@@ -91,7 +91,7 @@ class Budget:
         self.total = total
 
     def add(self, share: Share, amount: int) -> None:
-        """Counts what a user takes. A negative amount gives it back."""
+        """Charges ``amount`` to a user. A negative amount is a refund."""
         self.used += amount
         self.held[share] += amount
 
@@ -109,7 +109,7 @@ class Budget:
 
 
 def connections_for(files: int) -> Budget:
-    """Returns the budget of a process that may open so many files.
+    """Returns the budget of a process that may open ``files`` files.
 
     Clients get half of them: 6/16 for this budget, 1/16 for connections that are starting, and 1/16 for the metrics.
     """
@@ -238,7 +238,7 @@ def budgets_of(node: object) -> Budgets:
 
 
 class Account:
-    """One connection's use of the budgets. ``take`` goes on after a wait. ``drop`` must call :meth:`close`."""
+    """One connection's use of the budgets. ``take`` resumes the connection after a wait. ``drop`` must call :meth:`close`."""
 
     def __init__(
         self, budgets: Budgets, port: str, take: Callable[[], None], drop: Callable[[str | Overloaded], None]
@@ -272,7 +272,7 @@ class Account:
             stranger.count_commands(commands)
 
     def enter(self, user: User) -> Overloaded | None:
-        """Counts the connection for a user, or returns why that user has no room for it."""
+        """Charges the connection to a user, or returns why that user has no room for it."""
         budgets, share = self._budgets, self._budgets._nobody
         if user is not NOBODY and self in budgets._accounts:
             share = budgets._shares.setdefault((self._port, user.name), Share(user.name.decode()))
@@ -289,7 +289,7 @@ class Account:
         return None
 
     def close(self) -> None:
-        """Gives everything back. You may repeat the call."""
+        """Releases all that the connection holds of the budgets. A second call is harmless."""
         self.share.for_time_slice.pop(self, None)
         self.share.for_room.pop(self, None)
         self.enter(NOBODY)
@@ -319,7 +319,7 @@ class Account:
         self._left = share, size
 
     def left_too_much(self, small: bool) -> Overloaded | None:
-        """Returns why a call must not begin. Ending a connection does not free the calls that outlast it."""
+        """Returns an error if the user's closed connections have left too many bytes in calls that still wait."""
         if self.share.left_behind <= self._budgets.bytes.total // (6 if small else 8):
             return None
         return Overloaded(
@@ -328,7 +328,7 @@ class Account:
         )
 
     def add_reply(self, size: int) -> None:
-        """Counts a reply before the next ``hold``. May be called on any thread."""
+        """Charges a reply's bytes without waiting for the next ``hold``. May be called on any thread."""
         with self._budgets._lock:
             self._count(size, 0, size)
         self.owe(size * BYTE)
@@ -348,7 +348,7 @@ class Account:
         self._budgets._judge(share)
 
     def _may_finish(self) -> bool:
-        """Partly received requests could block each other for ever. So one connection at a time may finish its request."""
+        """Lets one connection at a time receive the rest of its request. Otherwise partial requests could deadlock."""
         share = self.share
         if share.finisher is None and self._arriving and 2 * share.arriving > self._budgets.bytes.held[share]:
             share.finisher = self
@@ -367,14 +367,14 @@ class Account:
             self._wait_for_time_slice()
         if self.waits:
             return 0
-        # A short pipeline stays whole, and the next rounds pay for it.
+        # Do not split a short pipeline. Any excess time is deducted from the user's next rounds.
         return 1 if share.tight else min(most, MANY // 2 + int((budgets._time_slice - share.spent) / _COMMAND))
 
     def spend(self, commands: int) -> None:
-        """Counts the time since ``time_slice``, and what the connection owes."""
+        """Charges the user for the time since ``time_slice``, and for the work that ``owe`` has recorded."""
         budgets, share, now = self._budgets, self.share, self._now()
         share.spent += max(commands * _COMMAND, now - self._begun)
-        if self.waits:  # charge it when it resumes, so that the waiting connections do not all receive in one round
+        if self.waits:  # charge `_owed` on resuming, so that waiting connections do not all receive in one round
             return
         if self.heavy and budgets.has_rival(share, work := min(self._owed + now - self._begun, _MOMENT)):
             share.rests = True
@@ -384,7 +384,7 @@ class Account:
         self._owed, self.heavy = 0.0, False
 
     def owe(self, seconds: float) -> None:
-        """Counts work outside of the time slice. Other threads may call this, because a lost update is harmless."""
+        """Records work outside the time slice, for ``spend`` to charge. Any thread may call it: a lost update is harmless."""
         self._owed += seconds
         self.heavy = self._owed >= _HEAVY
 

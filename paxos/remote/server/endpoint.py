@@ -55,7 +55,7 @@ class ShareGate(ServeGate):
     def __init__(self, group: str) -> None:
         super().__init__()
         rights = frozenset({READ, WRITE, b"PING"})
-        name = f"of share.{group}".encode()  # no user of an ACL file has a space, so none has the same budgets
+        name = f"of share.{group}".encode()  # names in ACL files have no space, so this user has its own budgets
         self.users = {DEFAULT: User(name, True, True, commands=rights, unchecked=rights, patterns=frozenset({group}))}
         self.source = f"at this socket, which is only for the data of {group!r}"
 

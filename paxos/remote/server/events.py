@@ -21,9 +21,9 @@ from paxos.remote.server.budgets import SUBSCRIPTION, Account, Budget
 
 #: The feeds of one connection take no more events while they hold this many bytes.
 MOST_HELD: Final = 32 << 20
-#: These bytes are reported to the connection in steps of this size. While its user is tight, one step is the limit.
+#: The held bytes are reported to the connection in steps of this size. While the user is tight, feeds may hold only one step.
 _STEP: Final = 1 << 15
-#: A refused feed stays until its client takes the answer. If a user has more of them, a refusal ends the whole channel.
+#: A refused feed is kept until its client fetches the refusal. Beyond this many per user, a refusal ends the whole channel.
 _MOST_REFUSED: Final = 2 * MOST_ADDED
 #: The most bytes in the argument of a call. They are enough for the longest prefixes.
 _LONGEST_REQUEST: Final = 2 * MOST_ADDED * LONGEST_TOPIC
@@ -31,7 +31,7 @@ _LONGEST_REQUEST: Final = 2 * MOST_ADDED * LONGEST_TOPIC
 _LEADER_TIMEOUT: Final = 0.5
 #: Seconds for the read with which a feed begins.
 _START: Final = 2.0
-#: Each idle channel gets an answer in this many ticks. Its client then removes the feeds that were closed.
+#: Each idle channel gets an answer within this many ticks. Its client then removes the feeds that were closed.
 _PHASES: Final = 20
 #: Once a result has this many bytes, no further feed adds its events.
 _RESULT_BYTES: Final = 4 << 20
@@ -40,7 +40,7 @@ _OF_ONE_FEED: Final = EventsLost, Overloaded, ConfigError, TypeError
 
 
 class Channels:
-    """The channels of one connection. ``background`` is that of the node. ``here``: this is its applying thread.
+    """The channels of one connection. ``background`` is that of the node. ``here``: we run on the applying thread.
 
     ``budget`` has the subscriptions of the node. ``grown`` is called when ``held`` has grown by a step.
     """
@@ -54,7 +54,7 @@ class Channels:
         self.by_id: dict[int, _Channel] = {}
         #: The bytes of the events in all feeds, as if no feeds shared an event.
         self.waiting = 0
-        #: The most bytes that these events really take.
+        #: An upper bound for the memory that these events really use.
         self.held = 0
         self._last: Sequence[Entry] = ()
         self._closed = False
@@ -62,7 +62,7 @@ class Channels:
         self._ticks = 0
 
     def call(self, group: GroupRuntime, reply: Completion, data: bytes) -> None:
-        """Begins a call. Raises the errors that are certain at once."""
+        """Begins a call. Raises the errors that can be detected immediately."""
         if len(data) > _LONGEST_REQUEST:
             raise ConfigError(f"the argument has {len(data):,} bytes, but the limit is {_LONGEST_REQUEST:,}")
         try:
@@ -101,20 +101,20 @@ class Channels:
             self._grown()
 
     def release(self, size: int) -> None:
-        """Counts bytes that have left a feed."""
+        """Subtracts the bytes that have left a feed."""
         self.waiting -= size
         self._last = ()
         if self.held > self.waiting:
             self.held = self.waiting
 
     def hold(self) -> None:
-        """Call this when a channel keeps a call."""
+        """Call this when a channel leaves a call waiting for news."""
         if not self._ticking:
             self._ticking = True
             self.background.later(HOLD, self._tick)
 
     def _tick(self) -> None:
-        """Answers at least one call, which shows the client that this node works. So idle groups cost almost nothing."""
+        """Answers at least one call, to show the client that this node works. Other idle channels wait at almost no cost."""
         self._ticking, self._ticks = False, self._ticks + 1
         waiting = [channel for channel in self.by_id.values() if channel.waits]
         phases = min(len(waiting), _PHASES)
@@ -205,7 +205,7 @@ class _Channel:
             self._count(0)
 
     def _count(self, weight: int) -> None:
-        """Tells the budget of a change. An open channel without feeds counts as one."""
+        """Charges a change of weight to the budget. An open channel without feeds is charged as one subscription."""
         self._weight += weight
         before, self._counted = self._counted, max(self._weight, self._owner.by_id.get(self._id) is self)
         self._owner.budget.add(self._share, self._counted - before)
@@ -273,7 +273,7 @@ class _Channel:
             self._answer()
 
     def _answer(self) -> None:
-        """Gives the waiting call the changes of the feeds. Several feeds may have one event, but it is sent only once."""
+        """Gives the waiting call the changes of the feeds. An event that several feeds share is sent only once."""
         news, size = News(), 0
         indexes: dict[int, int] = {}  # the index of each event, by its number
         while self._changed and size < _RESULT_BYTES and self._error is None:

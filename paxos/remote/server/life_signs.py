@@ -1,4 +1,4 @@
-"""Lets a client tell a thin link from a node that hangs. TCP cannot do that, because it also acknowledges for a hung process.
+"""Lets a client distinguish a slow network from a hung node. TCP cannot: the kernel acknowledges data for a hung process too.
 
 A sign is a reply that is only a number. 0 says that a request is arriving, or that an attempt of a write advances. Any other
 number names an attempt that has stalled. Without that sign, the replies to other calls would keep the client waiting.
@@ -31,16 +31,16 @@ class _Attempt(Struct, gc=False):
 
 
 class LifeSigns:
-    """The signs of one connection. ``send`` takes their numbers, on any thread."""
+    """The signs of one connection. ``send`` is called with the number of each sign, on any thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, node: NodeRuntime, send: Callable[[bytes], None]) -> None:
         self._loop, self._node, self._send = loop, node, send
         self._attempts: dict[Completion, _Attempt] = {}  # `_tick` is due while there are any
-        self._next_at = math.inf  # other clients, such as redis-cli, would take a sign for a reply
+        self._next_at = math.inf  # other clients, such as redis-cli, would mistake a sign for a reply
         self._received: int | None = None  # the bytes from other nodes at the last check
 
     def greeted(self) -> None:
-        """Call this at HELLO, which shows that the client knows signs."""
+        """Call this at HELLO, which shows that the client understands signs."""
         self._next_at = 0.0
 
     def arriving(self) -> None:
@@ -64,7 +64,7 @@ class LifeSigns:
         return attempt.more
 
     def close(self) -> None:
-        """Call this when the connection ends. From then on, calling ``done`` would take a call off its user's budget."""
+        """Stops polling the attempts when the connection ends, because ``done`` would then take them off the user's budget."""
         self._attempts = {}
 
     def _tick(self) -> None:

@@ -85,7 +85,7 @@ class Listener:
         if self._pause is not None:
             self._pause.cancel()
         self._loop.remove_reader(self._sock)
-        # Starting connections end in `_connect`. After a cancellation, uvloop would not call connection_lost.
+        # `_connect` closes the connections that are starting. If they were cancelled, uvloop would not call connection_lost.
         self._sock.close()
 
     def _resume(self) -> None:

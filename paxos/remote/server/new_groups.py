@@ -1,4 +1,4 @@
-"""Makes the groups of users that are no operators: within their share, and at a pace that leaves time for other work."""
+"""Creates groups for users who are not operators: within their share, and at a pace that leaves time for other work."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _PAUSE, _LONGEST_PAUSE = 3, 0.1
 
 
 class NewGroups:
-    """Runs the calls of each user one at a time. A new group takes the applying thread of every node for a while."""
+    """Runs the calls of each user one at a time. Creating a group occupies the applying thread of every node for a while."""
 
     def __init__(self, runtime: NodeRuntime) -> None:
         self._runtime = runtime
@@ -52,7 +52,7 @@ class NewGroups:
             left = max(deadline - loop.time(), 0.001)
             self._runtime.cluster.create_group(step := Future(), name, kind, voters, left, owner)
             made = asyncio.wrap_future(step)
-            while not (made.done() or done.done()):  # it may wait for ever for a node that lacks the kind
+            while not (made.done() or done.done()):  # the creation may wait for ever for a node that lacks the kind
                 await asyncio.wait([made], timeout=_LONGEST_PAUSE)
             if not made.cancel():
                 complete(done, b"%d" % made.result().id)

@@ -116,7 +116,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         self._limit_stranger(NOBODY, 0)
 
     def data_received(self, data: bytes, shaken: bool = False) -> None:
-        """Passes bytes on to ``_receive``. ``shaken``: they come back from their step of the TLS handshake."""
+        """Passes bytes on to ``_receive``. ``shaken``: the TLS handshake worker has already processed them."""
         if self._closing or (shaken and self.transport.is_closing()):
             return
         if (tunnel := self._tunnel) is not None and not (tunnel.open or shaken):
@@ -151,7 +151,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         self.drop(why)
 
     def drop(self, why: str | PaxosError) -> None:
-        """Ends the connection at once, and frees its memory. The client gets an error if it takes its replies."""
+        """Ends the connection at once, and frees its memory. Sends an error first, unless unsent replies are waiting."""
         if not (self.transport.is_closing() or self.transport.get_write_buffer_size()):
             (self._tunnel or self.transport).write(self._last_reply(why))
         self.transport.abort()

@@ -23,13 +23,13 @@ from paxos.remote.rpc.replies import NAME, Limits, Outcomes
 from paxos.remote.server.users import User
 
 #: A node refuses an expiry that is more than this many ns away. Otherwise a client could take memory on all nodes for ever.
-#: It is more than a client asks for, because the nodes and the client only estimate the steady time.
+#: The limit is higher than any client asks for, because the nodes and the client only estimate the steady time.
 FURTHEST: Final = 2 * LONGEST
 _HEAD: Final = 128  # bytes that are enough for the record of a batch
 
 
 async def limits(call: Proposing) -> Outcomes:
-    """Only tells the limits."""
+    """Replies with the limits, and executes nothing."""
     return _reply(call.group, await call.choose_expiry(FOREVER), Outcomes())
 
 
@@ -80,7 +80,7 @@ def _share(user: User) -> int:
 
 def _allowed(expires: int, latest: Expiry) -> Expiry:
     """Returns the expiry that a client has chosen, or refuses it."""
-    # An earlier expiry in its place would be unsafe, because all attempts must have the same one (rule 39).
+    # Shortening the expiry instead would be unsafe, because all attempts must have the same expiry (rule 39).
     if not 0 <= expires <= latest.lifetime_start + FURTHEST:
         raise NotAvailable(f"the call must expire within {FURTHEST // 10**9} s, so it was not executed")
     return Expiry(latest.lifetime_start, expires)
@@ -100,7 +100,7 @@ def _checked(group: GroupRuntime, values: list[bytes], machine: int) -> tuple[li
     refusals: dict[int, PaxosError] = {}
     for index, value in enumerate(values):
         try:
-            proposals.check_commands((value,), machine)  # the client may run other code
+            proposals.check_commands((value,), machine)  # the client may have another version of the class
             accepted += checked(group, (value,), machine)
         except (InvalidValue, VersionRefused) as error:
             refusals[index] = error

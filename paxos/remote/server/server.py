@@ -9,7 +9,7 @@ the id of the group follows a result. The client sends it in its next calls, aft
 replies as soon as a result is there. So a read need not wait for a proposal that was sent before it, and the replies may
 come in another order than the calls.
 
-Each connection has a budget for its calls under way, and one for the replies that its client has not taken. While a budget
+Each connection has a budget for its calls under way, and one for the replies that its client has not read. While a budget
 is used up, the connection starts no calls. Reads that are already under way are put off, and start again later. A write cannot
 start again, so its result has a larger budget. These budgets keep one client from using its user's whole share; see
 :mod:`paxos.remote.server.budgets`.
@@ -74,7 +74,7 @@ from paxos.remote.server.users import DEFAULT, NOBODY, digest_of
 from paxos.remote.server.verb_handlers import serve_verb
 from paxos.remote.server.waves import FEW, WAVE, pause_after
 
-_FEW_BYTES: Final = 1 << 14  # a connection that holds no more is not counted
+_FEW_BYTES: Final = 1 << 14  # up to this size, a connection's bytes are not charged to its user
 _RECEIVED: Final = 1 << 18  # bytes that a connection receives at once
 _AT_ONCE: Final = 1024  # calls of one connection that start before the event loop can serve other clients
 #: The budgets of one connection, in bytes: for its calls under way, and for replies that wait for the client.
@@ -82,7 +82,7 @@ _CALL_BYTES: Final = 64 << 20
 _REPLY_BYTES: Final = 4 << 20
 #: The most bytes in one reply, and in all waiting results of the writes of one connection.
 _RESULT_BYTES: Final = 2 * LARGEST
-#: The bytes that a call counts besides its arguments. They pay for its objects, and for a short reply.
+#: The bytes charged for each call in addition to its arguments. They cover the call's objects and a short reply.
 _EACH_CALL: Final = 1024
 
 
@@ -144,7 +144,7 @@ class Server(PortClients["_Connection"]):
         until = asyncio.get_running_loop().time() + 1
         while self.connections and asyncio.get_running_loop().time() < until:
             await asyncio.sleep(0.001)
-        for connection in list(self.connections):  # these clients do not take their replies
+        for connection in list(self.connections):  # these clients do not read their replies
             connection.transport.abort()
         await asyncio.sleep(0)
 
@@ -160,7 +160,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
     def __init__(self, server: Server, gate: Gate) -> None:
         super().__init__(server, gate, LARGEST)
         self.server = server
-        self.owes_cluster = False  # whether the client has heard that the node has no cluster
+        self.owes_cluster = False  # whether HELLO named no cluster, so the node must name it later
         self._todo: deque[list[bytes]] = deque()  # calls that have arrived or were put off, and are not under way
         self.backup = BackupSender(server.calls.open_backup)
         self.signs = LifeSigns(server.loop, server.runtime, self._send_sign)
@@ -203,7 +203,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         known = self.account.stranger is None
         if known and nbytes > _FEW_BYTES:
             self.account.owe(nbytes * BYTE)
-        if known and self._tunnel is None:  # the short way saves a copy and two calls
+        if known and self._tunnel is None:  # this fast path saves a copy and two calls
             self._reader.feed(self.server.buffer[:nbytes])
             self._take()
         else:
@@ -224,7 +224,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         """Changes the user, or returns False and keeps the user."""
         digest = digest_of(password)
         if (user := self.gate.log_in(name, digest)) is None:
-            # The log does not get the name, because people type passwords in its place.
+            # Do not log the name, because people sometimes type their password there.
             self.server.warn(f"{self.address} has sent a wrong user name or password")
             return False
         if self.user is not NOBODY and user is not self.user:
@@ -261,7 +261,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             right = VERBS["SETVOTERS"].right
             if (why := self._denial(right)) is not None:
                 raise AccessDenied(f"{why}. Only an operator chooses voters: leave out voters=")
-        if "data" in arguments:  # the log must not get the state of a group
+        if "data" in arguments:  # do not log this call: it contains the state of a group
             return
         if right not in FOR_PROGRAMS and (name, args[6:]) != ("BACKUP", [b"NEXT"]):
             told = [msgspec.json.encode(arguments)] if name in VERBS else args[5:]  # padding must hide no argument
@@ -332,7 +332,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self._count()
         if closing():
             return
-        # Until a call has to wait, the connection goes on reading. So it notices when the client has gone.
+        # Keep reading unless a call has to wait, so that the node notices when the client has gone.
         reading = not (todo or self._reader.more or account.waits)
         if reading is not self._reading:
             self._pause(not reading)
@@ -440,7 +440,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             runtime.lookups.call(reply.tell(Reference(name, id_)), reply, timeout, begin)
 
     def _start_command(self, args: list[bytes]) -> None:
-        """Starts a command that is no call. The next command or call of the connection starts after its reply."""
+        """Starts a command other than CALL. The connection's next command or call starts only after the reply."""
         name = args[0].upper()
         if name == b"AUTH" and 2 <= len(args) <= 3:
             known = self.log_in(args[1] if len(args) == 3 else DEFAULT, args[-1])
@@ -473,7 +473,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self.answer(data, 0)
 
     def answer(self, data: bytes, cost: int) -> None:
-        """Ends a call that has counted ``cost`` bytes, and sends its reply. Replies share a write if they can."""
+        """Ends a call that was charged ``cost`` bytes, and sends its reply. Replies share a write if they can."""
         with self._lock:
             self._asked -= cost
             self.held += len(data)
@@ -493,7 +493,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self.server.loop.call_soon_threadsafe(self._flush)
 
     def put_off(self, args: list[bytes], cost: int) -> None:
-        """Ends a read without a reply. It starts again when the client has taken its replies."""
+        """Ends a read without a reply. It starts again when the client has read its replies."""
         if not self.gone:
             self._todo.append(args)
         self.answer(b"", cost)
@@ -542,7 +542,7 @@ class _Reply:
         self._reference: Reference | None = None
 
     def tell(self, reference: Reference) -> Reference:
-        """Also sends the id of the group that answers the call. Returns ``reference``."""
+        """Makes the reply include the id of the group that answers the call. Returns ``reference``."""
         self._reference = reference
         return reference
 
@@ -596,7 +596,7 @@ class _Reply:
 class _Ordinary(_Reply):
     """Stands for the future of a call that is cancelled when its connection ends. A call of an operator goes on.
 
-    Otherwise each new connection could leave calls without a time limit behind, as much as its budget allows.
+    Without the cancellation, each new connection could leave behind a full budget of calls that have no time limit.
     """
 
     __slots__ = ()
@@ -683,7 +683,7 @@ def _propose(
     value: bytes,
 ) -> None:
     into = _machine(group, machine, classes, (value,))
-    group.proposals.check_commands((value,), into)  # the client may run other code
+    group.proposals.check_commands((value,), into)  # the client may have another version of the class
     group.proposals.submit(reply, value, timeout, into)
 
 

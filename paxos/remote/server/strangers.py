@@ -19,7 +19,7 @@ MOST: Final = 1000
 
 
 def takes_too_many_files(crowd: dict[Stranger, None]) -> bool:
-    """Whether the strangers of the port ``metrics`` have their part of the descriptors; see
+    """Whether the strangers of the port ``metrics`` have used up their share of the descriptors; see
     :mod:`paxos.remote.server.budgets`."""
     return 0 < resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= 16 * len(crowd)
 

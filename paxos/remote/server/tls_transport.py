@@ -80,7 +80,7 @@ class Handshakes:
         self._worker: ThreadPoolExecutor | None = None
         self._then: dict[object, Callable[[], None]] = {}
         self._lock = threading.Lock()  # for the next two attributes
-        # The queue of the executor would keep the bytes of connections that have ended.
+        # The steps wait here, because the executor's own queue would keep the bytes of connections that have ended.
         self._steps: dict[object, Callable[[], None]] = {}
         self._working = False
 

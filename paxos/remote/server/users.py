@@ -72,12 +72,12 @@ class User:
     """The commands that the user may run with any arguments. For these commands, the server needs only one look-up."""
 
     def reaches(self, group: str) -> bool:
-        """Whether the rights of the user hold for the group with this name."""
+        """Whether the rights of the user apply to the group with this name."""
         return self.keys or any(fnmatchcase(group, pattern) for pattern in self.patterns)
 
     def accepts(self, digest: bytes) -> bool:
         """Whether the password with this digest is valid. The time does not depend on how much of it is right."""
-        # A user without passwords takes as long as a user with one, so the time does not tell which users exist.
+        # A user without passwords takes as long as a user with one, so the time does not reveal which users exist.
         matches = [hmac.compare_digest(digest, known) for known in self.digests or (bytes(32),)]
         return self.enabled & (self.nopass | any(matches))
 

@@ -27,7 +27,7 @@ _overviews: Final[WeakKeyDictionary[LocalNode, dict[bool, asyncio.Future[Any]]]]
 
 
 def serve_verb(verb: Verb, user: User, calls: LocalGroup, reply: Completion, timeout: float, data: bytes) -> None:
-    """Begins a call. ``data`` is what ``verb.encode`` has returned. Raises the errors that are certain at once."""
+    """Begins a call. ``data`` is what ``verb.encode`` has returned. Raises errors that it can detect immediately."""
     if verb.scope is Scope.NODE and not isinstance(calls, LocalNode):
         raise ConfigError("this call concerns all groups, so it must name none")
     group = calls.group.name
@@ -41,7 +41,7 @@ def serve_verb(verb: Verb, user: User, calls: LocalGroup, reply: Completion, tim
 
 
 class _Encoding(Then):
-    """Also passes on a copy of an error of the user's code, such as one of ``snapshot``."""
+    """Encodes the result. If the user's code, such as ``snapshot``, raises an error, the client gets a copy of that error."""
 
     __slots__ = ()
 
@@ -92,8 +92,8 @@ def problems_of(node: object) -> list[Problem]:
 
 
 def _overview(calls: LocalNode, done: Completion, every_group: bool, timeout: float) -> None:
-    # The event loop may be the applying thread, which must receive the answers of the other members meanwhile. Callers
-    # share a thread, because it waits for a silent member, and the application needs the same few threads.
+    # Use a worker: the event loop may be the applying thread, which must receive the other members' answers. Callers
+    # share one worker, because it may wait for a silent member, and the application needs the same small pool.
     under_way = _overviews.setdefault(calls, {})
     if every_group not in under_way:
         take = partial(take_overview, calls.runtime, every_group=every_group)

@@ -1,4 +1,4 @@
-"""Keeps a user that writes to many groups at once from taking the applying thread.
+"""Keeps a user that writes to many groups at once from monopolizing the applying thread.
 
 The writes to one group share an instance. But each further group needs its own instance, and instances are applied in order of
 arrival. So while another user is active, such writes start in *waves*, and their user pauses after each wave.
@@ -24,7 +24,7 @@ _LOOK, _IDLE, _LONGEST = 0.002, 0.01, 1.0
 async def pause_after(writes: list[Callable[[], bool]], soon: Callable[[Callable[[], None]], None]) -> float:
     """Waits for a wave, and returns the seconds of its pause. ``soon`` runs a function on the applying thread.
 
-    A wave that only waits, as for a distant node or for a majority, takes nothing from others. It gets no pause.
+    A wave that only waits, for example for a distant node or a majority, does not delay other users. It gets no pause.
     """
     now = asyncio.get_running_loop().time
     began = worked = now()

@@ -12,7 +12,7 @@ from paxos.sql.request_block import request
 
 
 def request_reads(get_response: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Runs each request in :func:`paxos.sql.request`. The body of a streaming response is outside."""
+    """Runs each request in :func:`paxos.sql.request`. The body of a streaming response runs outside that block."""
 
     async def respond(incoming: Any) -> Any:
         with request():

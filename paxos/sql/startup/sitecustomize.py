@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
-#: Has the URI of a database for each path, as JSON.
+#: This environment variable maps each path to the URI of its database, as JSON.
 VARIABLE = "PAXOS_REDIRECTED_FILES"
 
 
@@ -37,7 +37,7 @@ def _redirecting(original: Callable[..., object], files: str) -> Callable[..., o
 
         path, query = _file_of(arguments[0] if arguments else keywords.get("database"))
         for file, name in json.loads(files).items():
-            if os.path.realpath(file) == path:  # each time, because a link on the way may have changed
+            if os.path.realpath(file) == path:  # each time, because a symlink in the path may have changed
                 try:
                     from paxos.sql.redirected_connect import translate
                 except ImportError as error:

@@ -1,7 +1,7 @@
 """Gives the state of each typed state machine to the code that is in force (rule 38).
 
-This code is the user's live class, or a frozen copy. If the node has neither, the group holds the bytes of its checkpoint. It
-can then follow the log only as long as no value arrives and no timer is due. A later version converts these bytes.
+This code is the user's live class, or a frozen copy. If the node has neither, the group holds the bytes of its checkpoint. The
+group can then apply the log only as long as no value arrives and no timer is due. A later version converts these bytes.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from paxos.machine.statemachine import StateMachine, has_marks, stores_state
 
 
 class Taking(NamedTuple):
-    """A version, and the classes that take the commands in it, by the id of the state machine."""
+    """A version, and the classes that execute commands in that version, by the id of the state machine."""
 
     version: int
     classes: Mapping[int, type]
@@ -49,14 +49,14 @@ class Goal(NamedTuple):
 
 
 class _Choice(NamedTuple):
-    """The class for a state machine in a version, or None. It may only stand in for the right one."""
+    """The class for a state machine in a version, or None. ``stands_in``: the class is newer code in place of the right one."""
 
     kind: type | None
     stands_in: bool = False
 
 
 class CodeInForce:
-    """The typed ``machines`` of one group. ``applies(id)``: whether a state machine lacks the present instance.
+    """The typed ``machines`` of one group. ``applies(id)``: whether a state machine must still apply this instance.
 
     Only the first group has a ``table``. Other threads may read the attributes.
     """
@@ -89,7 +89,7 @@ class CodeInForce:
         self.lacking: frozenset[int] = frozenset()
         #: Whether newer code takes the place of the code in force, and whether its results are then left unchecked.
         self.stands_in = self.unchecked = False
-        #: The instance at which newer code will take that place, or None.
+        #: The instance at which newer code will replace the code in force, or None.
         self.replaced_at: int | None = None
         #: Whether a conversion runs, or has failed.
         self.converting = False
@@ -104,7 +104,7 @@ class CodeInForce:
     # -- the versions of the kind
 
     def follow(self, kind: str, schemas: Callable[[], Schemas], group: int) -> None:
-        """Takes the kind and the id of the group, and the versions that the node has heard of."""
+        """Sets the kind and the id of the group, and the versions that the node has heard of."""
         self.kind, self._of_node, self._group = kind, schemas, group
         if self._code.name and self._table is None:
             self.heard, self.begun = lambda: schemas().newest(kind), False
@@ -118,7 +118,7 @@ class CodeInForce:
     def schemas(self) -> Schemas:
         """Returns the versions by which this group chooses its code."""
         heard = self._of_node()
-        # The first group has its own versions. But the code that stands in for a version is that of a later one.
+        # The first group normally uses its own table. But stand-in code is of a later version, which that table may still lack.
         if self._table is None or (FIRST in heard.accepted and heard.reaches(self._table.schemas)):
             return heard
         return replace(self._table.schemas, accepted=heard.accepted)
@@ -142,7 +142,7 @@ class CodeInForce:
         return schemas.newest(self.kind)
 
     def renumber(self, kind: str, schemas: Schemas) -> None:
-        """For a restored group: goes on in another kind or cluster."""
+        """For a restored group: switches to the versions of another kind or cluster."""
         self.kind, self._of_node, self._table = kind, lambda: schemas, None
 
     # -- the classes
@@ -166,7 +166,7 @@ class CodeInForce:
         stop = self._stop()
         if accepted is None or version > (last := (stop or accepted).version):
             return _Choice(found)
-        if accepted.stops and (stop is None or instance < stop.instance):  # callers have got these results
+        if accepted.stops and (stop is None or instance < stop.instance):  # callers have received these results
             return _Choice(found)
         if found is not None and (stop is None or version < last):
             return _Choice(found)
@@ -174,7 +174,7 @@ class CodeInForce:
         return _Choice(newer, newer not in (None, found))
 
     def missing(self, version: int, what: str) -> UnknownVersion:
-        """Returns the error for missing code. ``what`` begins its sentence."""
+        """Returns the error for missing code. The message begins with ``what``."""
         self.has_missed = True
         changes = self.schemas().changes(self.kind, version, self._code)
         bound = self.schemas().bound.get(self.kind, {})
@@ -243,7 +243,7 @@ class CodeInForce:
         self._note(version, choices)
 
     def _steps(self, version: int, id_: int, found: type, count: int | None = None) -> Steps:
-        """Returns what prepares the present state for the class of a version. Raises UnknownVersion."""
+        """Returns the steps that convert the present state for the class of a version. Raises UnknownVersion."""
         had = conversions_in(self._layouts.get(id_, {}))
         try:
             steps = had.steps_to(Conversions(source_of(found).conversion), count)
@@ -264,7 +264,7 @@ class CodeInForce:
         self._layouts[id_] = schema_of(state_in(serving(self.machines[id_])))
 
     def _convert_files(self, version: int, id_: int, choice: _Choice) -> None:
-        """Converts a state on disk, in the transaction of the present instance. A new one gets all conversions."""
+        """Converts a state on disk, in the transaction of the present instance. A new state runs all conversions."""
         machine, layout, steps = self.machines[id_], self._layout_on_disk(version, id_, choice), Steps()
         if choice.kind is not None and self._applies(id_):
             steps = self._steps(version, id_, choice.kind, conversions_in(layout).count)
@@ -299,7 +299,7 @@ class CodeInForce:
         self.taking = Taking(version, {id_: found.get(id_, type(machine)) for id_, machine in self.machines.items()})
 
     def needs_trial(self, goal: Goal) -> bool:
-        """Whether the next version may fail, or hold up writes for long."""
+        """Whether the conversion to the next version may fail, or block writes for a long time."""
         moves = self._moves(goal)
         return any(steps.up or steps.down or not moves_in_place(machine, kind) for machine, kind, _, steps in moves)
 

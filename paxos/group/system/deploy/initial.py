@@ -1,6 +1,7 @@
 """Checksums of the attributes that a state takes from ``__init__``, whose arguments are in no log (rule 38).
 
-They count as an outcome of the instance at which a version begins. So they need a verdict, as a failed call does (rule 64).
+The checksums are part of the outcome of the instance at which a version begins. So they need a verdict, as a failed call does
+(rule 64).
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def initial_checksums(id_: int, root: StateMachine, old: Schema, new: Schema) ->
     """Yields the attributes that are new, or have a new type. ``old`` is empty in a group that has just begun."""
     changed = [key.partition(" ") for key in new if new[key] != old.get(key)]
     names = sorted(name for noun, _, name in changed if noun == "attribute" and name != FIELDS_SET)
-    # The class decides, and not the given arguments: another node may give one that this node leaves at its default.
+    # Check the signature, not the actual arguments: another node may pass an argument that this node leaves at its default.
     if names and _takes_arguments(kind := type(serving(root))):
         machine = new_object(root, kind) if old else serving(root)  # a converted state may be large
         for name in names:

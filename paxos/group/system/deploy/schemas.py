@@ -92,7 +92,7 @@ class LiveCode:
         return [copy.checksum for state in self.states.values() for copy in copies_of(state.rules.owner)]
 
     def lacks(self, stored: GroupSchema) -> bool:
-        """Returns whether some stored code is neither this one nor a frozen copy."""
+        """Returns whether some stored code is neither this live code nor a frozen copy."""
         other = [each for id_, each in stored.items() if identity(each) != identity(self.schema[id_])]
         return bool(other) and not {each[CODE] for each in other} <= {*self.copies()}
 
@@ -173,18 +173,18 @@ class Release(msgspec.Struct, frozen=True):
     codes: dict[str, str]
     """The name of its code for each kind."""
     before: dict[str, int]
-    """The earlier version of each kind that it has changed."""
+    """The earlier version of each kind that this release has changed."""
     rolled_back: bool = False
 
 
 class StoppedVersion(msgspec.Struct, frozen=True):
-    """The code of this version has stopped a group."""
+    """Records that the code of a version has stopped a group."""
 
     version: int
     converting: bool
     """Whether the conversion to this version has failed."""
     instance: int
-    """The instance that has failed. 0 if the nodes differ, because this code then has no right state."""
+    """The instance that has failed. 0 if the nodes differ, because no state from this code can then be trusted."""
     replayable: bool
     """Whether a later build can reach this instance without a new checkpoint: by a frozen copy, or by a state on disk."""
 
@@ -193,7 +193,7 @@ class AcceptedCode(msgspec.Struct, frozen=True):
     """The operator's permission to replay values with newer code: see ``paxos admin accept-code``."""
 
     version: int
-    """The code that follows this version stands in for missing code, up to this version."""
+    """If the code of this or an earlier version is missing, the code of the next version after this one stands in."""
     stops: dict[int, StoppedVersion]
     """By group id. If there are stops, newer code stands in only for the version of a stop, from the instance of that stop on."""
     alone: bool
@@ -213,7 +213,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
     release: Release | None = None
     #: For each kind whose newest version is a rollback: the code that it has taken back.
     withdrawn: dict[str, str] = {}
-    #: These two are facts about one node, by kind. Only its file has them.
+    #: The next two fields are local to one node, by kind. They are stored only in that node's file.
     stopped: dict[str, dict[int, StoppedVersion]] = {}
     accepted: dict[str, AcceptedCode] = {}
 
@@ -245,7 +245,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         return [each for each in stops if each.version == self.newest(kind)]
 
     def earlier(self, kind: str, code: LiveCode) -> int:
-        """Returns the last version of a kind that had this code, or 0. Code that a rollback has withdrawn is not earlier."""
+        """Returns the last version of a kind that had this code, or 0. Returns 0 for code that a rollback has withdrawn."""
         found = [number for number, each in self.bound.get(kind, {}).items() if each.code == code.name]
         return 0 if code.name == self.withdrawn.get(kind) else max(found, default=0)
 
@@ -282,9 +282,9 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         return listed(_differences(stored, code.schema), "; ") if stored else "the cluster has forgotten this version"
 
     def refusal(self, kind: str, code: LiveCode, *, used: bool = False) -> SchemaDiffers | None:
-        """Returns the error for code that has other state machines than a kind, or None.
+        """Returns the error for code whose state machines differ from those of a kind, or None.
 
-        ``used``: the kind has a state. If it has no schema all the same, its state machines take bytes.
+        ``used``: the kind has a state. A kind with a state but no schema has state machines that take bytes.
         """
         stored = self.schema(kind, self.newest(kind))
         if stored.keys() == code.schema.keys() or not (stored or used):
@@ -310,9 +310,9 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
             ) from None
 
     def check_change(self, kind: str, code: LiveCode, live: LiveCode, *, may_drop: bool) -> tuple[str, ...]:
-        """Raises TypeError if the state of a kind could not be converted for ``code``. Returns what that must drop.
+        """Raises TypeError if the state of a kind could not be converted for ``code``. Returns the names to drop.
 
-        In a rollback, ``code`` is frozen, and the ``live`` code has the reverses. No upgrade runs a reverse.
+        In a rollback, ``code`` is frozen, and the ``live`` code supplies the reverse conversions. Upgrades never run these.
         """
         newest, drop = self.newest(kind), tuple[str, ...]()
         corrects = any(each.converting for each in self.accepted_stops(kind))
@@ -337,7 +337,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         return drop
 
     def _check_unfrozen(self, kind: str, id_: int, code: LiveCode) -> None:
-        """Raises TypeError if code that ``paxos freeze`` has not seen passes over a conversion of the last frozen release."""
+        """Raises TypeError if code that ``paxos freeze`` has not seen omits a conversion of the last frozen release."""
         copies, own = copies_of(code.states[id_].rules.owner), code.schema[id_]
         seen = {own[CODE], *(self.schema(kind, version)[id_][CODE] for version in self.bound[kind])}
         if copies and copies[-1].checksum not in seen:

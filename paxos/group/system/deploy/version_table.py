@@ -1,7 +1,7 @@
 """The version of each kind of groups, and a *version entry* that names the code of each member (rule 38).
 The first group keeps them.
 
-A state machine of bytes numbers its versions itself. The cluster numbers those of a typed kind: each upgrade adds one.
+A state machine of bytes numbers its versions itself. The cluster numbers the versions of a typed kind: each upgrade adds one.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class VersionTable:
         self.restore({}, {}, NO_SCHEMAS)
 
     def restore(self, entries: dict[int, Knows], kinds: dict[str, int], schemas: Schemas) -> None:
-        """Takes the entries by node, the versions of the named kinds, and the schemas."""
+        """Sets the entries by node, the versions of the named kinds, and the schemas."""
         self.entries, self.kinds, self.schemas = entries, kinds, schemas
 
     def add_entry(self, entry: Knows) -> None:
@@ -74,8 +74,8 @@ class VersionTable:
     ) -> dict[str, Version]:
         """Returns the kinds whose version can rise, with the code and the highest number that all these members have.
 
-        With ``only``, considers only this kind. A kind without a schema gets none. Code that a rollback has withdrawn counts
-        only if ``overrules`` has the version of that rollback.
+        With ``only``, considers only this kind. A kind without a schema gets none. Code that a rollback has withdrawn is
+        considered only if ``overrules`` has the version of that rollback.
         """
         found = {}
         for kind in sorted({kind for entry in self.entries.values() for kind in entry.spans if only in (None, kind)}):
@@ -124,7 +124,7 @@ class VersionTable:
     def raise_to(
         self, kind: str, version: Version, schema: GroupSchema | None = None, drop: tuple[str, ...] = ()
     ) -> int:
-        """Adds the next version of a kind, and returns its number. ``schema`` is that of code that no entry has."""
+        """Adds the next version of a kind, and returns its number. Pass ``schema`` if no version entry supplies it."""
         if schema is not None:
             self.schemas = replace(self.schemas, texts=self.schemas.texts | {version.code: schema})
         if version.code:
@@ -146,13 +146,13 @@ class VersionTable:
     def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int], creator: int = 0) -> None:
         """Call this before a kind without groups gets one. ``others`` are all nodes that know the kind.
 
-        Such a kind has no old state. So it begins with the highest version that its nodes know. The group is made in any
-        case, because tools replay the table without the entries. So the ``creator`` asks :meth:`first_conflict` before.
+        The kind has no old state, so it begins with the highest version that its nodes know. This method cannot refuse the group,
+        because tools replay the table without the entries. So the ``creator`` must check :meth:`first_conflict` first.
         """
         members = self._founders(voters, others, creator)
         version = self.possible(members, kind).get(kind)
         if creator and kind not in self.schemas.bound and (code := next(iter(self.offers(kind, members).values()), "")):
-            # A member without an entry counts as knowing only the number 1. The creator may not know that one any more.
+            # A member without an entry is assumed to know only version 1, which the creator may no longer support.
             lowest = self.spans(kind, members).get(creator, UNVERSIONED)[0]
             version = Version(code, max(lowest, min(high for _, high in self.spans(kind, members).values())))
         if version is not None:
@@ -196,7 +196,7 @@ class VersionTable:
         return self.has_code(member, {kind: self.rules_of(kind) for kind in kinds})
 
     def has_code(self, member: Incarnation, versions: Mapping[str, Version]) -> bool:
-        """Returns whether a member has reported the code of a version of each of some typed kinds, live or frozen."""
+        """Returns whether a member has reported live or frozen code for all these ``versions`` of typed kinds."""
         entry = self.entries.get(member[0])
         if entry is None or entry.incarnation != member[1]:
             return not self.schemas.bound

@@ -1,4 +1,4 @@
-"""Accompanies new code on one node, from ``open`` until the old code is not needed any more (rule 38).
+"""Manages the deployment of new code on one node, from ``open`` until the old code is not needed any more (rule 38).
 
 - With a frozen copy, the node serves with that copy. The log says why the new code is not in force, and later an alarm does.
 - Without a copy, the node cannot serve. It gives up if another member still runs the old code, or if it is alone and its log
@@ -120,7 +120,7 @@ class Deployment:
         return not silent or waited > (MAX_WAIT if any(map(up.get, silent)) else CONNECTING)
 
     def _check_others(self, kind: str, since: int) -> None:
-        """Raises SchemaDiffers if another member runs the code in force. Its next value would stop this node."""
+        """Raises SchemaDiffers if another member runs the code in force. That member's next value would stop this node."""
         schemas = self._versions.schemas
         version, code = schemas.heard.newest(kind), schemas.codes[kind] or BYTES
         for node, report in self._versions.reports(since).items():

@@ -51,7 +51,7 @@ class Rollbacks:
         return versions
 
     def _unfinished(self, builds: dict[int, dict[str, str]]) -> list[str]:
-        """Returns the kinds of a rollback whose withdrawn build a member still has. A repeated call only waits for those."""
+        """Returns the kinds of the last rollback if a member still has the withdrawn build. A repeated call then only waits."""
         if (release := self._table.schemas.release) is None or not release.rolled_back:
             return []
         if not any(build.get(kind) == release.codes[kind] for build in builds.values() for kind in release.before):

@@ -147,7 +147,7 @@ class SchemaChecks:
         self._find_lacking()
 
     def _check_new(self, kind: str, code: LiveCode) -> None:
-        """Raises ConfigError if live code could not follow the code in force, or if the frozen copy of that is unusable."""
+        """Raises ConfigError if live code cannot replace the code in force, or if the latter's frozen copy is unusable."""
         self.goal(kind)
         code.check_copies(self.heard.schema(kind, self.heard.newest(kind)), self.machines(kind))
 
@@ -160,7 +160,7 @@ class SchemaChecks:
         return Goal(code.schema, self.heard.check_upgrade(kind, code, may_drop=may_drop), only_defaults=True)
 
     def machines(self, kind: str) -> Mapping[int, StateMachine]:
-        """Returns live objects of a typed kind. The objects of its frozen copies get their arguments."""
+        """Returns live objects of a typed kind. The objects of its frozen copies are built with the same arguments."""
         groups = [
             each for each in (self._first, *self._running.values()) if each.kind == kind and each.agreed.code.name
         ]
@@ -172,7 +172,7 @@ class SchemaChecks:
         return self._refusals[key]
 
     def _hear(self) -> bool:
-        """Takes the schemas of the first group. Returns whether they have a new version."""
+        """Copies the schemas of the first group to ``heard``. Returns whether they have a new version."""
         schemas = self._first.agreed.versions.schemas
         if self.heard.reaches(schemas):
             return False
@@ -298,7 +298,7 @@ class SchemaChecks:
         return self._first.applied + 1 < self._logged and self._first.error is None
 
     async def _sound_unless_dropped(self, group: int, kind: str, refusal: SchemaDiffers) -> None:
-        """The replay of the first group also starts the groups that it drops a moment later."""
+        """Raises the alarm only after the replay of the first group, which may start a group and drop it a moment later."""
         await self._tasks.sleep(PAUSE)
         while self._replays():
             await self._tasks.sleep(AGAIN)
@@ -309,7 +309,7 @@ class SchemaChecks:
         """Gives the first group its first schema, if it has none. Start this after the node has caught up."""
         first = self._first
         if not first.leads():
-            await self._tasks.sleep(first.peers.stretch(AGAIN))  # one record is enough
+            await self._tasks.sleep(first.peers.stretch(AGAIN))  # let the leader try first: one record is enough
         while first.agreed.unbound and first.error is None:
             record = Bind(
                 first.applied + 1, first.agreed.code.name, first.agreed.known[1], first.agreed.code.schema

@@ -14,8 +14,8 @@ from paxos.group.tasks.runner import Future, Tasks
 from paxos.logger import logger
 from paxos.node.cluster.deploy.schema_guard import SchemaChecks
 
-#: After a conversion has failed its trial, the option auto_upgrade waits for this many ns. A long trial that
-#: has succeeded counts for as long, so a repeated call need not wait for another one.
+#: After a conversion has failed its trial, the option auto_upgrade waits for this many ns. The result of a long, successful trial
+#: is cached for the same time, so a repeated call needs no new trial.
 NEXT_TRIAL: Final = 60 * 10**9
 #: An upgrade warns of a conversion that takes this many seconds.
 NOTICEABLE = 0.1
@@ -32,7 +32,7 @@ class Trials:
         self._table, self._running, self._tasks, self._schemas = first.agreed.versions, running, tasks, schemas
         #: By kind: the time and the error of its last trial, if that has failed. Any thread may read it.
         self.failed: dict[str, tuple[int, VersionRefused]] = {}
-        self._trials: dict[object, Future[str]] = {}  # those that run, or still count
+        self._trials: dict[object, Future[str]] = {}  # running trials, and cached results
 
     def has_just_failed(self) -> bool:
         """Whether the option auto_upgrade must wait."""

@@ -93,7 +93,7 @@ class Versions:
         self._is_ready: Callable[[str], bool] = lambda kind: False
         self._unsaved: Callable[[], dict[str, str]] = dict
         self.trials = Trials(first, running, tasks, self.schemas)
-        #: The ids of the groups that have no checkpoint since other code has taken over.
+        #: The ids of the groups that have no checkpoint since their state was converted to other code.
         self.upgraded: dict[int, None] = {}
         self.timestamps = Timestamps(first, running, tasks, self, wall)
         first.peers.on(AskReport, self._receive)
@@ -116,8 +116,8 @@ class Versions:
     def held_back(self, kinds: Iterable[str], reports: Mapping[int, Report] | None = None) -> list[int]:
         """Returns the members that lack newer code or rules that another member has, for one of these kinds.
 
-        ``reports`` show the code of members whose new entries are not chosen yet. Only an upgrade gives them, and only
-        then does the code count that a rollback has withdrawn.
+        ``reports`` show the code of members whose new entries are not chosen yet. Only an upgrade passes ``reports``. Without
+        them, code that a rollback has withdrawn is ignored.
         """
         found: set[int] = set()
         for kind in kinds:
@@ -207,7 +207,7 @@ class Versions:
         if self._goal is None and first.leadership.settled:
             heard_chosen, _, _ = self._engine.backlog()
             self._goal = max(self._engine.chosen(), heard_chosen)
-        # A group that waits for room to open its files will still catch up. Until then its state says nothing.
+        # A group that waits for room to open its files will still catch up. Until then its state is out of date.
         given_up = first.error is not None and not first.recovery.unopened
         if self.formed and self._goal is not None and (first.applied + 1 >= self._goal or given_up):
             self.starting = False
@@ -333,7 +333,7 @@ class Versions:
     def admit_learner(self) -> None:
         """Lets a learner become a voter only if it knows the versions in force, and has their code. Call this every second.
 
-        The engine takes one id. So the learners take turns, and a dead or slow learner holds up no other one.
+        The engine admits one learner at a time. So the learners take turns, and a dead or slow learner holds up no other one.
         """
         agreed, admitted = self._first.agreed, 0
         if agreed.in_force > 1 or agreed.versions.kinds or agreed.versions.schemas.bound:
@@ -400,7 +400,7 @@ class Versions:
         await self.commit(EMPTY, deadline)
 
     async def builds(self, deadline: int) -> dict[int, dict[str, str]]:
-        """Returns the live code of each member by kind. A member that does not answer counts with its version entry."""
+        """Returns the live code of each member by kind. For a member that does not answer, uses its version entry."""
         begun = self._tasks.now()
         await self._await_reports(lambda report: report.asked >= begun, deadline)
         await self.poll(lambda: self.reported, self._step_deadline(deadline))
@@ -446,7 +446,7 @@ class Versions:
             )
 
         def may_resolve() -> bool:
-            """Returns whether the entries have a conflict, but a member is silent. It may just be starting with other code."""
+            """Returns whether the entries have a conflict, but a member is silent. The member may be starting with other code."""
             silent = len(self.reports(begun)) < len(self.members()) - 1
             return silent and bool(agreed.versions.conflicts(self.members(), only))
 
@@ -552,11 +552,11 @@ class Versions:
     # -- messages
 
     def ask_about_groups(self, is_ready: Callable[[str], bool], unsaved: Callable[[], dict[str, str]]) -> None:
-        """Takes the methods of :class:`paxos.node.cluster.deploy.deployment.Deployment` that a report needs."""
+        """Registers the methods of :class:`paxos.node.cluster.deploy.deployment.Deployment` that a report needs."""
         self._is_ready, self._unsaved = is_ready, unsaved
 
     def reports(self, since: int) -> dict[int, Report]:
-        """Returns the answers of the other members to questions from this time on."""
+        """Returns the answers of the other members to questions asked at ``since`` or later."""
         return {node: report for node, report in self._reports.items() if report.asked >= since}
 
     def ask(self) -> None:

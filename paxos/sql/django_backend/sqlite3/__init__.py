@@ -1,1 +1,1 @@
-"""The ``ENGINE`` of :func:`paxos.sql.django_settings`. Programs tell from the end of this name that they have SQLite."""
+"""The ``ENGINE`` of :func:`paxos.sql.django_settings`. The name ends in ``sqlite3`` because programs detect SQLite that way."""

@@ -90,13 +90,13 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
         db = super().get_new_connection(conn_params)
         if type(db) is Connection:
-            with_callbacks.discard(db)  # Django's own functions have no effects
+            with_callbacks.discard(db)  # Django's own functions have no side effects
         return db
 
     def is_usable(self) -> bool:
-        """An old connection does not move on to a restored database, but a new one does."""
+        """Checks whether Django must reconnect: only a new connection can use a restored database."""
         if self.errors_occurred and self.connection is self.failed_connection:
-            return False  # without a node, a query would keep the worker from its next request for 20 s
+            return False  # without a node, a query would block the worker for 20 s
         try:
             self.connection.execute("PRAGMA schema_version").fetchall()
         except sqlite3.Error:
