@@ -35,7 +35,7 @@ from paxos.native.log._recovery import recover
 from paxos.offline import verify
 from paxos.offline.stopped_node import StoppedNode
 from paxos.testing._simdisk import SimDataDir
-from paxos.testing.cluster import SECOND, Cluster, Replica
+from paxos.testing.cluster import SECOND, Cluster, SimReplica
 from proof._sim_access import is_sealed
 
 __all__ = ["ALONE", "TOGETHER", "Damage", "Outcome", "Scene", "campaign", "scan"]
@@ -146,7 +146,7 @@ class Scene:
             states = [r.status() if r.up else r.error for r in self.cluster.replicas]
             raise AssertionError(f"not within {seconds} simulated s: {what}; {states}")
 
-    def put(self, replica: Replica, count: int) -> None:
+    def put(self, replica: SimReplica, count: int) -> None:
         """Proposes this many values one after the other, and waits until each of them is chosen."""
         for _ in range(count):
             self.count += 1
