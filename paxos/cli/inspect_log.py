@@ -125,7 +125,7 @@ def _lines(system: System, outcome: str, newest: int | None) -> Iterator[str]:
     for member in system.first_members:
         yield f"                {_member(member)}"
     yield f"membership    version {system.membership_version}" + (
-        "; this incarnation is no member" if system.outsider else ""
+        "; this incarnation is not a member" if system.outsider else ""
     )
     for member in system.members:
         yield f"                {_member(member)}"

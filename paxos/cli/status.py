@@ -209,7 +209,7 @@ def command(at: Target, every: bool, watch: bool, as_json: bool) -> int:
       voter     votes, and may become the leader
       learner   becomes a voter as soon as it has caught up
       observer  learns and answers reads, but never votes
-      leaving   is being removed, and may still vote in groups: keep it until it is no member
+      leaving   is being removed, and may still vote in groups: keep it until it is not a member
 
     \b
     Exit status:

@@ -191,7 +191,7 @@ class Aliasing(paxos.Replicated):
 
 
 class Forgetful(Aliasing):
-    """A mistake: its results depend on an attribute that is no part of the state."""
+    """A mistake: its results depend on an attribute that is not part of the state."""
 
     calls: paxos.Transient[int] = 0
 

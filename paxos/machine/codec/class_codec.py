@@ -133,7 +133,7 @@ class ClassCodec(Codec):
         if isinstance(member, enum.Flag):
             return b"%x" % member._value_
         if type(member).__members__.get(member._name_) is not member:
-            raise Unstorable(member, f"is no member of {type(member).__name__}. Add it to the enum")
+            raise Unstorable(member, f"is not a member of {type(member).__name__}. Add it to the enum")
         return name_of_member(member).encode()
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:

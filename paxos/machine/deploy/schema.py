@@ -1,6 +1,6 @@
 """The schema of a state machine: its commands, events and state, down to nested fields, and the checksums of its code.
 
-Queries are no part of it, because neither the log nor a checkpoint depends on them.
+Queries are not part of it, because neither the log nor a checkpoint depends on them.
 """
 
 from __future__ import annotations

@@ -152,7 +152,7 @@ cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
 
 
 cdef void _check_majority(Host *h, HostedGroup *g) noexcept nogil:
-    """Reports the silent members to a leader, if the others are no majority. A sleeping leader would not notice them itself.
+    """Reports the silent members to a leader, if the others are not a majority. A sleeping leader would not notice them itself.
 
     A leader that is still awake must know it, too. Otherwise it may fall asleep before its own timeout.
     """

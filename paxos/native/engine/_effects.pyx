@@ -246,7 +246,7 @@ cdef void _find_member_indexes(Host *h, HostedGroup *g) noexcept nogil:
 
 
 cdef void _without_leader(Host *h, HostedGroup *g) noexcept nogil:
-    """Ends the sleep of a group whose leader is no member of the first group any more. No other message would do so."""
+    """Ends the sleep of a group whose leader is not a member of the first group any more. No other message would do so."""
     cdef uint32_t member_index = membership_index(&g.replica.members, g.replica.leader)
     if member_index != NOWHERE and member_index != g.replica.self and g.member_indexes[member_index] == NOWHERE:
         replica_peer(g.replica, h.now, member_index, False)

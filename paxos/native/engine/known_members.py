@@ -41,7 +41,7 @@ class Others(enum.Enum):
 
     MAJORITY = "the other nodes have the data, and take this node in again"
     TOO_FEW = (
-        "as far as this node knows, the other voters are no majority without it. If the cluster still works, let a node with "
+        "as far as this node knows, the other voters are not a majority without it. If the cluster still works, let a node with "
         "a new id take the place of this one: `paxos member replace`. If it does not work although all other nodes run, build "
         "a new cluster from the data directories of all nodes with `paxos recover`. Keep this directory in both cases"
     )

@@ -36,7 +36,7 @@ cdef const char **REASON_TEXT = [
     "a frame's body is malformed",
     "it looks for another node at this address; compare the cluster= settings",
     "it belongs to another cluster",
-    "its node id is no member of this cluster",
+    "its node id is not a member of this cluster",
     "its node id belongs to another incarnation (its data directory was wiped, or two processes use one id)",
     "it was given other members than this node; compare the cluster= settings",
     "it has no version of the protocol in common with this node; compare the releases",

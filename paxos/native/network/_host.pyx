@@ -148,7 +148,7 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
     elif reason == REFUSE_OTHER_CLUSTER:
         snprintf(text, sizeof(text), "node %u belongs to another cluster", h.options.node)
     elif reason == REFUSE_NOT_MEMBER:
-        snprintf(text, sizeof(text), "node %u is no member of this cluster", frame.sender)
+        snprintf(text, sizeof(text), "node %u is not a member of this cluster", frame.sender)
     elif reason == REFUSE_OTHER_INCARNATION:
         snprintf(text, sizeof(text), "the cluster knows node %u in another incarnation: its data directory was "
                  "replaced, or two processes use this node id", frame.sender)

@@ -66,7 +66,7 @@ cdef void formation_try(Formation *f) noexcept nogil
 # Writes a MEMBERS frame into `out` and returns its size. Returns 0 if this node need not send a MEMBERS frame.
 cdef size_t formation_members(const Formation *f, uint8_t *out) noexcept nogil
 # Whether a MEMBERS frame contains a newer membership of this cluster that this node cannot learn from the log. Either the
-# sender is unknown, or this node is no member any more (rule 30). Copies the membership in the frame to *m.
+# sender is unknown, or this node is not a member any more (rule 30). Copies the membership in the frame to *m.
 cdef bint formation_newer(const Formation *f, const Frame *frame, Membership *m) noexcept nogil
 # Writes a HELLO frame for node `node` into `out`. The frame has HELLO_FRAME bytes.
 cdef void formation_hello(Formation *f, uint32_t node, uint8_t *out) noexcept nogil

@@ -28,7 +28,7 @@ cdef Start *starts_find(Starts *s, uint32_t node, uint64_t inc_hi, uint64_t inc_
 
 
 cdef uint32_t _row(Starts *s, const Membership *members, uint32_t node) noexcept nogil:
-    """Returns the index of the entry of a node. If the table is full, a node that is no member loses its entry."""
+    """Returns the index of the entry of a node. If the table is full, a node that is not a member loses its entry."""
     cdef uint32_t i, at = 0
     for i in range(s.count):
         if s.entries[i].node == node:
@@ -118,7 +118,7 @@ cdef bint starts_newest(const Starts *s, const Frame *frame) noexcept nogil:
         if s.entries[i].node == frame.sender:
             if s.entries[i].inc_hi == frame.inc_hi and s.entries[i].inc_lo == frame.inc_lo:
                 return s.greeted[i] == s.entries[i].number
-            # This incarnation is no member of the first group yet, as far as this node knows. But another group may
+            # This incarnation is not a member of the first group yet, as far as this node knows. But another group may
             # already count its votes, and a copy of it could send values that only copies have chosen.
             return (s.met[i].number == s.greeted[i] and s.met[i].inc_hi == frame.inc_hi
                     and s.met[i].inc_lo == frame.inc_lo)

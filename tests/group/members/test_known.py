@@ -32,5 +32,5 @@ def test_each_step_of_a_member_is_logged() -> None:
         "node 4 has joined (change 2)",
         "node 4 is a voter now, and was a learner (change 3)",
         "node 4 is leaving now, and was a voter (change 4)",
-        "node 4 is no member any more (change 5)",
+        "node 4 is not a member any more (change 5)",
     ]

@@ -49,7 +49,7 @@ def test_the_cluster_says_what_it_waits_for(members: Members, reached: set[int],
         (group(led=False, here=False), {1, 2}, "not moved yet"),
         (group(joining=(4, 5)), {1, 2, 4}, "waiting for node 5, to which there is no connection"),
         (group(joining=(4,)), {1, 2, 4}, "waiting for node 4 to catch up"),
-        (group(), {1, 3}, "the other voters are no majority without node 2"),
+        (group(), {1, 3}, "the other voters are not a majority without node 2"),
     ],
 )
 def test_a_group_says_what_it_waits_for(info: GroupInfo, reached: set[int], said: str) -> None:

@@ -345,7 +345,7 @@ def test_a_removed_node_is_disconnected_and_told_why(c: Engines) -> None:
     stay = [node for node in (1, 2, 3) if node != gone]
     change(c, lambda row: (row[0], LEAVING, *row[2:]) if row[0] == gone else row)
     c.until(lambda: all(gone not in c.running[node].group(0).status().peers for node in stay))
-    words = f"node {gone} is no member of this cluster"
+    words = f"node {gone} is not a member of this cluster"
     c.until(lambda: all(f"node {node} refused this node: {words}" in c.logs(gone) for node in stay))
     c.until(lambda: all(c.running[node].group(0).status().frames_refused["not_member"] > 0 for node in stay))
     assert [c.running[node].group(0).status().frames_refused["not_admitted"] for node in stay] == [0, 0], (
@@ -392,7 +392,7 @@ def test_refusals_by_strangers_do_not_prove_a_removal(c: Engines) -> None:
     c.start()
     c.wait_leader()
     c.stop(1, 2)
-    text = b"node 3 is no member of\x1b[2J\nthis cluster"
+    text = b"node 3 is not a member of\x1b[2J\nthis cluster"
     for node in (1, 2):
         with socket.create_server(c.addresses[node]) as listening:
             listening.settimeout(PATIENCE)
@@ -402,7 +402,7 @@ def test_refusals_by_strangers_do_not_prove_a_removal(c: Engines) -> None:
                 s.sendall(frame(REFUSE, struct.pack("<II", 3, len(text)) + text, sender=node))
                 s.settimeout(PATIENCE)
                 assert s.recv(1) == b""
-        told = f"node {node} refused this node: node 3 is no member of?[2J?this cluster"
+        told = f"node {node} refused this node: node 3 is not a member of?[2J?this cluster"
         c.until(lambda told=told: told in c.logs(3))  # type: ignore[misc]
     status = c.running[3].group(0).status()
     assert (status.replaced, status.votes) == (False, True)
@@ -410,7 +410,7 @@ def test_refusals_by_strangers_do_not_prove_a_removal(c: Engines) -> None:
 
 @pytest.mark.parametrize("newer", [0, 1])
 def test_only_a_newer_table_of_members_proves_a_removal(c: Engines, newer: int) -> None:
-    """Rule 30. Node 3 is alone. A member that may be an old copy says that node 3 is no member."""
+    """Rule 30. Node 3 is alone. A member that may be an old copy says that node 3 is not a member."""
     c.start()
     change(c, address_of(1, f"127.0.0.1:{c.addresses[1][1]}"))
     signature = int(c.running[3].group(0).status().signature, 16)

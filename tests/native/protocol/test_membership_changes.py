@@ -235,7 +235,7 @@ def test_a_leader_without_promises_of_the_new_voters_asks_for_them() -> None:
     assert core.state()["chosen"] == 1 + ALPHA, "all instances below e are chosen, and none above"
     assert proposed(core.pump(T)) == []
     promise(core, 3)
-    assert core.state()["extending"], "the old incarnation of node 3 is no member any more"
+    assert core.state()["extending"], "the old incarnation of node 3 is not a member any more"
     core.receive(T, frame(PROMISE, 2, chosen=1 + ALPHA, chain=core.state()["chain"], ballot=ballot(1, 1), attempt=1))
     assert core.state()["extending"], "this answers the question of the election, not the new one"
     promise(core, 2)
@@ -291,7 +291,7 @@ def test_a_candidate_forgets_the_promise_of_a_replaced_incarnation() -> None:
     core.receive(T, frame(PROMISE, 4, ballot=ballot(1, 1), attempt=1))
     core.receive(T, learned(0, [(CHANGE, change(4, count=5))]))
     core.receive(T, frame(PROMISE, 2, chosen=1, chain=core.state()["chain"], ballot=ballot(1, 1), attempt=2))
-    assert core.state()["role"] == "preparing", "nodes 1 and 2 are no majority of five"
+    assert core.state()["role"] == "preparing", "nodes 1 and 2 are not a majority of five"
     core.receive(T, frame(PROMISE, 4, chosen=1, chain=core.state()["chain"], ballot=ballot(1, 1), attempt=2))
     assert core.state()["role"] == "preparing", "the promise of the old incarnation of node 4 does not count"
     core.receive(T, frame(PROMISE, 3, chosen=1, chain=core.state()["chain"], ballot=ballot(1, 1), attempt=2))
@@ -302,7 +302,7 @@ def test_a_candidate_forgets_the_promise_of_a_replaced_incarnation() -> None:
 
 
 def newcomer() -> Core:
-    """Node 3 as an incarnation that is no member yet."""
+    """Node 3 as an incarnation that is not a member yet."""
     core = Core(3, members(3), incarnation=NEW)
     assert core.state()["outsider"]
     assert core.start(T) == []

@@ -190,7 +190,7 @@ def test_questions_and_answers_of_a_replaced_member_are_forgotten() -> None:
     core.durable(now, core.state()["logged"])
     core.receive(now, frame(ACCEPTED, 2, ballot=ballot(1, 1), first=1, last=1))
     assert core.state()["members"][2] == (3, *OTHER_INCARNATION, 1 + ALPHA)
-    assert core.receive(now, answer(3, now)) == [], "the old incarnation is no member any more"
+    assert core.receive(now, answer(3, now)) == [], "the old incarnation is not a member any more"
     assert core.receive(now, answer(2, now)) == [("read_index", 1, 7)], "and the node that asked question 71 is gone"
 
 

@@ -312,7 +312,7 @@ async def test_a_forced_removal_takes_no_majority_and_does_not_block_the_right_o
     await sim.make("shop", None)
     await sim.crash(2)
     await asyncio.sleep(2)
-    with pytest.raises(paxos.OutcomeUnknown, match="'shop': the other voters are no majority without node 2"):
+    with pytest.raises(paxos.OutcomeUnknown, match="'shop': the other voters are not a majority without node 2"):
         await sim.node(1).admin.remove(3, force=True, timeout=4)
     assert await sim.total(1, "shop") == 7
     await sim.node(1).admin.remove(2, timeout=30)
@@ -371,7 +371,7 @@ async def test_the_log_names_the_group_whose_members_change(sim: Sim, caplog: py
     await sim.make("a", None)
     with caplog.at_level("INFO", "paxos"):
         await sim.node(1).admin.set_voters("a", [1, 2])
-    told = [text for text in caplog.messages if "node 3 is no member" in text]
+    told = [text for text in caplog.messages if "node 3 is not a member" in text]
     assert told
     assert all("group 'a': " in text for text in told)
 

@@ -172,7 +172,7 @@ def test_voters_of_a_possibly_chosen_change_count(tmp_path: Path) -> None:
     assert report.may_be_lost_from == 3
     assert report.members[2].why == "it may have been replaced or removed: a log has accepted a change that does so"
     assert judge(*old.dirs(3, 4)).may_be_lost_from is None, (
-        "no log given here has accepted the change, and nodes 1 and 2 are no majority"
+        "no log given here has accepted the change, and nodes 1 and 2 are not a majority"
     )
     assert [len(judge(*old.dirs(*nodes)).electorates) for nodes in ((2, 3), (3, 4))] == [2, 1]
 
