@@ -404,7 +404,7 @@ class SimReplica:
             wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy, manager=_Manager,
             scrub_pause=SCRUB_PAUSE, parts=cluster.parts, whole_after=WHOLE_AFTER[cluster.seed % len(WHOLE_AFTER)],
-            seed_stride=SEED_STRIDE,
+            restore_stride=SEED_STRIDE,
         )  # fmt: skip
 
     def side(self, group: int) -> GroupRuntime | None:
