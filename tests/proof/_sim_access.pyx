@@ -36,11 +36,11 @@ def forge(World world not None, index, source, uint8_t type, bytes body, bint ow
     cdef uint8_t *data
     cdef Frame *frame
     cdef Forward *forward
-    cdef uint32_t place
+    cdef uint32_t row
     world.node(source)
     if r == NULL or n.host.formation.state != STATE_FORMED or not n.accepted & bit(source):
         return False
-    place = membership_index(&r.members, <uint32_t>source + 1)
+    row = membership_index(&r.members, <uint32_t>source + 1)
     data = <uint8_t *>xzalloc(size)
     memcpy(data + sizeof(Frame), <const char *>body, len(body))
     frame = <Frame *>data
@@ -50,14 +50,14 @@ def forge(World world not None, index, source, uint8_t type, bytes body, bint ow
     frame.type = type
     frame.flags = header.get("flags", 0)
     frame.group = header.get("group", 0)
-    frame.sender = header.get("sender", r.members.members[place].node)
+    frame.sender = header.get("sender", r.members.members[row].node)
     frame.signature = header.get("signature", r.signature)
-    frame.inc_hi = header.get("inc", r.members.members[place].inc_hi)
-    frame.inc_lo = r.members.members[place].inc_lo
+    frame.inc_hi = header.get("inc", r.members.members[row].inc_hi)
+    frame.inc_lo = r.members.members[row].inc_lo
     if own:
         forward = <Forward *>(data + sizeof(Frame))
         forward.ballot = r.ballot
-        forward.restart_count = r.origins[place].restart_count
+        forward.restart_count = r.origins[row].restart_count
     if "to" in header:
         (<Hello *>(data + sizeof(Frame))).to = r.options.node
     frame.crc = crc32c(0, data + 12, size - 12)
