@@ -128,4 +128,4 @@ class LogMessage(EngineEvent):
     level: int
     text: str
     #: The kind of the alarm to raise, or None.
-    alarm: Literal["disk-full", "log-lost", "value-too-large", "old-copy", "newer-members"] | None
+    alarm: Literal["disk-full", "log-lost", "value-too-large", "old-copy", "newer-members", "clock-wrong"] | None

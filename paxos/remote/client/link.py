@@ -167,7 +167,7 @@ class Call:
     group: TargetGroup
     name: str
     timeout: float
-    args: tuple[Arg, ...] = field(repr=False)  # they may have a password
+    arguments: tuple[Arg, ...] = field(repr=False)  # they may have a password
     changes: bool
     until: float = 0.0
     tried: int = 0  # number of connections on which the call has failed
@@ -183,7 +183,7 @@ class Call:
     def packed(self, number: int, timeout: float) -> bytes:
         """Returns the request. Raises TypeError."""
         limit = b"%.3f %.3f" % (timeout, self.more) if self.more else timeout
-        args: Any = "CALL", number, self.group.wire_name, self.name, limit, *self.args
+        args: Any = "CALL", number, self.group.wire_name, self.name, limit, *self.arguments
         data: bytes = hiredis.pack_command(args)
         return data
 
