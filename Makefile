@@ -23,13 +23,12 @@ PY     := $(BIN)/python
 INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check
 # Tests wait for disks and timers more than for processors, so there are more workers than those. With four workers, two
 # processors were idle for a quarter of `make test`. Proofs mostly compute.
-WORKERS ?= $(if $(filter test,$@),10,4)
+WORKERS ?= $(if $(filter test,$@),7,4)
 # Only the plugins that tests need. If pytest looked for plugins, it would also compile all of Hypothesis and of this package a
 # second time, to rewrite their assertions.
 PLUGINS := --disable-plugin-autoload $(addprefix -p ,xdist timeout random_order hypothesispytest paxos.testing.plugin)
-# Forks collect the tests only once: see tests/support/forks.py. The libraries of macOS are not safe in a fork.
-SHARE    = $(if $(filter test-Linux,$@-$(shell uname)),-p forks --forks $(WORKERS),-n $(WORKERS) --dist worksteal)
-PYTEST   = $(PY) -m pytest $(SHARE) $(PLUGINS)
+# In `make test`, one worker runs all tests of a file. So they share its clusters and its other fixtures.
+PYTEST   = $(PY) -m pytest -n $(WORKERS) --dist $(if $(filter test,$@),loadfile,worksteal) $(PLUGINS)
 TOOL    := PYTHONPATH=tests:tests/support $(PY) -m
 
 # Tests start hundreds of interpreters. Without bytecode files each of them would compile all modules again.

@@ -246,7 +246,7 @@ def nothing_left() -> Iterator[None]:
 def shim_library(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The compiled LD_PRELOAD library (see tests/support/shim/shim.h)."""
     folder = tmp_path_factory.getbasetemp()
-    if folder.name.startswith(("fork", "popen-gw")):
+    if "PYTEST_XDIST_WORKER" in os.environ:
         folder = folder.parent  # all workers of a run share one library
     with _locked(folder):
         return folder / shim.LIBRARY if (folder / shim.LIBRARY).exists() else shim.build(folder)

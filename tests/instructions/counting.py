@@ -87,7 +87,7 @@ def tools() -> dict[str, str]:
 
 def name_of(library: str, symbol: str) -> str | None:
     """Returns the name that a compiled function has in the sources. Returns None if it is not of this package."""
-    module = re.search(r".*/(paxos/(?:\w+/)?_\w+)\.[\w-]+\.so$", library)
+    module = re.search(r".*/(paxos/(?:\w+/)*_\w+)\.[\w-]+\.so$", library)
     if module is None or symbol.startswith("__Pyx_"):  # a helper of Cython counts for its caller
         return None
     symbol = re.split(r"[.']", symbol)[0]  # the compiler and callgrind number the copies of a function

@@ -50,7 +50,7 @@ def group_waits_for(group: GroupInfo, reached: Collection[int]) -> str:
     if group.joining:
         return f"waiting for {node_names(group.joining)} to catch up"
     if down := _missing_majority(set(group.voters).difference(group.leaving), reached):
-        return f"the other voters are no majority without {node_names(down)}, to which there is no connection"
+        return f"the other voters are not a majority without {node_names(down)}, to which there is no connection"
     return "not moved yet"
 
 
