@@ -103,8 +103,8 @@ class Report:
 
 
 def verify(directory: str | os.PathLike[str] | DataDir, progress: Progress = silent) -> Report:
-    """Checks a whole data directory and changes nothing. Raises the same errors as :class:`~paxos.offline.stopped_node.StoppedNode`, and
-    ``OSError``."""
+    """Checks a whole data directory and changes nothing. Raises the same errors as
+    :class:`~paxos.offline.stopped_node.StoppedNode`, and ``OSError``."""
     with StoppedNode(directory) as node:
         report = Report(node.path)
         _LogCheck(node, report, progress).check()
