@@ -182,7 +182,10 @@ def boot_name() -> str:
 
 
 def clock_name() -> bytes:
-    """Returns a name that only processes with the same clock of leases share. Empty if the kernel hides it."""
+    """Returns a name for the clock that times leases.
+
+    Two processes get the same name only if they use the same clock. Empty if the kernel hides it.
+    """
     boot, namespace = boot_name(), Path("/proc/self/ns/time")
     return f"{boot} {namespace.readlink() if namespace.is_symlink() else ''}".encode() if boot else b""
 

@@ -113,7 +113,8 @@ class _AnySubscription:
         done = self._waiter.expect_within(seconds)
         feed.waiters.append(done)  # first, so that no change is missed
         try:
-            attached = feed.attached  # read before `entries`: the source adds its last events before it detaches the feed
+            # Read before `entries`: the source adds its last events before it detaches the feed.
+            attached = feed.attached
             if feed.entries or feed.closed or (for_start and feed.started):
                 return
             if not attached:

@@ -331,8 +331,9 @@ class Group:
         come from that wait, or from the wait for an event.
 
         :param after: a cursor of this group, from any node: that of an :class:`Event`, of a subscription, or of a read with
-            ``with_cursor=True``. None: the subscription has the events of all commands that begin after it has begun. At a
-            node, it also has those of the node's own commands that begin after this call. It may have a few earlier events.
+            ``with_cursor=True``. None: the subscription has the events of all commands that begin after it has begun. If you
+            subscribe at a node, you also get the events of every command that you send through this node after this call. It
+            may have a few earlier events.
         :param timeout: how long the subscription waits for a node that knows a leader. ``math.inf``: it waits for
             ever. A topic without events never causes a timeout.
         :param machine: the id or the class of a state machine, to get only its events. None: the events of the whole group.

@@ -73,7 +73,7 @@ class Command(EncodedCall, Generic[R_co]):
 
 
 class _Descriptor(Declaration, MethodOrMaker, Generic[S, P, R]):
-    """A method that makes a typed value on the class, and is the plain method on an instance."""
+    """Called on the class, this method returns a description of the call. Called on an object, it runs as a plain method."""
 
     _makes: ClassVar[type]
 

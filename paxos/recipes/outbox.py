@@ -102,7 +102,8 @@ class Outbox(JobMachine[T]):
             # Nothing may fail after a commit. So a delay that is not a number must fail here.
             self._paxos_defer(partial(self._add_job, _NAME, copy.deepcopy(item), max(min(delay, 1e9), 0) + 0.0), item)
         else:
-            self.emit(_TOPIC, item)  # `emit` refuses the item. Raising would leave half a change; storing would break checkpoints
+            # `emit` refuses the item. Raising would leave half a change; storing would break checkpoints.
+            self.emit(_TOPIC, item)
 
     def _became_ready(self) -> None:
         self.emit(_TOPIC, JobReady())

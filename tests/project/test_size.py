@@ -32,4 +32,4 @@ def test_the_public_surface_has_its_known_size() -> None:
         "methods of StateMachine": sum(hasattr(each, "__get__") for each in members),
         "top-level commands": len(SUBCOMMANDS),
     }
-    assert found == COUNTS
+    assert found == COUNTS, "if users need this, change COUNTS, and say why in the commit"

@@ -76,7 +76,9 @@ class Spy:
         if name == "world":
             return Spy(found, self.calls)
         return (
-            call if callable(found) and name not in ("call_at", "cut", "end", "run_number", "incarnation", "rows") else found
+            call
+            if callable(found) and name not in ("call_at", "cut", "end", "run_number", "incarnation", "rows")
+            else found
         )
 
 

@@ -5,7 +5,7 @@ nodes for their failed calls and their checksums, and proposes the verdict. The 
 comes.
 
 A node in doubt stops after the instance, and looks for the verdict in the later instances without applying them. So all nodes
-compare the same state. And each verdict ends the whole doubt, so that a stream of failing calls cannot starve reads and
+compare the same state. One verdict settles all calls that are in doubt. So a stream of failing calls cannot starve reads and
 checkpoints. The leader first applies all instances that it has, so one verdict covers many calls. Safety does not depend on
 where a node stops.
 """

@@ -71,7 +71,8 @@ class Timers:
         except Exception:
             if not goes_on(root, machine):
                 raise
-            return 0  # due now, so that `run` records the exception: only `run` is called at the same points on all nodes
+            # Due now, so that `run` records the exception: only `run` is called at the same points on all nodes.
+            return 0
 
     def run(self, id_: int, root: StateMachine) -> None:
         """Wakes a state machine if its time has come. Call this with each timestamp."""

@@ -1,4 +1,4 @@
-"""Finds the tables of a class, and refuses a class that a transaction could not undo as a whole (rule 77)."""
+"""Finds the tables of a class. Refuses the class if a transaction could not undo every change of its state (rule 77)."""
 
 from __future__ import annotations
 

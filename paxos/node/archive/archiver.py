@@ -275,7 +275,8 @@ class Archiver:
         return {id_ for id_, has in coverage.items() if has.first > has.checkpoint}
 
     def _report_unrenewed(self, ids: list[int]) -> None:
-        if self._requests.is_folder:  # a folder has no lifecycle rules, so an alarm that cannot end would only hide others
+        # A folder has no lifecycle rules, so an alarm that cannot end would only hide others.
+        if self._requests.is_folder:
             ids = [id_ for id_ in ids if self.backlog.groups[id_].group.checkpoints.able]
         if ids and set(ids) != set(self._unrenewed):
             groups = [self.backlog.groups[id_].group for id_ in ids]

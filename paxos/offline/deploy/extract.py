@@ -162,7 +162,7 @@ class Extract:
         return isinstance(value, Collection) and variable.name in written
 
     def _is_of_release(self, value: object) -> bool:
-        """Whether a value is code, or an object of a class of the state."""
+        """Whether a value is code, or an object whose class is used in the state."""
         kind = type(value)
         is_data = kind in self._known or (
             isinstance(value, enum.Enum) and any(each.value is kind for each in self._counted)

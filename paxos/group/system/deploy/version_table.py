@@ -1,4 +1,4 @@
-"""The version of each kind of groups, and a *version entry* that names the code of each member (rule 38).
+"""Each kind of group has a version. Each member has a *version entry*, which names its code (rule 38).
 The first group keeps them.
 
 A state machine of bytes numbers its versions itself. The cluster numbers the versions of a typed kind: each upgrade adds one.
