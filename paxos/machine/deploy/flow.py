@@ -295,18 +295,10 @@ class Flow:
             return self.shows_order(node)
         if isinstance(node, ast.Set | ast.SetComp) or isinstance(parent, ast.Compare | ast.If | ast.UnaryOp):
             return False
-        match parent:
-            case ast.Call(func=ast.Attribute(value=value, attr="update")) if self._may_be_table(value):
-                return False
         return called(parent) not in _IGNORE_ORDER and not isinstance(self.statement(node), ast.Raise)
 
-    def _may_be_table(self, node: ast.AST) -> bool:
-        """Whether a value may be a whole table, which sorts its keys. A row keeps the order of its items."""
-        is_whole = isinstance(node, ast.Name) or path_of(node)[:-1] == ("self",)
-        return is_whole and self.storage(node) == "table"
-
     def _fills_one_row(self, node: ast.AST, loop: ast.For) -> bool:
-        """Whether a step adds an item to the same row of a table in each pass of a loop."""
+        """Whether a step adds an item to the same row of a table in each pass of a loop. Only the table sorts its keys."""
         match node:
             case ast.Assign(targets=[ast.Subscript(value=container)]):
                 pass
@@ -316,7 +308,7 @@ class Flow:
                 return False
         varying = {each.id for each in ast.walk(loop) if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Store)}
         is_same = not any(isinstance(each, ast.Name) and each.id in varying for each in ast.walk(container))
-        return is_same and self.storage(container) == "table" and not self._may_be_table(container)
+        return is_same and self.storage(container) == "table" and path_of(container)[:-1] != ("self",)
 
     def _depends_on_order(self, node: ast.AST) -> bool:
         """Whether a step in a loop depends on the order of the items. Deleting and counting do not."""
