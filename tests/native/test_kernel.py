@@ -137,7 +137,7 @@ def test_both_kinds_of_calls_agree(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 SETUP = """
-import sys, Cython.Build, setuptools.command.build_ext
+import sys, concurrent.futures.process, Cython.Build, setuptools.command.build_ext
 sys.platform, setup = sys.argv[1], {"__name__": "setup"}
 try:
     exec(open("setup.py").read(), setup)
