@@ -57,7 +57,7 @@ class Queue(JobMachine[T]):
             attempt, up to 10 minutes.
         :param machine: the id of the state machine; see :meth:`paxos.Group.execute`.
         :param timeout: seconds that each call may take. A waiting worker gets :exc:`paxos.NotAvailable` after this long without a
-        node that knows a leader.
+            node that knows a leader.
         :raises InvalidValue, ConfigError: the name or an option is not valid.
         """
         rules = Rules(visibility, attempts, pause)
