@@ -188,6 +188,8 @@ def use_django() -> None:
         run("django", "startproject", "shop", ".")
         with open("shop/settings.py", "a") as settings:
             print("PASSWORD_HASHERS = ['django.contrib.auth.hashers.MD5PasswordHasher']  # a quick one", file=settings)
+            # Django's report of an error runs each QuerySet on the stack. In an outage, each of them would wait for the node.
+            print("DEBUG, ALLOWED_HOSTS, LOGGING_CONFIG = False, ['localhost'], None", file=settings)
     run("manage", "migrate")
     os.environ["DJANGO_SETTINGS_MODULE"] = "shop.settings"
     django.setup()
