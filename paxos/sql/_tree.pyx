@@ -394,7 +394,7 @@ cdef class Slots(Trees):
 
     cdef void drop(self, int64_t slot) noexcept nogil:
         self.dropped[self.dropped_count].slot, self.dropped[self.dropped_count].died = slot, self.generation + 1
-        self.dropped_count += 1
+        self.dropped_count = self.dropped_count + 1  # with checks of overflow, Cython needs the GIL for += here
 
     cdef int count(self, TreeLink link, int level, int64_t first, int step) noexcept nogil:
         """Adds or removes a holder. A block holds its children as long as it has a holder itself."""
@@ -407,7 +407,7 @@ cdef class Slots(Trees):
         self.lifetimes[slot].holders = <uint32_t>(<int64_t>self.lifetimes[slot].holders + step)
         if self.lifetimes[slot].holders != (step > 0):
             return 0
-        self.used += step
+        self.used = self.used + step
         if step < 0:
             self.drop(slot)
         return self.count_children(link, level, first, step) if level else 0
