@@ -10,6 +10,7 @@ know yet. The node votes only after the group has accepted the new incarnation a
 
 **A dropped group** leaves its id in the log for good (rule 35).
 """
+cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memmove, memset
@@ -94,6 +95,7 @@ cdef void groups_make(Host *h, uint32_t id, const Value *members) noexcept nogil
     g.replica.election_deadline += (<uint64_t>g.replica.self + id) % m.count * (h.options.election_min + slack_of_voters(g.replica))
 
 
+@cython.overflowcheck(False)        # the id of the clock is a hash
 cdef bint group_stamp(Host *h, HostedGroup *g) noexcept nogil:
     cdef Replica *r = g.replica
     if r.queue_head == NULL:
