@@ -31,7 +31,7 @@ cdef class GroupWriter:
         cdef Value *v = value_new(0, 0, <uint32_t>len(value))
         memcpy(v.data, <const char *>value, len(value))
         e.code, e.instance, e.head_size, e.value = type, instance, 0, v
-        log_record(&self.host, 0, &e, NULL, self.group)
+        log_record(&self.host, 0, &e, v.data, self.group)   # the head is empty, but memcpy takes no NULL
         value_unref(v)
 
     def write_backlog(self):
