@@ -87,7 +87,7 @@ DIRECTIVES: dict[str, object] = {
     "nonecheck": DEBUG,
     "overflowcheck": DEBUG,
     "embedsignature": False,
-    "emit_code_comments": COVERAGE,  # they double the lines of C
+    "emit_code_comments": COVERAGE,  # only the report of coverage reads them
 }
 
 

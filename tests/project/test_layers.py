@@ -159,7 +159,7 @@ def test_roles_of_the_protocol_do_not_import_each_other() -> None:
 
 ON_TOP = ("recipes", "sql", "kv")
 PAGE = "docs/internals/architecture.md"
-#: What the command line may import besides the public names.
+#: The command line may import these besides the public names.
 FOR_CLI = {
     *(f"paxos.{name}" for name in (*ON_TOP, "__version__", "errors", "config", "metrics", "offline", "testing")),
     "paxos.kernel",  # no other module may make these system calls

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""What a node knows about its link to another node. native/network/_outqueue measures it, and the replicas read it.
+"""The measurements of the link to another node. native/network/_outqueue takes them, and the replicas read them.
 
 These facts only decide when a replica sends, repeats or gives up. They never confirm a read or extend a lease, so safety does
 not depend on them. A LinkState of zeros means that nothing is known: then only timers act. All times are in ns.

@@ -1,4 +1,4 @@
-"""What the port ``serve=`` and the port for Redis clients share: TLS, the limits for strangers, and the budgets."""
+"""The base of the port ``serve=`` and of the port for Redis clients. It handles TLS, strangers and budgets."""
 
 from __future__ import annotations
 
