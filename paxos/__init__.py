@@ -55,7 +55,7 @@ def _switch_the_gil_on() -> None:
     with warnings.catch_warnings():
         # This warning advises PYTHON_GIL=0, and each command and each child process would print it.
         warnings.filterwarnings("ignore", "The global interpreter lock", RuntimeWarning)
-        importlib.import_module(f"{__name__}.machine._command_timer")  # the smallest one
+        importlib.import_module(f"{__name__}.machine._command_timer")  # the smallest compiled module
     if not _has_gil():
         raise ImportError("paxos needs the GIL: start Python without PYTHON_GIL=0 and without -X gil=0")
 
@@ -133,7 +133,7 @@ __all__ = [
     "query",
 ]
 
-#: The modules that define the public names. All other public names are errors.
+#: The modules that define the public names. All other public names are exceptions from paxos.errors.
 _MODULES = {
     "alarm": ("Alarm",),
     "api.admin": ("Admin", "SyncAdmin"),
@@ -174,7 +174,7 @@ def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
 
 
-@atexit.register  # at this import, so that the exit handlers of the program still have their nodes
+@atexit.register  # registered early, so that nodes are still open while the program's own exit handlers run
 def _at_exit() -> None:
     if (sync := sys.modules.get("paxos.api.sync")) is not None:
         sync.close_at_exit()

@@ -45,8 +45,8 @@ cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogi
 # Returns False if this node is not the established leader, or if the length is above LEASE_MAX.
 cdef bint replica_lease(Replica *r, int64_t now, uint64_t lease) noexcept nogil
 # Requests a read index: this node may answer a read after it has applied all instances below this number.
-# EFFECT_READ_INDEX brings the answer. `token` identifies the request and must be positive. Tokens must rise. An answer
-# also holds for all earlier requests, which may get no answer of their own.
+# EFFECT_READ_INDEX delivers the answer. `token` identifies the request and must be positive. Tokens must increase. An answer also
+# holds for all earlier requests, which may get no answer of their own.
 cdef void replica_read(Replica *r, int64_t now, uint64_t token) noexcept nogil
 # Reports that all records up to number `logged` are durable.
 cdef void replica_durable(Replica *r, int64_t now, uint64_t logged) noexcept nogil
@@ -55,7 +55,7 @@ cdef void replica_tick(Replica *r, int64_t now) noexcept nogil
 cdef int64_t replica_deadline(Replica *r) noexcept nogil
 # Reports that the connection to a member was made (`up`) or lost. Safety does not depend on this hint.
 cdef void replica_peer(Replica *r, int64_t now, uint32_t index, bint up) noexcept nogil
-# Tells the followers of this leader, or the leader of this follower, that this node is alive. Confirms nothing.
+# Sends a keep-alive: from a leader to its followers, or from a follower to its leader. It confirms no read or lease.
 cdef void replica_show(Replica *r) noexcept nogil
 # Allows or forbids this node to lead. If leading is forbidden, the node stops being leader or candidate at once.
 cdef void replica_allow_leading(Replica *r, int64_t now, bint may_lead) noexcept nogil

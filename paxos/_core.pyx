@@ -111,7 +111,7 @@ from paxos.native.protocol._types cimport (
     value_unref, xzalloc,
 )
 
-cdef LinkState _unmeasured[32]      # the links of a replica whose host measures none
+cdef LinkState _unmeasured[32]      # default link states, used if the host does not measure its links
 
 
 # ---- creating and freeing a replica ----
@@ -197,7 +197,7 @@ cdef void _follow(Replica *r, const Ballot *ballot, bint settled) noexcept nogil
     if r.role != ROLE_FOLLOWER:
         _step_down(r)
     if changed:
-        r.pending_scan = r.pending_first    # the new leader may take chunks that an older leader refused
+        r.pending_scan = r.pending_first    # the new leader may accept chunks that an older leader refused
         r.read_due = r.now
         r.settle_old = True
         r.leader_chosen = 0
@@ -224,7 +224,7 @@ cdef void _prepare_owed(Replica *r) noexcept nogil:
     for i in range(r.members.count):
         if r.owed & bit(i):
             r.owed = 0
-            # The host has not checked that its log has room for this promise (rule 25). The sender repeats its Prepare.
+            # Skip the promise if the disk is full: the host has not checked for log space (rule 25). The sender will retry.
             if not r.disk_full:
                 _receive_prepare(r, i, &body)
 
@@ -254,8 +254,8 @@ cdef void _finish(Replica *r) noexcept nogil:
         r.election_deadline = r.now + r.options.heartbeat
     if r.owed and votes(r):
         _prepare_owed(r)
-    # The leader sent an Accept before this node was allowed to vote on it (rule 23). Now this node may vote. This
-    # answer makes the leader send the Accept again.
+    # The leader sent an Accept before this node was allowed to vote on it (rule 23). Now that this node may vote, send a
+    # heartbeat reply, which makes the leader resend the Accept.
     if r.late and r.chosen >= r.members.in_force and r.late_at < r.chosen + r.alpha:
         _answer_heartbeat(r, r.late, &r.leader_ballot, 0)
         r.late = 0
@@ -293,7 +293,7 @@ cdef void replica_start(Replica *r, int64_t now) noexcept nogil:
     r.highest_round = r.promised.round
     r.lease_logged = r.members.lease
     # This node may have granted a lease before it stopped. So the node assumes that a full lease begins now (rule 21).
-    # If the log tells which ballot may hold this lease, replica_restore has set r.grant to it.
+    # If the log shows which ballot may hold this lease, replica_restore has stored that ballot in r.grant.
     r.grant_lease = r.members.lease
     r.grant_until = now + <int64_t>r.members.lease if r.members.lease else 0
     election_start(r)

@@ -47,7 +47,7 @@ Kind = Literal[
 ]
 
 _FEWER_CLIENTS: Final = "Use fewer clients and shorter timeouts. Later calls free the slots whose time is over"
-#: The effect of each limit, and the way out; see :mod:`paxos.node.status.limits`. The name of a limit is also the cause of its
+#: The effect of each limit, and the remedy; see :mod:`paxos.node.status.limits`. The name of a limit is also the cause of its
 #: alarm.
 LIMITS: Final = {
     "callers": f"the group refuses new clients. {_FEWER_CLIENTS}",
@@ -63,7 +63,7 @@ LIMITS: Final = {
     "user-groups": "the user with the most groups gets no new one. Let an operator make groups, or drop unused ones",
 }
 
-#: Causes that ask for the same action share a kind. The node keeps them apart, so that one never ends or hides another.
+#: Causes with the same remedy share a kind. The node tracks each cause separately, so that one never ends or hides another.
 _KIND_OF: Final[dict[str, Kind]] = {
     "group-failed": "apply-failed",
     "state-damaged": "apply-failed",
@@ -71,7 +71,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "archive-gap": "archive-failed",
     "archive-unpruned": "archive-failed",
     "archive-unrenewed": "archive-failed",
-    "value-too-large": "bug",  # each log that a node makes has room for any value
+    "value-too-large": "bug",  # every log that a node creates can hold a value of the maximum size
     "log-too-long": "checkpoint-failed",
     "time-ahead": "clock-wrong",
     "checkpoint-damaged": "data-damaged",
@@ -191,9 +191,9 @@ HELP: Final[dict[str, Help]] = {
         "Start the node with the right code; see docs/how-to/change-your-code.md",
     ),
 }
-#: A node remembers this number of alarms, and this number of characters of each, and of its exception.
+#: How many alarms a node remembers, and the maximum length in characters of an alarm's text and of its exception.
 _KEPT, _LONGEST_TEXT, _LONGEST_ERROR = 1000, 2000, 300
-#: The alarm of a limit begins at the first percentage, and ends below the second. A user's share of keys or callers is larger.
+#: A limit's alarm starts at _HIGH percent and ends below _LOW. A single user may use more than _HIGH percent of keys or callers.
 _HIGH, _LOW = 80, 70
 
 
@@ -228,7 +228,7 @@ class Alarm:
     """The kind of problem, such as ``disk-full``. Programs can rely on these names. docs/how-to/monitor.md explains
     them."""
     text: str
-    """The message that was logged, without the node. It describes the problem, names the location, and says what to do."""
+    """The message that was logged, without the node id. It describes the problem, names the location, and says what to do."""
     node_id: int
     """Id of the node that raised the alarm."""
     instance: int | None = None
@@ -238,9 +238,9 @@ class Alarm:
     error: BaseException | None = None
     """The exception that caused the alarm, or None."""
     index: int | None = None
-    """For ``apply-failed``: the index in its instance of the value that could not be applied. None: not known."""
+    """For ``apply-failed``: the position of the failed value within its instance. None: not known."""
     checksum: str | None = None
-    """For ``apply-failed``: the checksum of this value. None: not known."""
+    """For ``apply-failed``: the checksum of the failed value. None: not known."""
     group: str | None = None
     """The name of the affected group. None: the first group, or the whole node."""
     cause: str = field(default="", compare=False)
@@ -249,7 +249,7 @@ class Alarm:
 
 @dataclass(slots=True)
 class LastAlarm:
-    """The newest alarm of one cause in one group. It has no exception, because that would keep the group alive."""
+    """The newest alarm of one cause in one group. It omits the exception, which would keep the group in memory."""
 
     cause: str
     group: str | None
@@ -257,12 +257,12 @@ class LastAlarm:
     text: str
     #: The time in ns, by the clock of :class:`Alarms`.
     at: int
-    #: Whether the part that has raised the alarm has called ``Alarms.end``.
+    #: Whether the component that raised the alarm has called ``Alarms.end``.
     ended: bool = False
 
 
 class Limit(Struct, frozen=True, gc=False):
-    """The use of one of ``LIMITS``."""
+    """The current usage of one of the ``LIMITS``."""
 
     name: str
     group: str  #: empty for the first group, and for the whole node
@@ -298,10 +298,10 @@ class Alarms:
         self.by_cause: dict[str, int] = {}  # the number of alarms since startup
         self._group: str | None = None
         self._group_id = 0
-        self.limits: list[Limit] = []  # of this group; any thread may read them
+        self.limits: list[Limit] = []  # the limits of this group; any thread may read the list
 
     def of_group(self, name: str, id_: int) -> Alarms:
-        """Returns an object that raises the alarms of a group of this node. They name the group."""
+        """Returns an ``Alarms`` object for one group of this node. Its alarms include the group's name."""
         alarms = Alarms(self._node_id, self._callback, self._call, self._now)
         alarms._raised = self._raised
         alarms.by_cause = self.by_cause
@@ -327,7 +327,7 @@ class Alarms:
             raised.ended = True
 
     def note_limits(self, measured: Iterable[tuple[str, int, int]]) -> None:
-        """Takes the name, the use and the end of each limit, and raises or ends its alarm. A limit of 0 is not in force."""
+        """Raises or ends the alarm of each limit, given as (name, used, allowed). ``allowed == 0`` means no limit."""
         before = {limit.name for limit in self.limits if limit.near}
         self.limits = [
             Limit(name, self._group or "", used, allowed, 100 * used >= (_LOW if name in before else _HIGH) * allowed)
@@ -343,7 +343,7 @@ class Alarms:
                 self.sound(name, text, level=logging.WARNING)
 
     def log(self, level: int, text: str, *arguments: object) -> None:
-        """Logs a message that is no alarm. The message names the group, as the alarms do."""
+        """Logs a message that is not an alarm. The message names the group, as the alarms do."""
         if self._group is not None:
             text, arguments = f"group %r: {text}", (self._group, *arguments)
         logger.log(level, text, *arguments, stacklevel=2, extra={"node_id": self._node_id})
@@ -369,9 +369,8 @@ class Alarms:
         said = text % arguments if arguments else text
         shortened = said[:_LONGEST_TEXT]
         if error is not None and (shown := error_repr(error)[:_LONGEST_ERROR]) not in shortened:
-            shortened = (
-                f"{shortened[: _LONGEST_TEXT - _LONGEST_ERROR]}. The exception: {shown}"  # the status has no traceback
-            )
+            # Append the exception, because the status shows no traceback.
+            shortened = f"{shortened[: _LONGEST_TEXT - _LONGEST_ERROR]}. The exception: {shown}"
         self._raised.pop((cause, self._group), None)
         self._raised[cause, self._group] = LastAlarm(cause, self._group, self._group_id, shortened, self._now())
         if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node
@@ -382,7 +381,7 @@ class Alarms:
             )
 
     def run_callback(self, what: str, call: Callable[..., object], *arguments: object) -> None:
-        """Calls a function of the program that uses the node. If it raises an exception, raises an alarm."""
+        """Calls a callback of the application. If the callback raises an exception, this method raises an alarm."""
         try:
             call(*arguments)
         except BaseException as error:

@@ -58,7 +58,7 @@ KEY = "tls.key"
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """The values that an option with a number may have. ``or_zero``: 0 is valid too, and means no limit."""
+    """The valid range of a numeric option. ``or_zero``: 0 is valid too, and means no limit."""
 
     least: float
     most: float
@@ -82,7 +82,7 @@ def _is_path(path: object) -> bool:
 def _is_secret(secret: object) -> bool:
     if isinstance(secret, bytes):
         return len(secret) == SECRET_BYTES
-    # If the text of a secret counted as a path, the error about the missing file would show it.
+    # Reject a string that looks like the secret itself. If it were treated as a path, the "missing file" error would leak it.
     return _is_path(secret) and not re.fullmatch(r"[0-9a-fA-F\s]{64,}", str(secret))
 
 
@@ -96,7 +96,7 @@ def _check_share(share: object) -> None:
             f'option share={share!r} must name a Unix group for each database, as in {{"shop": "www-data"}}'
         )
     for name, group in share.items():
-        # The name becomes a folder, and the pattern for the rights of its user.
+        # The name is used as a folder name, and as the pattern in the permissions of the shared socket's user.
         if not (isinstance(name, str) and re.fullmatch(r"\w[\w.-]*", name)):
             raise ConfigError(
                 f"option share: the name {name!r} may have only letters, digits and _, and then also . and -"
@@ -110,7 +110,7 @@ def _number(default: N, bounds: Bounds) -> N:
 
 
 def _check_fields(options: Options | Tuning, prefix: str = "") -> None:
-    """Checks the numbers and the switches."""
+    """Validates the numeric and boolean options."""
     for option in fields(options):
         name, value = prefix + option.name, getattr(options, option.name)
         if "bounds" in option.metadata:
@@ -133,22 +133,20 @@ class Tuning:
     batch_values: int = _number(4096, Bounds(1, 1 << 20))
     """Largest number of values in one instance."""
     heartbeat: float = _number(0.05, Bounds(0.001, 20, "seconds"))
-    """Time between two heartbeats while this node is the leader. The other nodes adapt to it. Without writes and
-    leases the time doubles, up to a third of ``election_timeout``."""
+    """Time between two heartbeats while this node is the leader. The other nodes adapt to it. While there are no writes and no
+    leases, the interval doubles, up to a third of ``election_timeout``."""
     segment_bytes: int = _number(16 << 20, Bounds(64 << 10, 1 << 30, "bytes"))
     """Length up to which the segments of the log grow, a multiple of 4096. Segments begin shorter and grow with the log.
     A larger value gets a longer segment. On some disks, the deletion of a long segment holds up all writes."""
     direct_io: bool = True
     """Write the log with ``O_DIRECT|O_DSYNC`` if the file system allows it. Otherwise ``fdatasync`` is used."""
     spin: float = _number(0.0, Bounds(0, 0.01, "seconds"))
-    """After a write of the log, the native thread polls for this many seconds before it sleeps. This saves the
-    time to wake it, but keeps a core busy while values arrive. Try 0.001 if the machine has a core to spare."""
+    """After a write of the log, the native thread polls for this many seconds before it sleeps. This saves the wake-up latency,
+    but keeps a core busy while values arrive. Try 0.001 if the machine has a core to spare."""
     max_pending: int = _number(16384, Bounds(1, 65534))
-    """Largest number of proposals that are under way at this node. Further proposals are refused with
-    ``Overloaded``."""
+    """Largest number of in-flight proposals at this node. Further proposals are refused with ``Overloaded``."""
     max_pending_bytes: int = _number(128 << 20, Bounds(1, 1 << 40, "bytes"))
-    """Largest total size of the proposals that are under way at this node. Further proposals are refused with
-    ``Overloaded``."""
+    """Largest total size of the in-flight proposals at this node. Further proposals are refused with ``Overloaded``."""
     log_hold: int = _number(10_000, Bounds(0, 1 << 50))
     """Number of instances that stay in the log although a checkpoint covers them. Nodes that return after a short
     absence learn these instances from the log. The kept instances take at most a quarter of ``log_budget``."""
@@ -159,10 +157,10 @@ class Tuning:
     """Number of checkpoints that stay on disk. The older checkpoints are used if the newest one is damaged."""
     scrub_rate: int = _number(4 << 20, Bounds(0, 1 << 50, "bytes per second"))
     """The node regularly reads its log, checkpoints and databases again, to find damage early. This option is the reading speed
-    in bytes per second. 0: the node does not read them again."""
+    in bytes per second. 0: no scrubbing."""
 
     def __new__(cls, **given: Any) -> Self:
-        """Notes which arguments were given, because a simulation has other defaults for the rest."""
+        """Records which arguments were passed explicitly, because a simulation uses different defaults for the others."""
         known = sorted(field.name for field in fields(cls))
         for name in sorted(given.keys() - known):
             raise ConfigError(f"unknown option tuning.{name}; Tuning has: {', '.join(known)}")
@@ -183,16 +181,15 @@ class Tuning:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """The users of a port for clients: the TCP address in the option ``serve``, or the port of a :class:`paxos.kv.KvServer`.
+    """Access control for a client port: the TCP address in the option ``serve``, or the port of a :class:`paxos.kv.KvServer`.
 
-    Without arguments, every client has all rights. Arguments that do not fit together raise :exc:`ConfigError`. See
-    docs/how-to/security.md.
+    Without arguments, every client has all rights. Conflicting arguments raise :exc:`ConfigError`. See docs/how-to/security.md.
     """
 
     password_file: str | os.PathLike[str] | None = None
     """File with the password of the user ``default``, who has all rights."""
     acl_file: str | os.PathLike[str] | None = None
-    """File with users, their passwords and their rights, like the aclfile of Redis. It excludes ``password_file``."""
+    """File with users, their passwords and their rights, like the aclfile of Redis. Conflicts with ``password_file``."""
     tls: str | os.PathLike[str] | None = None
     """Folder with ``tls.crt`` and ``tls.key``. All clients must then use TLS. The files are read again when they change."""
     client_ca: str | os.PathLike[str] | None = None
@@ -221,7 +218,7 @@ class ArchiveUrl:
 
     @classmethod
     def parse(cls, url: object) -> Self:
-        """Raises ConfigError. No message shows the URL, because somebody may have put credentials into it."""
+        """Parses the option, or raises ConfigError. Error messages omit the URL, because it may contain credentials."""
         if not (isinstance(url, str | os.PathLike) and _is_path(url)):
             raise ConfigError("option archive= must be a folder, or a URL such as s3://bucket/path")
         location, _, query = str(os.fspath(url)).partition("?")
@@ -250,7 +247,7 @@ class ArchiveUrl:
         return "://" not in self.location
 
     def with_paths(self, absolute: Callable[[str], str]) -> str:
-        """Returns the URL after ``absolute`` has changed its paths."""
+        """Returns the URL, with the function ``absolute`` applied to each file path in it."""
         location = absolute(self.location) if self.is_folder else self.location
         return f"{location}?days={self.days}" + (f"&key={absolute(self.key)}" if self.key else "")
 
@@ -276,50 +273,49 @@ class Options:
     stuck_limit: float = _number(10.0, Bounds(0.1, 3600, "seconds"))
     """A leader gives up the leadership if new chosen values wait for its Python code for longer than this time."""
     stop_delay: float = _number(0.0, Bounds(0, 3600, "seconds"))
-    """At its stop, the node first is not ready, and serves as before for this time, so that load balancers notice it. It then
-    waits up to 2 s for the calls under way, and hands over. 0: the node stops at once. See docs/how-to/deploy.md."""
+    """When it is stopped, the node reports "not ready" but keeps serving for this long, so that load balancers can react. It then
+    waits up to 2 s for the calls in flight, and hands over. 0: the node stops at once. See docs/how-to/deploy.md."""
     slow_call: float = _number(0.2, Bounds(0.001, 3600, "seconds", or_zero=True))
-    """A write or a read that takes longer at this node logs a warning that says where its time went. For 5 s after such a
-    warning, only a call that is twice as slow gets one. The limit is at least three round trips to the farthest node.
-    0: no call counts as slow."""
+    """A write or a read that takes longer than this at this node logs a warning with a breakdown of its time. For 5 s after such
+    a warning, only a call that is twice as slow logs another. The limit is at least three round trips to the farthest node. 0: no
+    warnings."""
     max_value: int = _number(10 << 20, Bounds(1, 64 << 20, "bytes"))
-    """Largest size of a value that is proposed at this node. Larger values are refused with ``InvalidValue``.
-    The node learns larger values of other nodes, whatever this option says."""
+    """Largest size of a value that is proposed at this node. Larger values are refused with ``InvalidValue``. The node still
+    replicates larger values that were proposed at other nodes."""
     max_wait: float = _number(1.0, Bounds(0, 60, "seconds"))
     """Limit for the expected waiting time of a new proposal. If the node expects a longer wait, it refuses the proposal
     at once with ``Overloaded``. The error contains the expected time. 0: no limit."""
     log_budget: int = _number(1 << 30, Bounds(1, 1 << 50, "bytes"))
     """Planned size of the log, at least four times ``tuning.segment_bytes`` and four times the largest value. When the log
-    reaches about half of this size, the node makes a checkpoint. It then deletes the part of the log that the checkpoint
-    covers. If a checkpoint takes long or fails, the log exceeds this size as long as the disk has room. On a small
-    volume, the planned size is at most half of the room that is left. Large states on disk raise it by the size of their
-    checkpoints."""
+    reaches about half of this size, the node makes a checkpoint. It then deletes the part of the log that the checkpoint covers.
+    If a checkpoint is slow or fails, the log exceeds this size as long as the disk has room. On a small volume, the planned size
+    is at most half of the remaining space. Large states on disk raise the planned size by the size of their checkpoints."""
     self_repair: bool = True
     """Repair a node whose log is damaged, or whose values differ from those of the majority. At its next start, the node moves
-    its log to ``quarantine/``, joins the cluster again as a new incarnation, and fetches its data from the other nodes. It
-    does so only if the other voters are a majority. If this option is False, a node with a damaged log refuses to start, and
-    a node with other values starts with the same log again."""
+    its log to ``quarantine/``, joins the cluster again as a new incarnation, and fetches its data from the other nodes. It does
+    so only if the other voters are a majority. If this option is False, a node with a damaged log refuses to start, and a node
+    whose values differ restarts with its existing log."""
     checkpoint_seconds: float = _number(0.0, Bounds(0, 10**9, "seconds"))
     """Time after which a checkpoint is made if anything was applied, even if the log is small. 0: only the size of the
     log and the time of its replay decide."""
     checkpoint_rate: int = _number(0, Bounds(64 << 10, 1 << 50, "bytes per second", or_zero=True))
     """Largest speed for writing a checkpoint, and for fetching one from another node, in bytes per second. With a limit,
-    checkpoints slow down the writes to the log less. The limit does not hold while values wait for a snapshot, nor for files
-    that a state machine writes itself. 0: no limit."""
+    checkpoints interfere less with log writes. The limit does not apply while values wait for a snapshot, nor to files that a
+    state machine writes itself. 0: no limit."""
     check_results: bool = True
     """Compare checksums of the results and of the state with those of the other nodes, of the mirror, and of each replay. A node
-    that differs stops applying values. A node without this option is not compared. While such a node is the leader, the log gets
-    no checksums."""
+    that differs stops applying values. A node that disables this option is not compared. While such a node is the leader, these
+    checksums are not written to the log."""
     results_revision: int = _number(0, Bounds(0, 0xFFFF_FFFF, ""))
-    """Raise this number together with a harmless change of your code that gives old values other results, or another
-    ``digest()``. Keep the new number afterwards. A node compares only checksums that were computed with its own number."""
+    """Increase this number when a harmless code change alters the results of old values, or alters ``digest()``. Keep the new
+    number afterwards. A node compares only checksums that were computed with the same revision as its own."""
     mirror: bool = True
     """Make checkpoints in a child process, which has a second copy of the state machine. The node then continues to
     apply values. If this option is False, or if another process cannot import the state machine, the node calls
     ``snapshot()`` itself. It applies no values until ``snapshot()`` returns."""
     auto_upgrade: bool = False
     """While this node is the leader, it calls ``upgrade`` as soon as all members know a newer version of the rules, or a newer
-    format. Then you cannot go back to the old code after the last node has got the new one."""
+    format. So once the last node runs the new code, you cannot go back to the old code."""
     require_mount: str | None = None
     """Mount point of the volume that holds the data directory. If nothing is mounted there, the node refuses to start.
     Without this option, it would start with an empty directory, and the other nodes would replace it with this new
@@ -333,13 +329,13 @@ class Options:
     values from one of them: the first in the list that answers. If none answers or the list is empty, the node chooses
     a source itself."""
     join: str | None = None
-    """``HOST:PORT`` of any member. A non-member asks there, and the cluster adds it. ``cluster`` then needs only the
-    node itself. The node needs the ``tls`` or ``secret`` of the cluster; without TLS, the members need ``insecure``. A node with
-    this option never forms a cluster, and a member starts without asking. See docs/how-to/members.md."""
+    """``HOST:PORT`` of any member. If this node is not a member yet, it asks at this address to be added. ``cluster`` then needs
+    only the node itself. The node needs the ``tls`` or ``secret`` of the cluster; without TLS, the members need ``insecure``. A
+    node with this option never forms a cluster. Members skip the request. See docs/how-to/members.md."""
     auto_init: bool | None = None
-    """Whether empty nodes form a cluster without ``paxos init``. They then do so again after their disks are lost, so this is
-    for throwaway clusters. Default: only if all addresses in ``cluster`` and ``bind`` are loopback. Set it to False if these
-    are tunnels. With other addresses, True raises the alarm ``insecure``. All first nodes need the same value."""
+    """Whether empty nodes form a cluster without ``paxos init``. They would also form a new one after their disks are lost, so
+    this is for throwaway clusters. Default: only if all addresses in ``cluster`` and ``bind`` are loopback. Set it to False if
+    the addresses are tunnels. With other addresses, True raises the alarm ``insecure``. All initial nodes need the same value."""
     tls: str | os.PathLike[str] | None = None
     """Folder with the certificates for TLS between the nodes: ``ca.crt``, ``tls.crt`` and ``tls.key``. ``paxos certs`` makes
     such folders. The node reads the files again when they change. See docs/how-to/security.md."""
@@ -358,13 +354,13 @@ class Options:
     access: Access | None = None
     """The passwords and certificates for the TCP address in ``serve``."""
     share: Mapping[str, str | int] | None = None
-    """Gives databases to programs of other users, as in ``{"shop": "www-data"}``. Each value is the name or the number of a
-    Unix group. Its members can use that database, and nothing else, at the address ``unix:PATH.share/shop/sock``. ``PATH`` is
-    the data directory. A container needs only the folder of that socket. See docs/how-to/sqlite.md."""
+    """Shares databases with programs of other Unix users, as in ``{"shop": "www-data"}``. Each value is the name or the number of
+    a Unix group. That group's members can use that database, and nothing else, at the address ``unix:PATH.share/shop/sock``.
+    ``PATH`` is the data directory. A container needs only the folder of that socket. See docs/how-to/sqlite.md."""
     archive: str | os.PathLike[str] | None = None
-    """Keeps a backup current, from which you can restore any moment of the last 7 days. It is a folder, ``s3://BUCKET/PATH``,
-    ``gs://BUCKET/PATH`` or ``az://CONTAINER/PATH``. ``?days=30&key=FILE`` at its end keeps more days, and encrypts the files.
-    Buckets and keys need the extra ``cypaxos[archive]``. See docs/how-to/backup.md."""
+    """Location of a continuous backup, from which you can restore any moment of the last 7 days. It is a folder,
+    ``s3://BUCKET/PATH``, ``gs://BUCKET/PATH`` or ``az://CONTAINER/PATH``. The suffix ``?days=30&key=FILE`` keeps more days, and
+    encrypts the files. Buckets and keys need the extra ``cypaxos[archive]``. See docs/how-to/backup.md."""
     tuning: Tuning = field(default_factory=Tuning)
     """The options that few clusters need, as in ``tuning=paxos.Tuning(window=16)``."""
     on_alarm: Callable[[Alarm], object] | None = None
@@ -493,7 +489,7 @@ class NodeOptions(TypedDict, total=False):
 
 
 def engine_options(options: Options) -> dict[str, Any]:
-    """Returns the options in the form in which an engine takes them. Simulated nodes take the same ones."""
+    """Converts the options to the arguments of an engine. Simulated nodes use the same arguments."""
     tuning = options.tuning
     election_min = int(options.election_timeout * 1e9)
     return {
@@ -508,7 +504,7 @@ def engine_options(options: Options) -> dict[str, Any]:
 
 
 def parse_address(text: str) -> tuple[str, int]:
-    """Splits ``HOST:PORT`` or ``[IPV6]:PORT`` into host and port. Raises ConfigError if the text is no such address.
+    """Splits ``HOST:PORT`` or ``[IPV6]:PORT`` into host and port. Raises ConfigError if the text is in neither form.
 
     The returned host has its standard spelling: the shortest form of an IPv6 address, or the ASCII form of a name.
     """
@@ -517,12 +513,12 @@ def parse_address(text: str) -> tuple[str, int]:
         if host.startswith("[") and host.endswith("]"):
             host = str(ipaddress.IPv6Address(host[1:-1]))
         else:
-            if len(host) <= MAX_HOST:  # also an ASCII name, or its look-up would raise UnicodeError for "a..b"
+            if len(host) <= MAX_HOST:  # ASCII names too, or "a..b" would raise UnicodeError in the look-up
                 host = host.encode("idna").decode("ascii")
             if not re.fullmatch(r"[A-Za-z0-9_.-]+", host):
-                port = ""  # the text as a whole is wrong
+                port = ""  # triggers the "is not HOST:PORT" error below
             elif host.rpartition(".")[2].isdecimal():
-                socket.inet_aton(host)  # no name ends with a number
+                socket.inet_aton(host)  # must be an IPv4 address, because no host name has a numeric last label
     except (ipaddress.AddressValueError, OSError, UnicodeError) as error:
         raise ConfigError(f"address {text!r}: {host!r} is not a valid host: {error}") from error
     if not port.isdecimal() or not 0 < int(port) < 65536:
@@ -543,7 +539,7 @@ def reachable_from(host: str) -> Literal["nowhere", "this machine", "anywhere"]:
     """Returns from where other nodes may find a host.
 
     - ``nowhere``: a node can listen on ``0.0.0.0`` or ``::``, but a node that connects there reaches only itself.
-    - ``this machine``: a loopback address leads to the machine that uses it.
+    - ``this machine``: a loopback address is reachable only from the same machine.
     """
     try:
         ip = ipaddress.ip_address(host)
@@ -603,7 +599,7 @@ def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, fo
 
 
 def unprotected(book: Mapping[int, tuple[str, int]], bind: str | None, options: Options) -> str | None:
-    """Returns a warning if other machines may reach a node that has no TLS, and nobody has said that this is intended."""
+    """Returns a warning if other machines may reach a node that has no TLS, unless the option ``insecure`` is set."""
     if options.tls is not None or options.secret is not None or options.insecure:
         return None
     for host, port in [*([parse_address(bind)] if bind is not None else []), *book.values()]:
@@ -618,10 +614,10 @@ def unprotected(book: Mapping[int, tuple[str, int]], bind: str | None, options: 
 
 
 def own_name_known(node_id: int, cluster: Mapping[int, str], bind: str | None, seconds: int) -> bool:
-    """Returns whether the name resolves under which the node listens. The name of a new container is often not known
-    yet, so the node then waits.
+    """Returns whether the host name on which the node listens resolves. The name of a new container often does not resolve at
+    first, and the node then waits.
 
-    ``seconds`` is the time that the node has waited already. The reason is logged at first, and then every minute.
+    ``seconds`` is the time that the node has waited already. A failure is logged at the first attempt, and then every minute.
     """
     host, port = parse_address(bind) if bind is not None else parse_cluster(node_id, cluster)[node_id]
     try:

@@ -48,7 +48,7 @@ WHY_LITTLE_ROOM = "most of a volume is reserved for the log and for full copies:
 
 
 def error_parts(error: BaseException) -> tuple[object, ...]:
-    """Is ``__reduce__`` for exceptions. The usual one calls ``__init__`` with ``args``, which may not fit its parameters."""
+    """Implements ``__reduce__`` for exceptions. The default calls ``__init__(*args)``, which may not match the signature."""
     return _without_init, (type(error), error.args), vars(error)
 
 
@@ -92,7 +92,7 @@ class DiskFull(Refused):
     After you have freed disk space, the nodes continue by themselves. If only the disk of this node is full, propose at
     another node.
 
-    A group whose checkpoints fail gets this error after it has used up its share of the disk. The message says the ways out.
+    A group whose checkpoints fail gets this error after it has used up its share of the disk. The message lists the remedies.
     """
 
 
@@ -109,7 +109,7 @@ class AccessDenied(Refused):
     """The node does not accept the user name and the password of this client, or the user lacks the right for the call."""
 
 
-#: The way out for a cluster that cannot repair itself. The log, the alarms and the status share it.
+#: The advice for a cluster that cannot repair itself. The log, the alarms and the status all use this text.
 IF_MAJORITY_LOST = (
     "If the cluster stays down because at least half of the voters have lost their log for good, or have set it aside, stop all "
     "nodes, and give all data directories to `paxos recover`. If none is left, restore a backup; see docs/how-to/backup.md"
@@ -129,7 +129,7 @@ def no_cluster_advice(knows_cluster: bool) -> str:
     )
 
 
-#: This phrase is in the refusal for a removed id that asks to join.
+#: This phrase appears in the error that a removed node gets when it asks to join again.
 WAS_REMOVED = "was removed from the cluster"
 
 
@@ -143,7 +143,7 @@ class UnknownGroup(Refused, LookupError):
 
 
 class Fenced(Refused):
-    """The proposal was not executed, and never will be, because ``abandon()`` has settled its key, or it was skipped.
+    """The proposal was not executed, and never will be, because ``abandon()`` has settled its key, or the value was skipped.
 
     To have the value executed, execute it under another key.
     """
@@ -154,8 +154,8 @@ class KeyReused(Refused):
 
 
 class VersionRefused(Refused):
-    """The call needs a version of the rules, or a format, that is not in force. Or some members keep ``upgrade`` from
-    raising it. Or the classes of this process do not fit an event, or the result of a query. The message says what to do."""
+    """The call needs a version of the rules, or a format, that is not in force. Or some members block an ``upgrade``. Or the
+    classes of this process are incompatible with an event or a query result. The message says what to do."""
 
 
 class OutcomeUnknown(PaxosError):
@@ -182,7 +182,7 @@ class ResultNotKept(Applied):
 
     - The result had more than 4096 bytes.
     - The result was not of type ``bytes``.
-    - The result of a key has made room for newer results.
+    - The result for a key was evicted to make room for newer results.
     - The state machine has ``last_applied``, and was restarted after it had executed the proposal.
     """
 
@@ -190,20 +190,20 @@ class ResultNotKept(Applied):
 class CommandFailed(Applied):
     """A command has raised an exception that it does not declare. A copy of the exception is in ``__cause__``.
 
-    In a class with a :class:`Table`, the command has changed nothing. In another class, its changes before the exception stay.
-    The nodes continue. Their alarm ``command-failed`` has the traceback.
+    In a class with a :class:`Table`, the command has changed nothing. In any other class, changes made before the exception
+    remain. The nodes continue. Their alarm ``command-failed`` has the traceback.
     """
 
 
 class EventRefused(Applied):
     """A command has run to its end, but one of its events was too large, or had a class that is not declared.
 
-    The subscribers of its topic get :exc:`EventsLost` in its place. The nodes continue.
+    Subscribers of the topic get :exc:`EventsLost` instead of the event. The nodes continue.
     """
 
 
 class EventsLost(PaxosError):
-    """A subscriber cannot get all its events: it is too late, its cursor is of another epoch, or an event was refused.
+    """A subscriber cannot get all its events: it fell too far behind, its cursor is from another epoch, or an event was refused.
 
     Read the state again with ``with_cursor=True``, and subscribe after the cursor of that read.
     """
@@ -231,8 +231,8 @@ class UnknownVersion(ConfigError):
 
 
 class SchemaDiffers(UnknownVersion):
-    """A class differs from the code in force, and cannot take its place, so the node applies nothing. The message names the
-    differences and the way out."""
+    """A class differs from the code in force, and cannot replace that code, so the node applies nothing. The message names the
+    differences and the remedy."""
 
 
 class Diverged(PaxosError):
@@ -251,11 +251,11 @@ class DamagedState(StorageError):
     The error never becomes a result. The node raises an alarm, sets the folder aside, and builds the state again from a
     checkpoint and the log. Do not raise it for a full disk or a failed read, because a new state would not help then.
 
-    The node also does this if a command or a query catches the error, for example with ``except Exception``.
+    The node rebuilds the state even if a command or a query catches the error, for example with ``except Exception``.
     """
 
     def __new__(cls, *args: object, **named: object) -> Self:
-        _made.damage[:] = [args]  # not the error, whose traceback would keep cursors and files open
+        _made.damage[:] = [args]  # store only the args: the error's traceback would keep cursors and files open
         return super().__new__(cls, *args, **named)
 
 
@@ -276,7 +276,7 @@ def caught_damage() -> DamagedState | None:
     return error
 
 
-# Only the library tells the next classes apart. Callers catch their public bases.
+# The following classes are internal. Callers catch their public base classes.
 
 
 class ValueTooLarge(InvalidValue):
@@ -337,7 +337,7 @@ def group_title(name: str) -> str:
 
 
 def how_to_name(group: str) -> tuple[str, str]:
-    """Returns the phrase for a group in an advice: the option for the command line, and the object for a call in Python."""
+    """Returns two ways to refer to a group in advice: the command-line option, and the Python expression."""
     return (f" --group {shlex.quote(group)}", f"node.group({group!r})") if group else ("", "node")
 
 
@@ -347,6 +347,6 @@ def kind_title(kind: str) -> str:
 
 
 def listed(texts: Sequence[str], separator: str = ", ") -> str:
-    """Joins texts for a message. A long list would hide the advice, so the result only counts the texts after the tenth."""
+    """Joins texts for a message. After ten texts it adds "and N more", because a long list would bury the advice."""
     more = [f"and {len(texts) - 10} more"] if len(texts) > 10 else []
     return separator.join([*texts[:10], *more])

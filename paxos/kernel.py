@@ -1,7 +1,7 @@
 """The system calls of Python code that differ between Linux and macOS. ``_kernel.pyx`` has those of native code.
 
-No other module uses a call that only Linux has. Each such call has a *portable* replacement. macOS always uses these.
-With ``PAXOS_PORTABLE=1`` in the environment, Linux uses them, too, so that the tests can run on them there.
+No other module makes a Linux-only call. Each such call has a *portable* fallback, which macOS always uses.
+With ``PAXOS_PORTABLE=1`` in the environment, Linux uses the fallbacks too, so that they can be tested on Linux.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from typing import Any, Final
 PORTABLE: Final = sys.platform != "linux" or os.environ.get("PAXOS_PORTABLE", "") not in ("", "0")
 #: The name of the call that makes written bytes durable.
 DATA_SYNC: Final = "F_FULLFSYNC" if sys.platform == "darwin" else "fdatasync"
-#: The most bytes in the path of a socket.
+#: The maximum length of a Unix socket path, in bytes.
 LONGEST_SOCKET_PATH: Final = 107 if sys.platform == "linux" else 103
 
-_TIME_ERROR: Final = 5  # the result of adjtimex() if nothing keeps the clock right
+_TIME_ERROR: Final = 5  # the result of adjtimex() if the clock is not synchronized
 
 
 def _psutil() -> Any:
-    """Returns the package psutil, which pip installs by itself only on other systems than Linux."""
+    """Returns the psutil package, which pip installs automatically only on systems other than Linux."""
     try:
         import psutil
     except ModuleNotFoundError as error:
@@ -42,7 +42,7 @@ def _psutil() -> Any:
 
 
 def sync_all(fd: int) -> None:
-    """Makes a file durable, or the names in a directory."""
+    """Makes a file, or the entries of a directory, durable."""
     if sys.platform == "darwin":
         fcntl.fcntl(fd, fcntl.F_FULLFSYNC)  # fsync() leaves the bytes in the cache of the drive
     else:
@@ -70,7 +70,7 @@ def is_open_only_here(fd: int) -> bool:
     """Returns True if it is certain that no other descriptor of any process refers to this file."""
     if PORTABLE:
         return False
-    fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)  # the usual signal of a lease would end the process
+    fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)  # SIGIO, the default signal of a file lease, would kill the process
     try:
         fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
     except BlockingIOError:
@@ -97,7 +97,7 @@ def mounted() -> list[tuple[str, str]]:
 
 
 def keep_alive(sock: socket.socket, silent: int, every: int, times: int) -> None:
-    """Probes a connection after ``silent`` seconds, and then ``every`` so many. It ends after ``times`` lost probes."""
+    """Enables TCP keepalive: probes after ``silent`` idle seconds, at intervals of ``every``, until ``times`` are lost."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if sys.platform == "darwin":
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPALIVE, silent)
@@ -108,7 +108,7 @@ def keep_alive(sock: socket.socket, silent: int, every: int, times: int) -> None
 
 
 def defer_accept(listening: socket.socket, seconds: int) -> None:
-    """Lets the kernel keep a new connection to itself until the client speaks, if it can."""
+    """Asks the kernel to defer accepting a connection until the client sends data, where supported."""
     if not PORTABLE:
         listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, seconds)
 
@@ -122,13 +122,13 @@ def _stat(process: int | str) -> list[bytes]:
 
 
 def process_start() -> int:
-    """Returns the time in ns since the epoch at which this process has begun. Raises OSError if that is hidden."""
+    """Returns the start time of this process, in ns since the epoch. Raises OSError if it is unavailable."""
     if PORTABLE:
         psutil = _psutil()
         begun = psutil.Process().create_time()
         if sys.platform == "darwin":
             return int(begun * 1e9)
-        ticks = round((begun - psutil.boot_time()) * os.sysconf("SC_CLK_TCK"))  # its boot time has only whole seconds
+        ticks = round((begun - psutil.boot_time()) * os.sysconf("SC_CLK_TCK"))  # psutil's boot time is in whole seconds
     else:
         ticks = int(_stat("self")[19])
     since_boot: int = (ticks + 1) * 10**9 // os.sysconf("SC_CLK_TCK")
@@ -156,12 +156,12 @@ def process_work(pid: int) -> tuple[int, int]:
 
 
 def peak_memory() -> int:
-    """Returns the most bytes of memory that this process has taken so far."""
+    """Returns the peak resident memory of this process, in bytes."""
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 def offer_to_oom_killer() -> None:
-    """Asks the kernel to end this process first if memory runs out. The portable calls do nothing."""
+    """Asks the kernel to kill this process first if memory runs out. Does nothing in portable mode."""
     if not PORTABLE:
         Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
 
@@ -170,7 +170,7 @@ def offer_to_oom_killer() -> None:
 
 
 def boot_name() -> str:
-    """Returns a name that only the processes under one running kernel share. Empty if the kernel hides it."""
+    """Returns the boot id, which only processes under the same running kernel share. Empty if it is unavailable."""
     if sys.platform == "darwin":
         import ctypes
 
@@ -184,14 +184,14 @@ def boot_name() -> str:
 def clock_name() -> bytes:
     """Returns a name for the clock that times leases.
 
-    Two processes get the same name only if they use the same clock. Empty if the kernel hides it.
+    Two processes get the same name only if they use the same clock. The name is empty if the boot id is unavailable.
     """
     boot, namespace = boot_name(), Path("/proc/self/ns/time")
     return f"{boot} {namespace.readlink() if namespace.is_symlink() else ''}".encode() if boot else b""
 
 
 def clock_is_synchronized() -> bool | None:
-    """Returns whether a service keeps the wall clock right, or None if that is unknown."""
+    """Returns whether a time service synchronizes the wall clock, or None if that is unknown."""
     if PORTABLE:
         return None
     import ctypes
@@ -213,7 +213,7 @@ def _group_limits(root: Path) -> Iterator[int]:
         if kinds not in ("", "memory"):
             continue
         folder, name = ("", "memory.max") if not kinds else ("memory", "memory.limit_in_bytes")
-        # A limit of a group also holds for the groups in it. A container may see its own group as the top.
+        # A cgroup's limit also applies to its descendants. A container may see its own cgroup as the root.
         path = Path(own.lstrip("/"))
         for group in (path, *path.parents):
             file = root / "sys/fs/cgroup" / folder / group / name
@@ -222,7 +222,7 @@ def _group_limits(root: Path) -> Iterator[int]:
 
 
 def _lock_byte(descriptor: int, number: int, kind: int, asks: bool) -> int:
-    """Calls F_OFD_GETLK or F_OFD_SETLK, which not each Python names. Returns the kind of lock in the answer."""
+    """Calls F_OFD_GETLK or F_OFD_SETLK by number, since some Python builds lack the names. Returns the reported lock type."""
     if sys.platform == "darwin":
         answer = fcntl.fcntl(descriptor, 92 if asks else 90, struct.pack("qqihh", number, 1, 0, kind, 0))[20:]
     else:
@@ -231,12 +231,12 @@ def _lock_byte(descriptor: int, number: int, kind: int, asks: bool) -> int:
 
 
 def share_byte(descriptor: int, number: int, locked: bool) -> None:
-    """Takes or ends a shared lock on a byte of a file or folder. It belongs to the descriptor, not to the process."""
+    """Acquires or releases a shared lock on one byte of a file or folder. The descriptor owns the lock, not the process."""
     _lock_byte(descriptor, number, fcntl.F_RDLCK if locked else fcntl.F_UNLCK, False)
 
 
 def byte_is_locked(path: str, number: int) -> bool:
-    """Returns whether somebody has such a lock. It never waits."""
+    """Returns whether any descriptor holds a lock on this byte; see :func:`share_byte`. Never blocks."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         return _lock_byte(descriptor, number, fcntl.F_WRLCK, True) != fcntl.F_UNLCK

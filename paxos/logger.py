@@ -18,7 +18,7 @@ _ids: Final[set[int]] = set()  # the nodes that this process has opened
 
 @contextlib.contextmanager
 def logs_as(node_id: int) -> Iterator[None]:
-    """Records that are made in this context name the node, also those of callbacks that are registered here."""
+    """Tags log records with the node id within this context, including records of callbacks registered in it."""
     before = _NODE.get()
     _ids.add(node_id)
     _NODE.set(node_id)
@@ -29,12 +29,12 @@ def logs_as(node_id: int) -> Iterator[None]:
 
 
 class _ReplayFilter(threading.local):
-    """Drops the records of the user's code while this thread repeats a command. The debug log keeps them."""
+    """Suppresses log records from user code while this thread replays a command, unless debug logging is enabled."""
 
     active = False
 
     def install(self) -> None:
-        """The filter of a logger would not see the records of its children, so each handler gets this one."""
+        """Adds this filter to every handler, because a filter on a logger would not see the records of child loggers."""
         for each in logging.root, *logging.root.manager.loggerDict.copy().values():
             for handler in filter(None, [*getattr(each, "handlers", ()), logging.lastResort]):
                 handler.addFilter(self)
@@ -54,11 +54,11 @@ replay_filter: Final = _ReplayFilter()
 
 
 class _Records:
-    """Changes the class of the logger, because compiled modules and other programs use it, too."""
+    """A mixin patched into the class of the existing logger, because compiled modules and other programs use that object too."""
 
     @property
     def disabled(self) -> bool:
-        """Always False. ``dictConfig`` disables each logger that it does not name, and with it the alarms."""
+        """Always False. Otherwise ``dictConfig``, which disables all unlisted loggers, would silence the alarms."""
         return False
 
     @disabled.setter

@@ -1,6 +1,6 @@
 """Metrics for Prometheus, and health checks. The option ``metrics`` of a node serves both over HTTP.
 
-If your service has its own registry or its own health checks, use the names of this module instead. Both ways need the extra
+If your service has its own registry or its own health checks, use this module's exports instead. Both ways need the extra
 ``cypaxos[metrics]``.
 """
 

@@ -38,9 +38,9 @@ class GroupInfo:
     size: int | None = None
     """The size of the newest checkpoint on this node in bytes. 0: there is none."""
     joining: tuple[int, ...] = ()
-    """The nodes that are to become voters."""
+    """The nodes that are becoming voters."""
     leaving: tuple[int, ...] = ()
-    """The nodes that are to leave the group."""
+    """The nodes that are leaving the group."""
     dropping: bool = False
     """Whether a drop of the group has begun. The drop ends when a majority of ``voters`` answers."""
     wanted: int = 0
@@ -50,7 +50,7 @@ class GroupInfo:
     hangs: bool = False
     """Whether a method of the state machine hangs on this node; see :attr:`NodeStatus.hangs`."""
     restoring: bool = False
-    """Whether the group is being restored. It takes no calls, so only the status of the cluster lists it."""
+    """Whether the group is being restored. It accepts no calls, so only the status of the cluster lists it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,8 +123,8 @@ class NodeStatus:
     log_segments: int
     """Number of segments that the log uses. Spare segments are not counted, although they take disk space."""
     disk_full: bool
-    """Whether the disk has no room for another segment of the log. A node with a full disk is not the leader and takes
-    no proposals. It votes until its prepared segments are full."""
+    """Whether the disk has no room for another segment of the log. A node with a full disk is not the leader and accepts no
+    proposals. It votes until its preallocated segments are full."""
     checkpoint: int
     """Number of instances that the newest checkpoint on this node holds. 0: there is no checkpoint."""
     checkpoint_error: str | None
@@ -139,9 +139,8 @@ class NodeStatus:
     scrub_damage: int
     """Number of times that the scrub has found damage in the log or the checkpoints. The log messages say where."""
     votes: bool
-    """Whether this node has a vote in this group. A node that has lost its log has no vote until it has joined again and
-    caught up. ``Node.status()`` tells this about the first group, and ``status()`` of another group about that
-    group."""
+    """Whether this node has a vote in this group. A node that has lost its log has no vote until it has joined again and caught
+    up. ``Node.status()`` reports on the first group; for another group, call that group's ``status()``."""
     reads: int
     """Number of reads that this node has answered."""
     read_rounds: int
@@ -159,11 +158,11 @@ class NodeStatus:
     version: int = 1
     """The version of the rules that is in force in this group; see :class:`paxos.StateMachine`."""
     kind_versions: dict[str, int] = field(default_factory=dict)
-    """The version that the cluster has agreed on for each kind of groups. Each group of the kind follows with its next
-    instance. Only the status of the node has these versions."""
+    """The version that the cluster has agreed on for each kind of group. Each group of the kind switches to that version at its
+    next instance. Only ``Node.status()`` fills in this field."""
     held_back_by: tuple[int, ...] = ()
-    """The members that have not reported the highest version that another member knows. They keep ``upgrade`` from raising
-    the version. The status of the node covers all kinds of groups."""
+    """The members that have not reported the highest version that another member knows. They keep ``upgrade`` from raising the
+    version. ``Node.status()`` covers all kinds of groups."""
     format: int = 1
     """The format of the cluster. It says which records of the library the log may contain. ``upgrade()`` raises it."""
     time: float = 0.0
@@ -175,38 +174,38 @@ class NodeStatus:
     key_lifetime: float = 0.0
     """The time in seconds for which the group keeps a new key."""
     key_limit: int = 0
-    """The number of keys from which on the group refuses new ones."""
+    """The group refuses new keys once it holds this many."""
     event_bytes: int = 0
     """The bytes of events that the group keeps."""
     event_limit: int = 0
     """The most bytes of events that the group keeps; see :meth:`Admin.set_event_limit`."""
     quota: int = 0
-    """The most bytes of the database of the group, or 0; see :meth:`Admin.set_quota`."""
+    """The maximum size of the group's database in bytes, or 0 for no limit; see :meth:`Admin.set_quota`."""
     stored_bytes: int = 0
-    """The size of the state on disk, as :meth:`StateMachine.stored_bytes` tells it."""
+    """The size of the state on disk, as :meth:`StateMachine.stored_bytes` reports it."""
     room_to_grow: int = 0
-    """The bytes that the state can add before the disks of a majority run short, with the log and all checkpoints. It is an
-    estimate, and all groups share this room. 0 for a group without :meth:`StateMachine.stored_bytes`."""
+    """An estimate of the bytes by which the state can grow before a majority runs short of disk space, counting the log and all
+    checkpoints. All groups share this room. 0 for a group without :meth:`StateMachine.stored_bytes`."""
     room_to_change: int = 0
-    """Like ``room_to_grow``, for the bytes that one transaction can write anew."""
+    """Like ``room_to_grow``, but for the bytes that one transaction can rewrite."""
     subscribers: int = 0
-    """The subscriptions that wait for the next event of the group at this node, with those of its clients. A closed one may
-    count for a few more seconds."""
+    """The number of subscriptions that wait for the group's next event at this node, including those of its clients. A closed
+    subscription may be counted for a few more seconds."""
     epoch: int = 0
     """The epoch of the group at the last applied instance; see :attr:`paxos.Context.epoch`."""
     certificate_expires: float = 0.0
-    """The time when the first certificate of a port of this node expires, or an authority, in seconds since the epoch. 0: the
-    node has no certificate. Only the status of the node has this time."""
+    """The earliest expiry of any certificate or CA of this node's ports, in seconds since the epoch. 0: the node has no
+    certificate. Only ``Node.status()`` fills in this field."""
     archive_lag: float | None = None
-    """The age in seconds of the oldest write that the archive could not restore, in any group of this node. It counts at most
-    from the start of the node. None: the node has no archive."""
+    """The age in seconds of the oldest write that the archive could not restore, in any group of this node. It never exceeds the
+    node's uptime. None: the node has no archive."""
     hangs: bool = False
     """Whether a method of a state machine with ``own_thread`` has run for more than ``stuck_limit``, and still runs."""
     paused: bool = False
     """Whether the timers, the outbox and the queues of the group wait for :meth:`Admin.resume`."""
     comparison_lag: float = 0.0
-    """The age in seconds of the oldest state that the nodes have not compared yet, in any group of this node. It counts at most
-    from the start of the node."""
+    """The age in seconds of the oldest state that the nodes have not compared yet, in any group of this node. It never exceeds
+    the node's uptime."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,6 +221,6 @@ class BackupInfo:
     bytes: int
     """The size of the backup."""
     instances: dict[str, int]
-    """The number of instances that the backup has of each group, by name. The name of the first group is empty."""
+    """The number of instances in the backup, by group name. The name of the first group is empty."""
     missing: dict[str, str]
     """The groups that a partial backup lacks, by name, each with the reason."""

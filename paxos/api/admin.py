@@ -1,4 +1,4 @@
-"""The calls of an operator, for asyncio and for threads. They are the same at a node and at a client."""
+"""The administrative API, for asyncio and for threads. It is the same on a node and on a client."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from paxos.status import BackupInfo, GroupInfo, Leader
 
 
 class _Admin:
-    """The base of the two public classes. ``node`` is None for a named group."""
+    """The base of Admin and SyncAdmin. ``node`` is None for a named group."""
 
     def __init__(self, group: GroupCalls, node: NodeCalls | None, waiter: Waiter) -> None:
         self._group = group
@@ -63,12 +63,12 @@ class _Admin:
 
 
 class Admin(_Admin):
-    """The calls of an operator, for asyncio. They are in ``node.admin``, ``client.admin`` and ``group.admin``.
+    """The administrative API, for asyncio. Access it as ``node.admin``, ``client.admin`` or ``group.admin``.
 
-    The methods from :meth:`checkpoint` to :meth:`reset_time` concern one group: the first one, or the owner of this
-    ``admin``. The others concern all groups, and raise ConfigError in a named group's ``admin``. At a client, "this node" is
-    the node that the client uses. So a client with several addresses raises ConfigError for the calls that concern one node:
-    :meth:`checkpoint`, :meth:`skip`, :meth:`transfer`, :meth:`resign`, :meth:`transfer_all` and :meth:`set_lease`. If the
+    The methods from :meth:`checkpoint` to :meth:`reset_time` concern one group: the group that owns this ``admin``, or else the
+    first group. The other methods concern all groups, and raise ConfigError in a named group's ``admin``. At a client, "this
+    node" is the node that the client uses. So a client with several addresses raises ConfigError for the calls that concern one
+    node: :meth:`checkpoint`, :meth:`skip`, :meth:`transfer`, :meth:`resign`, :meth:`transfer_all` and :meth:`set_lease`. If the
     connection of a client breaks, a call that changes something raises OutcomeUnknown. All timeouts are in seconds.
     """
 
@@ -77,9 +77,9 @@ class Admin(_Admin):
     async def checkpoint(self) -> int:
         """Makes a checkpoint of the present state. Returns the number of instances that the checkpoint covers.
 
-        When this method returns, the checkpoint is durable and was verified. The node may then delete the part of the
-        log that the checkpoint covers. The checkpoint has all values that this node had applied before the call. If
-        the state machine's ``snapshot`` raises an exception, this method raises it, too.
+        When this method returns, the checkpoint is durable and was verified. The node may then delete the part of the log that
+        the checkpoint covers. The checkpoint includes all values that this node had applied before the call. If the state
+        machine's ``snapshot`` raises an exception, this method raises it, too.
 
         :raises PaxosError: the checkpoint could not be made, for the reason in the message.
         :raises NodeClosed: the node was closed.
@@ -90,18 +90,18 @@ class Admin(_Admin):
         return instances
 
     async def skip(self, instance: int, index: int, checksum: str, *, timeout: float = 30.0) -> None:
-        """Skips a value that no node can apply, on all nodes. Call it at a node that has failed at this value.
+        """Makes all nodes skip a value that none of them can apply. Call it at a node that has failed to apply the value.
 
         Take the arguments from the alarm ``apply-failed``. Afterwards, restart the nodes that raise the alarm
         ``restart-needed``. They build their state without the value. Never skip a value that your service needs: if you
         can correct the state machine, do this instead.
 
-        A majority of the voters must have failed at the value. Voters that have agreed to skip the value never apply it, even if
-        this method then fails. So after a failure, call it again.
+        A majority of the voters must have failed to apply the value. Voters that have agreed to skip the value never apply it,
+        even if this method then fails. So after a failure, retry the call.
 
-        :raises ConfigError: this node has not failed at this value.
+        :raises ConfigError: this node has not failed to apply this value.
         :raises Refused: other nodes have applied the value, so it cannot be skipped.
-        :raises NotAvailable: within ``timeout``, there was no majority that has failed at the value.
+        :raises NotAvailable: no majority of voters reported within ``timeout`` that they had failed to apply the value.
         :raises OutcomeUnknown: the value may be skipped later. Call this method again.
         :raises NodeClosed: the node was closed.
         """
@@ -110,9 +110,9 @@ class Admin(_Admin):
     async def transfer(self, node_id: int, timeout: float = 5.0) -> Leader:
         """Hands the leadership over to another node, and returns the new leader after it has taken over.
 
-        Call this method on the leader. The new leader takes over without waiting for an election timeout. Proposals
-        that arrive in the meantime do not fail, but wait for the new leader. The new leader keeps the leadership even if it
-        is far or slow, unless it gets much worse later, or another node has a higher ``priority``.
+        Call this method on the leader. The new leader takes over without waiting for an election timeout. Proposals that arrive
+        in the meantime do not fail, but wait for the new leader. The new leader keeps the leadership even if it is distant or
+        slow, unless its latency gets much worse later, or another node has a higher ``priority``.
 
         :raises NotAvailable: this node is not the leader, or the other node does not answer, or it has not taken over in
             time. If a third node has become the leader instead, the error names it.
@@ -150,8 +150,8 @@ class Admin(_Admin):
     async def set_key_limit(self, keys: int, *, timeout: float = 5.0) -> None:
         """Sets how many keys of :meth:`Group.execute` this group keeps at most, on all nodes. The setting survives restarts.
 
-        The default is 2,500,000. A key takes 76 bytes on each node while it is kept. A full group refuses new keys, and
-        forgets none early. The errors are those of :meth:`Group.propose`.
+        The default is 2,500,000. A key takes 76 bytes on each node while it is kept. At the limit, the group refuses new keys; it
+        never evicts a key early. The errors are those of :meth:`Group.propose`.
         """
         await self._ask(self._group.verbs.set_key_limit, timeout, keys=keys)
 
@@ -182,8 +182,8 @@ class Admin(_Admin):
     async def resume(self, *, timeout: float = 5.0) -> None:
         """Resumes a paused group: its timers run, and its outbox and its queues hand out their jobs.
 
-        A group that is restored as a copy is paused, because the original may have done this work already. The call does
-        nothing in any other group. The errors are those of :meth:`Group.propose`. You may repeat the call.
+        A group that is restored as a copy is paused, because the original may have done this work already. The call does nothing
+        in a group that is not paused. The errors are those of :meth:`Group.propose`. You may repeat the call.
         """
         await self._ask(self._group.verbs.resume, timeout)
 
@@ -200,12 +200,12 @@ class Admin(_Admin):
     async def add(self, node_id: int, address: str, *, observer: bool = False, timeout: float = 10.0) -> Members:
         """Adds a node to the cluster, and returns the new members. Call it at any node.
 
-        The new node is a learner first, and becomes a voter after it has caught up. This method returns earlier. To
-        wait for the vote, use :meth:`memberships`. You may start the new node before or after this call. Open it with
-        an empty directory, and with a ``cluster=`` that contains itself and some of the members.
+        The new node is a learner first, and becomes a voter after it has caught up. This method does not wait for that. To wait
+        until the node is a voter, use :meth:`memberships`. You may start the new node before or after this call. Open it with an
+        empty directory, and with a ``cluster=`` that contains itself and some of the members.
 
-        You may repeat this call: if the change was already made, the call succeeds at once. Cancelling the call does
-        not cancel the change. All methods that change the members work in this way.
+        This call is idempotent: if the change was already made, the call succeeds at once. Cancelling the call does not cancel
+        the change. All methods that change the members work in this way.
 
         :param address: ``HOST:PORT`` at which the other nodes reach the new node.
         :param observer: add the node as an observer. An observer never votes, and delays no write. It applies values,
@@ -231,8 +231,8 @@ class Admin(_Admin):
         the leader, it first hands the leadership over to another node. The removed node raises the alarm ``removed``,
         and then stays open, but refuses all work. For other errors, see :meth:`add`.
 
-        The removal waits until no named group needs the node, even with ``force``. If a group still does, the error at
-        the time limit names it. The node then stays a member with the role ``leaving``, and still votes in that group.
+        The removal waits until no named group needs the node, even with ``force``. If the call times out first, the error names
+        the blocking group. The node then stays a member with the role ``leaving``, and still votes in that group.
 
         :param give_up: the names of groups for which the removal does not wait. They may lose their majority, or all
             their data.
@@ -282,7 +282,7 @@ class Admin(_Admin):
         return changes(self._waiter, self._node.memberships())
 
     def group_changes(self) -> AsyncIterator[int]:
-        """Yields at once, and then whenever :meth:`Node.groups` may show a new, dropped or moved group.
+        """Yields a number at once, and another whenever :meth:`Node.groups` may show a new, dropped or moved group.
 
         The numbers are opaque, but each differs from the last. The iteration ends when the node or the client is closed.
         """
@@ -300,7 +300,7 @@ class Admin(_Admin):
         Returns the group as soon as it has these voters. The group accepts writes meanwhile, and new voters join before old ones
         leave. From now on the cluster keeps this number of voters, if it has enough nodes. You may repeat the call.
 
-        :param voters: voters of the cluster that know the kind of the group. None: all voters, also later ones.
+        :param voters: voters of the cluster that know the kind of the group. None: all voters, including those added later.
         :raises ConfigError: the voters are not valid.
         :raises UnknownGroup: there is no group with this name.
         :raises ChangeRefused: some nodes do not know the kind, the group was dropped, or it was given other voters meanwhile.
@@ -311,11 +311,11 @@ class Admin(_Admin):
         return info
 
     async def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
-        """Hands over the leaderships of all groups that this node leads, also that of the first group.
+        """Hands over the leaderships of all groups that this node leads, including the first group.
 
-        For the next minute, the other nodes spread the groups only among themselves. Priorities still hold.
+        For the next minute, the other nodes spread the leaderships only among themselves. Node priorities still apply.
 
-        :param node_id: the node that takes the groups in which it votes. 0: any suitable nodes.
+        :param node_id: the new leader of the groups in which it votes. 0: any suitable nodes.
         :raises NotAvailable: no other node has taken over some of the groups in time.
         :raises ConfigError: the other node has no vote, or is this node.
         """
@@ -324,25 +324,25 @@ class Admin(_Admin):
         await done
 
     async def upgrade(self, *, kind: str | None = None, timeout: float = 10.0) -> int:
-        """In all groups, puts in force the newest rules that all members know. Returns the version of the first group.
+        """Puts in force, in all groups, the newest version that all members know. Returns the version of the first group.
 
-        Call it at any node, after all nodes have the new code. It also raises the format of the cluster, if a new release
-        of this library has a new one. Only :meth:`rollback` leads back to the old code. You may repeat the call.
+        Call it at any node, after all nodes have the new code. It also upgrades the cluster's format, if this release of the
+        library has a newer one. Only :meth:`rollback` returns to the old code. You may repeat the call.
 
-        The trial of a conversion may outlast ``timeout``. A repeated call then uses the same trial.
+        The trial run of a state conversion may take longer than ``timeout``. A retry of this call reuses that trial run.
 
         :param kind: raise only the version of this kind, which all groups of the kind share. ``""``: only that of the first
             group. The call then returns the version of this kind. ``status().kind_versions`` has the versions of all kinds.
         :raises ConfigError: the kind is not known.
         :raises VersionRefused: some members do not know the newest version or format. The message names them. Versions that
             all members know were put in force nevertheless.
-        :raises OutcomeUnknown, NotAvailable: the call has not ended in time, or this node has stopped.
+        :raises OutcomeUnknown, NotAvailable: the call timed out, or this node has stopped.
         """
         version: int = await self._ask(self._node.verbs.upgrade, timeout, kind=kind)
         return version
 
     async def rollback(self, *, drop: Sequence[str] = (), timeout: float = 60.0) -> dict[str, int]:
-        """Reverts to the typed code from before the last upgrade, using its frozen copies. Acknowledged writes stay.
+        """Reverts to the typed code from before the last upgrade, using its frozen copies. Acknowledged writes are kept.
 
         Call it while the nodes have the newer build. It returns when each group has a new checkpoint on each member. Then start
         the previous build, node by node. A repeated call only waits for the checkpoints, and does not go back further.
@@ -350,9 +350,9 @@ class Admin(_Admin):
 
         :param drop: the attributes and fields that the previous code lacks, such as ``["limit", "Order.note"]``. Their values
             are lost.
-        :returns: the new, higher version of each kind that has gone back. ``""`` is the kind of ``state_machine``.
+        :returns: the new, higher version of each kind that was rolled back. ``""`` is the kind of ``state_machine``.
         :raises VersionRefused: nothing was changed. For example, a conversion has no reverse, or ``drop`` lacks a name.
-        :raises OutcomeUnknown, NotAvailable: the call has not ended in time. The message names the missing checkpoints.
+        :raises OutcomeUnknown, NotAvailable: the call timed out. The message names the missing checkpoints.
         """
         if not isinstance(drop, list | tuple) or not all(isinstance(each, str) and each.isprintable() for each in drop):
             raise ConfigError(f"drop={drop!r:.80} must be a list of names, as in drop=['limit', 'Order.note']")
@@ -364,13 +364,13 @@ class Admin(_Admin):
     ) -> BackupInfo:
         """Writes a backup of all groups while the cluster runs. ``paxos backup restore`` makes a new cluster from it.
 
-        The backup has every value that any node has acknowledged before this call. Each group is saved at one moment, but
-        different groups at different moments. The state machines must have snapshots. Cancelling the call ends the backup.
+        The backup contains every value that any node has acknowledged before this call. Each group is saved at one moment, but
+        different groups at different moments. The state machines must support snapshots. Cancelling the call aborts the backup.
 
         :param to: the path of a new file, or a stream that takes bytes. The file appears only after it is complete, verified
             and durable, and only its owner can read it. The stream stays open. With asyncio, another thread writes to it.
-        :param partial: leave out the groups that this node cannot save, such as those that only other nodes hold.
-            ``missing`` of the result names them.
+        :param partial: leave out the groups that this node cannot save, such as those that only other nodes hold. The result's
+            ``missing`` field lists them.
         :param timeout: the time within which each group must find its leader and catch up. The copy has no time limit.
         :raises ConfigError: the file exists, or its directory does not.
         :raises PaxosError: a group is not on this node, has no majority, or cannot make a checkpoint. Or the file cannot
@@ -389,8 +389,7 @@ class Admin(_Admin):
 
 
 class SyncAdmin(_Admin):
-    """The calls of an operator, for programs with threads. It has the methods of :class:`Admin`, but they wait for their
-    result; see :class:`SyncGroup`."""
+    """The administrative API, for threads. It has blocking versions of the methods of :class:`Admin`; see :class:`SyncGroup`."""
 
     checkpoint = blocking(Admin.checkpoint)
     skip = blocking(Admin.skip)

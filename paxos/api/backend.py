@@ -1,4 +1,4 @@
-"""The protocols of the backends. The public classes use them for a node in this process, and for one in another process.
+"""The backend interfaces. Through them, the public classes call a node, whether it is in this process or in another.
 
 :mod:`paxos.node.calls.local` and :mod:`paxos.remote.client.remote` implement these protocols. Each method begins a call, and
 never waits, unless the calling thread would wait for ``done`` anyway. ``done`` later gets the result or the error. A method
@@ -19,7 +19,7 @@ from paxos.group.tasks.completion import Completion
 from paxos.machine.commands import Command
 from paxos.status import Leader
 
-if TYPE_CHECKING:  # a client loads no code of a node
+if TYPE_CHECKING:  # a client must not import the node's modules
     from paxos.node.calls.local import LocalGroup, LocalNode
 
 
@@ -30,7 +30,7 @@ class GroupCalls(Protocol):
 
     @property
     def verbs(self) -> LocalGroup:
-        """The methods of the node that :mod:`paxos.remote.rpc.verbs` lists. A client has only these, and sends their calls."""
+        """The node methods listed in :mod:`paxos.remote.rpc.verbs`. A client offers only these methods, as remote calls."""
 
     def refuse_own_thread(self) -> None:
         """Raises RuntimeError on the thread that completes the calls, because that thread must not wait for them."""
@@ -65,7 +65,7 @@ class GroupCalls(Protocol):
         """With ``single``, the result is the answer to the only query. Otherwise it is a list."""
 
     def subscribe(self, done: Completion, feed: Feed) -> None:
-        """Attaches a feed to its source. The feed gets the later errors."""
+        """Attaches a feed to its source. Later errors are reported to the feed."""
 
     def on_leader_change(self, call: Callable[[Leader | None], object]) -> Callable[[], None]: ...
     def leaders(self) -> NextChange: ...

@@ -59,9 +59,9 @@ class Client(FirstGroup):
     It has the methods of :class:`Node`, with the same errors. Values and queries are calls of a :class:`Replicated`, or
     ``bytes``. A call in bytes returns ``bytes``, an ``int``, a ``bool``, ``None`` or a list of these.
 
-    If the node is gone, the client continues at the next address. It repeats ``execute`` and reads there, but a call of
-    ``propose`` that was under way ends with :exc:`OutcomeUnknown`. The client stays in the cluster that it has reached first.
-    It moves only to a cluster that was restored or recovered from that one, and repeats no call there.
+    If the node is lost, the client fails over to the next address. It retries ``execute`` and reads there, but a call of
+    ``propose`` that was in flight ends with :exc:`OutcomeUnknown`. The client stays in the cluster that it reached first. It
+    moves only to a cluster that was restored or recovered from that one, and retries no call there.
 
     A client belongs to the event loop that has connected it. If the program drops the client and its groups, the connection
     ends after the last call.
@@ -72,7 +72,7 @@ class Client(FirstGroup):
         self._link = link
 
     async def close(self) -> None:
-        """Ends the connection. Proposals under way end with OutcomeUnknown. The node stays open."""
+        """Ends the connection. Proposals in flight end with OutcomeUnknown. The node stays open."""
         await self._link.close()
 
     async def __aenter__(self) -> Self:
@@ -105,15 +105,15 @@ def connect(
 
     The node must have been opened with the option ``serve``.
 
-    :param address: ``unix:PATH`` or ``HOST:PORT``, as in the option ``serve`` of the node. With a list of addresses, the
-        client uses the first node that answers. If that node is gone later, the client continues at the next address.
+    :param address: ``unix:PATH`` or ``HOST:PORT``, as in the option ``serve`` of the node. With a list of addresses, the client
+        uses the first node that answers. If that node is lost later, the client fails over to the next address.
     :param timeout: time in seconds for the first connection. A node that is starting may not answer at once.
     :param user: the user to log in as, if it is not ``default``. This and the next arguments apply only to TCP addresses.
     :param password: the password of the user.
-    :param tls_ca: a file with the authorities to trust. With it, the client uses TLS. The certificate of a node must name the
-        host in its address. The client reads the files again for each new connection.
+    :param tls_ca: a file with the certificate authorities to trust. With it, the client uses TLS. The certificate of a node must
+        name the host in its address. The client reads the files again for each new connection.
     :param tls_cert: a file with the certificate of this client, if the nodes require one.
-    :param tls_key: the key of this certificate, if it has a file of its own.
+    :param tls_key: the private key for ``tls_cert``, if the key is in a separate file.
     :raises ConfigError: an address is not valid, or a file is unusable.
     :raises AccessDenied: all nodes refuse the user and the password, or they need TLS.
     :raises NotAvailable: no node could be reached in time. The message has the reason for each address.
@@ -153,7 +153,7 @@ class _ClientThread:
         self._login = login
         self._timeout = timeout
         self._cluster_identity = ClusterIdentity()  # a forked child stays in the cluster of its parent
-        self._locks: dict[str, threading.Lock] = {}  # `setdefault` lets all threads get the same new lock
+        self._locks: dict[str, threading.Lock] = {}  # with `setdefault`, racing threads share one lock
         self._closed = False
         self._make()
         _threads.add(self)
@@ -163,7 +163,7 @@ class _ClientThread:
             self._made.release()
 
     def _lock(self) -> threading.Lock:
-        """Returns the lock for ``_made``. It is made late, because a worker of gunicorn loads gevent after its fork."""
+        """Returns the lock for ``_made``. It is created lazily, because a gunicorn worker loads gevent only after the fork."""
         return self._locks.setdefault("made", threading.Lock())
 
     def _make(self) -> LinkThread:
@@ -188,7 +188,7 @@ class _ClientThread:
 
     def post(self, begin: Callable[..., None], done: Completion, /, *arguments: Any) -> None:
         made = self._made or self._make()
-        if type(done) is ThreadAnswer:  # this thread would wait next, so it may as well make the call
+        if type(done) is ThreadAnswer:  # this thread would block anyway, so try to send from it directly
             if begin is writes.execute and made.direct.execute(done, *arguments):
                 return
             if begin is writes.read and made.direct.read(done, *arguments):
@@ -196,7 +196,7 @@ class _ClientThread:
         made.post(begin, done, *arguments)
 
     def post_from_threads(self) -> Callable[..., None]:
-        return (self._made or self._make()).post  # it takes no lock, so a finalizer may call it
+        return (self._made or self._make()).post  # this `post` takes no lock, so a finalizer may call it
 
     def refuse_own_thread(self) -> None:
         """Raises RuntimeError on the thread of the link."""
@@ -223,7 +223,7 @@ class SyncClient(SyncFirstGroup):
         self._thread = thread
 
     def close(self) -> None:
-        """Ends the connection. Proposals under way end with OutcomeUnknown. The node stays open.
+        """Ends the connection. Proposals in flight end with OutcomeUnknown. The node stays open.
 
         Other threads may make calls meanwhile. A call that was not sent ends with NodeClosed.
         """

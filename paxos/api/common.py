@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 @contextmanager
 def metrics_server(node_id: int, options: Options) -> Iterator[MetricsServer | None]:
-    """Starts the server of the option ``metrics`` for a block that opens a node. Closes it only if the block fails."""
+    """Starts the ``metrics`` server around a ``with`` block that opens a node. Closes the server only if the block raises."""
     if options.metrics is None:
         yield None
         return
-    from paxos.remote.metrics.server import MetricsServer  # other nodes need not load prometheus_client
+    from paxos.remote.metrics.server import MetricsServer  # lazy: only nodes with metrics need prometheus_client
 
     server = MetricsServer(options.metrics, node_id)
     try:
@@ -37,15 +37,15 @@ def metrics_server(node_id: int, options: Options) -> Iterator[MetricsServer | N
 
 
 class Endpoints:
-    """The sockets of the options ``serve`` and ``share``, for a block that opens a node. They close only if the block fails."""
+    """The ``serve`` and ``share`` sockets of a node that is being opened. ``with`` closes them only if its block raises."""
 
     def __init__(self, path: str | os.PathLike[str], options: Options) -> None:
         self._shared = shared_folders(path, options.share)
         self.open: list[Endpoint] = []
         #: The text of the alarm that is raised if other machines can connect without authentication.
         self.danger: str | None = None
-        if options.serve is not None or options.share:  # other nodes need not load the server
-            import paxos.remote.server.server  # noqa: F401  (an import may fail, so it comes before the node takes anything)
+        if options.serve is not None or options.share:  # import the server only if it is needed
+            import paxos.remote.server.server  # noqa: F401  (the import may fail, so do it before acquiring resources)
         if options.serve is not None:
             from paxos.remote.server.endpoint import Endpoint, ServeGate
 
@@ -79,7 +79,7 @@ _inherited: list[object] = []
 
 
 def _after_fork() -> None:
-    """Separates the nodes from their parent process.
+    """Runs in a forked child: disables the nodes inherited from the parent process.
 
     Other threads of the parent may have held locks when it forked. In the child nobody releases these locks. So the
     child must neither use nor delete the old objects.
@@ -121,7 +121,7 @@ class AnyNode:
         return stop is not None and not self._runtime.first.closed and stop.waits(self._runtime)
 
     def _opened(self, options: Options, metrics: MetricsServer | None) -> Self:
-        """The last step of ``open``. An ``open`` that fails earlier closes the node without a delay."""
+        """The last step of ``open``. An ``open`` that fails earlier closes the node without waiting for ``stop_delay``."""
         STOPS[self._runtime] = Stop(options.stop_delay)
         if metrics is not None:
             self._metrics = metrics

@@ -1,4 +1,4 @@
-"""Events, and the subscriptions that give them, for asyncio and for threads."""
+"""Events, and the subscriptions that deliver them, for asyncio and for threads."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from paxos.machine.events import LONGEST_TOPIC, event_value, topic_bytes, topic_
 from paxos.machine.replicated import Replicated
 
 _UNREAD: Final = object()
-#: A subscriber waits at least this many seconds for a blocked node. A working node gives a sign of life each second.
+#: A subscriber waits at least this many seconds for a blocked node. A working node signals liveness every second.
 _MIN_TIMEOUT: Final = 2.0
 
 
 class Event:
-    """An event that a state machine has emitted; see :meth:`Replicated.emit`. All nodes give the same events."""
+    """An event that a state machine has emitted; see :meth:`Replicated.emit`. All nodes deliver the same events."""
 
     __slots__ = ("_class_of", "_entry", "_origin", "_value")
 
@@ -45,7 +45,7 @@ class Event:
         """A copy of the object that was given to ``emit``. Each subscriber has its own copy.
 
         :raises TypeError: this process has not imported the class of the state machine.
-        :raises VersionRefused: the code of this process does not fit the event.
+        :raises VersionRefused: the code of this process is incompatible with the event.
         """
         if self._value is _UNREAD:
             self._value = event_value(self._class_of(self._entry[2]), self._entry[4])
@@ -53,7 +53,7 @@ class Event:
 
     @property
     def cursor(self) -> str:
-        """The position after this event, for ``after`` of :meth:`Group.events`. It is ASCII text of at most 45 characters."""
+        """The position after this event, as at most 45 ASCII characters. Pass it as ``after`` to :meth:`Group.events`."""
         return cursor_text(self._origin, self._entry[0])
 
     def __repr__(self) -> str:
@@ -111,7 +111,7 @@ class _AnySubscription:
         if self._process != os.getpid():
             raise NodeClosed("this subscription belongs to the parent process. Subscribe again, after its cursor")
         done = self._waiter.expect_within(seconds)
-        feed.waiters.append(done)  # first, so that no change is missed
+        feed.waiters.append(done)  # register before checking the feed, so that no wake-up is lost
         try:
             # Read before `entries`: the source adds its last events before it detaches the feed.
             attached = feed.attached
@@ -138,7 +138,7 @@ class _AnySubscription:
         return self
 
     def _watch_node(self) -> float:
-        """Returns the seconds after which a waiting caller must call this again. Raises NotAvailable."""
+        """Checks that the node is not stuck, or raises NotAvailable. Returns the seconds until the next check is due."""
         return math.inf
 
     def _event(self, entry: Entry) -> Event:
@@ -154,10 +154,10 @@ class _AnySubscription:
 
     @property
     def cursor(self) -> str | None:
-        """The position before the next event, for ``after`` of :meth:`Group.events`.
+        """The position before the next event. Pass it as ``after`` to :meth:`Group.events`.
 
-        It also advances while only other topics get events. At a client it may then be a few seconds old. It is None only
-        until a subscription without ``after`` has begun.
+        The cursor also advances past events of other topics. At a client, it may then be a few seconds old. It is None only until
+        a subscription without ``after`` has begun.
         """
         return self._last_cursor if self._feed.closed else self._feed.cursor()
 
@@ -170,7 +170,7 @@ class _AnySubscription:
         feed = self._feed
         change: Future[None] = Future()
         run_call(_call_after(change, call), NOBODY)
-        feed.waiters.append(change)  # first, so that no change is missed
+        feed.waiters.append(change)  # register before checking the feed, so that no wake-up is lost
         if not feed.attached or feed.entries or feed.closed:
             feed.wake()
 
@@ -244,12 +244,12 @@ class SyncSubscription(_AnySubscription):
     loses no event: the next wait tries again.
     """
 
-    _checked: tuple[int | None, float] = -1, 0.0  # `checks` of the feed, and when that number last changed
+    _checked: tuple[int | None, float] = -1, 0.0  # the last result of `feed.checks()`, and the time when it changed
 
     get = blocking(Subscription.get)
 
     def _watch_node(self) -> float:
-        # An applying thread that is blocked cannot report that to its subscribers.
+        # A blocked applying thread cannot notify its subscribers, so each subscriber watches for progress itself.
         if not self._calls.in_process:
             return math.inf
         feed, now = self._feed, self._waiter.now()

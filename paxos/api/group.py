@@ -43,7 +43,7 @@ class Group:
 
     @property
     def admin(self) -> Admin:
-        """The calls of an operator, such as checkpoints, hand-overs and changes of the members."""
+        """The administrative API, for example for checkpoints, hand-overs and changes of the members."""
         return Admin(self._calls, None, self._waiter)
 
     @property
@@ -71,13 +71,13 @@ class Group:
     ) -> Any:
         """Applies a command of a :class:`Replicated`, or a value in bytes, exactly once. Returns its result.
 
-        When the call returns, the value is on the disks of a majority, and applied on this node. The call tries again after
-        a change of the leader. A client also continues at its next node. Calls that begin together share one write to the
-        log. Their order is not defined; :meth:`execute_many` keeps an order. Cancelling a call does not take its value back.
+        When the call returns, the value is on the disks of a majority, and applied on this node. The call retries after a leader
+        change. A client also fails over to its next node. Calls that begin together share one write to the log. Their order is
+        not defined; :meth:`execute_many` keeps an order. Cancelling a call does not withdraw its value.
 
-        If a command raises an exception that it declares, this call raises it. asyncio cannot pass on ``StopIteration``,
-        ``GeneratorExit`` and ``CancelledError``. For these it raises a RuntimeError that names the exception, and has it in
-        ``__cause__``. With threads, the caller gets the exception itself.
+        If a command raises an exception that it declares, this call raises it. asyncio cannot propagate ``StopIteration``,
+        ``GeneratorExit`` and ``CancelledError``. For these three, the call raises a RuntimeError that names the exception, and
+        has it in ``__cause__``. With threads, the caller gets the exception itself.
 
         :param key: your name for this request, such as an HTTP ``Idempotency-Key``. Later calls with this key and an equal
             value, at any node, get the first result, and apply nothing. The group keeps a key for an hour; see
@@ -86,11 +86,11 @@ class Group:
         :param machine: the id of the state machine. You need it only if the group has several: for bytes, and for a command
             that more than one state machine accepts.
         :raises CommandFailed: the command has raised an exception that it does not declare. Only a class with a table rolls back.
-        :raises OutcomeUnknown: the time is over, or this node has stopped. Call again with the same key, at any node.
+        :raises OutcomeUnknown: the call timed out, or this node has stopped. Call again with the same key, at any node.
         :raises NotAvailable, Overloaded, DiskFull: this call has executed nothing within ``timeout``.
         :raises KeyReused: the key was used for another value.
         :raises Fenced: the key was abandoned; see :meth:`abandon`.
-        :raises ResultNotKept: the value was executed before. Its result was not plain data of at most 4 KiB, or is gone.
+        :raises ResultNotKept: the value was already executed, but its result is gone, or was not plain data of at most 4 KiB.
         :raises VersionRefused: the command needs a later version of the rules than the one in force; see :meth:`Admin.upgrade`.
         :raises InvalidValue: the value is larger than ``max_value``, or :meth:`StateMachine.validate` has refused it.
         :raises ConfigError: ``machine`` is missing or not valid.
@@ -101,7 +101,7 @@ class Group:
         try:
             return await done
         except BaseException:
-            # The traceback has this frame. With a cycle, frequent errors would keep the garbage collector busy.
+            # Break the reference cycle through the traceback. Otherwise frequent errors would keep the garbage collector busy.
             del done
             raise
 
@@ -118,7 +118,7 @@ class Group:
     ) -> list[Any]:
         """Executes values of one state machine in order, each exactly once. Returns one result for each; see :meth:`execute`.
 
-        Many values travel in several batches, and other calls may come between them. So the call is not a transaction.
+        A long list is split into batches, and other calls may be applied between them. So the call is not a transaction.
 
         :raises PartialOutcome: some values have no result, or commands have raised exceptions. ``outcomes`` has the result or
             the error of each value. Any other exception applies to all values.
@@ -131,9 +131,9 @@ class Group:
     async def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:
         """Settles the calls of :meth:`execute` with this key: either their value was applied, or it never will be.
 
-        Call this when you give up a call whose outcome is not known. You may repeat it, at any node. Call it within the
-        lifetime of the key, because a forgotten key counts as not applied. This call renews the key's lifetime. Meanwhile
-        ``execute`` with this key raises :exc:`Fenced` if the value was not applied, and returns the first result otherwise.
+        Call this when you give up on a call whose outcome is not known. You may repeat it, at any node. Call it before the key
+        expires, because an expired key is treated as not applied. This call renews the key's lifetime. Until expiry, ``execute``
+        with this key raises :exc:`Fenced` if the value was not applied, and returns the first result otherwise.
 
         :raises OutcomeUnknown, NotAvailable, Overloaded: the key may not be settled yet. Call again.
         """
@@ -147,10 +147,10 @@ class Group:
     @overload
     def propose(self, value: bytes, *, timeout: float = 5.0, machine: int | None = None) -> Pending[Any]: ...
     def propose(self, value: Command[Any] | bytes, *, timeout: float = 5.0, machine: int | None = None) -> Pending[Any]:
-        """Makes a single attempt to apply a value, and gives its result. Prefer :meth:`execute`, which also tries again.
+        """Makes a single attempt to apply a value, and returns its result. Prefer :meth:`execute`, which also retries.
 
         With asyncio, the attempt begins at once, and the method returns a future. ``asyncio.create_task`` and ``TaskGroup``
-        take it, too. Cancelling it does not cancel the attempt. For the parameters and other errors, see :meth:`execute`.
+        accept the future. Cancelling it does not cancel the attempt. For the parameters and other errors, see :meth:`execute`.
 
         :raises NotAvailable, Overloaded, DiskFull: the value was not executed, and never will be.
         :raises OutcomeUnknown: the value may have been executed, or may be executed later. A change of the leader is enough
@@ -172,11 +172,11 @@ class Group:
     def propose_many(
         self, values: Sequence[Command[Any] | bytes], *, timeout: float = 5.0, machine: int | None = None
     ) -> Pending[list[Any]]:
-        """Proposes values of one state machine, and gives one result for each; see :meth:`propose`.
+        """Proposes values of one state machine, and returns one result for each; see :meth:`propose`.
 
-        Values that fit into one instance are applied in order. More values are spread over several instances. Other proposals
-        may come between these instances, and a change of the leader may swap them. :meth:`execute_many` always keeps the order.
-        A client sends up to 64 MiB in one call.
+        Values that fit into one instance are applied in order. A longer list is spread over several instances. Other proposals
+        may come between these instances, and a change of the leader may reorder the instances. :meth:`execute_many` always keeps
+        the order. A client sends up to 64 MiB in one call.
 
         :raises PartialOutcome: some values have no result. ``outcomes`` has the result or the error of each value.
         """
@@ -254,16 +254,16 @@ class Group:
           ``max_staleness``, the node checks whether its state may be older than this limit. If so, it reads as with
           ``"linearizable"``.
 
-        If the query raises an exception, so does this call, as for a command; see :meth:`execute`. A client gets a copy of
-        the exception. If its process has not loaded the class, the copy has the nearest base class.
+        If the query raises an exception, so does this call, as for a command; see :meth:`execute`. A client gets a copy of the
+        exception. If the client has not imported the exception's class, the copy is an instance of the nearest base class.
 
-        :param query: a query of a :class:`Replicated`, or bytes for :meth:`StateMachine.read`. A node in this process takes
-            any object that this method accepts.
+        :param query: a query of a :class:`Replicated`, or bytes for :meth:`StateMachine.read`. A node in this process also allows
+            any other object that the state machine's ``read`` accepts.
         :param max_staleness: the largest age of the state in seconds, for ``"stale"`` only. None: any age.
         :param timeout: the time after which the call ends with ``NotAvailable``.
         :param machine: the id of the state machine; see :meth:`execute`.
-        :param with_cursor: give a pair: the answer, and the cursor of its state. :meth:`events` after this cursor has exactly
-            the events that the answer does not show.
+        :param with_cursor: return a pair: the answer, and the cursor of the state that was read. :meth:`events` after this cursor
+            delivers exactly the events that the answer does not reflect.
         :raises NotAvailable: the read was not confirmed in time, or this node has not caught up. Or the state machine of
             this node has failed, or the node was removed from the cluster.
         :raises ConfigError: ``consistency``, ``max_staleness`` or ``machine`` is not valid.
@@ -323,23 +323,23 @@ class Group:
     ) -> Subscription:
         """Subscribes to the events whose topics begin with ``prefix``; see :meth:`Replicated.emit`.
 
-        The subscription gives each event once, in the order of the log, or it raises an error. It never skips an event silently.
-        A client moves to its next node by itself. A waiting subscriber causes no write, and a slow one delays
+        The subscription delivers each event once, in the order of the log, or it raises an error. It never skips an event
+        silently. A client fails over to its next node automatically. A waiting subscriber causes no write, and a slow one delays
         nobody: about 1 MiB of events are buffered for it, and later events come from the history that the group keeps.
 
         With threads, this method waits until the subscription has begun. With asyncio, ``async with`` does so. The errors below
         come from that wait, or from the wait for an event.
 
         :param after: a cursor of this group, from any node: that of an :class:`Event`, of a subscription, or of a read with
-            ``with_cursor=True``. None: the subscription has the events of all commands that begin after it has begun. If you
-            subscribe at a node, you also get the events of every command that you send through this node after this call. It
-            may have a few earlier events.
+            ``with_cursor=True``. None: the subscription delivers the events of all commands that start after it is established.
+            If you subscribe at a node, you also get the events of every command that you send through this node after this call.
+            The subscription may also deliver a few earlier events.
         :param timeout: how long the subscription waits for a node that knows a leader. ``math.inf``: it waits for
             ever. A topic without events never causes a timeout.
         :param machine: the id or the class of a state machine, to get only its events. None: the events of the whole group.
         :raises EventsLost: the group no longer has the next event, or the cursor is of another epoch, or an event was refused.
         :raises ConfigError: the cursor is garbled, or belongs to another group.
-        :raises NotAvailable: the node is cut off, or its state machine has failed or is blocked. Go on, or use another node.
+        :raises NotAvailable: the node is cut off, or its state machine has failed or is blocked. Retry, or use another node.
         :raises UnknownGroup: the group was dropped.
         :raises NodeClosed: the node or the client was closed.
         """
@@ -362,7 +362,7 @@ class Group:
         await done
 
     def status(self, *, timeout: float = 5.0) -> Pending[NodeStatus]:
-        """Gives the present state and the counters of this node, for this group.
+        """Returns the current state and the counters of this node, for this group.
 
         A node in this process answers at once, on any thread. So asyncio code that cannot await may write
         ``node.status().result()``. This also holds for :meth:`leader`, :meth:`Node.members` and :meth:`Node.groups`.
@@ -374,9 +374,9 @@ class Group:
         return pending(done)
 
     def leader(self, *, timeout: float = 5.0) -> Pending[Leader | None]:
-        """Gives the present leader and the version of its leadership, or None if this node knows none; see :meth:`status`.
+        """Returns the current leader and the version of its leadership, or None if this node knows none; see :meth:`status`.
 
-        Another node may already have taken over. So use the answer only to save time, never to protect data.
+        Another node may already have taken over. So use the answer only as an optimization, never for correctness.
         """
         done = self._waiter.expect_fact(timeout)
         self._calls.verbs.leader(done, timeout)
@@ -409,7 +409,7 @@ class FirstGroup(Group):
 
     @property
     def admin(self) -> Admin:
-        """The calls of an operator, such as checkpoints, hand-overs and changes of the members."""
+        """The administrative API, for example for checkpoints, hand-overs and changes of the members."""
         return Admin(self._calls, self._calls, self._waiter)
 
     def _handle(self, calls: GroupCalls) -> Group:
@@ -418,9 +418,9 @@ class FirstGroup(Group):
     def group(self, name: str) -> Group:
         """Returns a handle for the group with this name. Raises ConfigError if the name is not valid.
 
-        The calls of the returned handle see every ``create_group`` and ``drop_group`` that has returned before, at any node.
-        If there is no such group, they end with :exc:`UnknownGroup`. Stale reads, and methods such as ``status``, use only
-        what this node knows. A handle never moves on from a dropped group to a new group with the same name.
+        The calls of the returned handle see every ``create_group`` and ``drop_group`` that completed earlier, at any node. If
+        there is no such group, the calls end with :exc:`UnknownGroup`. Stale reads, and methods such as ``status``, use only what
+        this node knows. A handle never moves on from a dropped group to a new group with the same name.
 
         The calls end with :exc:`NotAvailable` if only other nodes hold the group, or if its state machine could not be made
         on this node.
@@ -430,8 +430,8 @@ class FirstGroup(Group):
     async def create_group(
         self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0
     ) -> Group:
-        """Makes a group on all nodes, and returns it. If the group exists already with this kind, only returns it. If the
-        cluster is not formed yet, waits for it.
+        """Creates a group on all nodes, and returns it. If the group already exists with this kind, this method just returns it.
+        If the cluster is not formed yet, this method waits until it is.
 
         The group has its own values, state machine and leader. All groups share the log, the connections and the thread
         of their node, so a group costs little.
@@ -439,9 +439,9 @@ class FirstGroup(Group):
         :param name: the name of the group: up to 128 bytes of printable text.
         :param kind: the state machine of the group: a name in ``kinds`` of :meth:`Node.open`. All nodes that will hold the
             group must know this kind.
-        :param voters: the nodes that hold the group. None: all voters of the cluster, also later ones. The cluster keeps
-            the number of these voters, if it has enough nodes. If this node is not among them, the methods of the
-            returned group raise ``NotAvailable``. The error names the right nodes.
+        :param voters: the nodes that hold the group. None: all voters of the cluster, including those added later. The cluster
+            maintains this number of voters, if it has enough nodes. If this node is not among them, the methods of the returned
+            group raise ``NotAvailable``. The error names the right nodes.
         :raises ConfigError: the name, the kind or the voters are not valid.
         :raises ChangeRefused: the group exists with another kind or is still being dropped, or some nodes do not know the kind.
         :raises OutcomeUnknown, NotAvailable: the group may or may not exist. Call this method again.
@@ -453,7 +453,7 @@ class FirstGroup(Group):
     async def drop_group(self, name: str, *, force: bool = False, timeout: float = 10.0) -> None:
         """Drops a group, and deletes its data on all nodes. Its name can then be used for another group.
 
-        After this call, the group answers only stale reads, also at nodes that are cut off. For this, the drop needs a
+        After this call, the group answers only stale reads, even at nodes that are cut off. To guarantee this, the drop needs a
         majority of the nodes of the group. After a drop has begun, the cluster finishes it by itself, even if this call fails.
 
         :param force: don't wait for the group's nodes, because they are gone for good. If they are only cut off, they may
@@ -466,13 +466,13 @@ class FirstGroup(Group):
         await done
 
     def groups(self, *, timeout: float = 5.0) -> Pending[list[GroupInfo]]:
-        """Gives all groups that this node knows, also those that only other nodes hold; see :meth:`status`."""
+        """Returns all groups that this node knows, including those that only other nodes hold; see :meth:`status`."""
         done = self._waiter.expect_fact(timeout)
         self._calls.verbs.groups(done, timeout)
         return pending(done)
 
     def members(self, *, timeout: float = 5.0) -> Pending[Members]:
-        """Gives the members of the cluster that this node knows; see :meth:`status`.
+        """Returns the members of the cluster that this node knows; see :meth:`status`.
 
         Changes of the members go through the log. So a node that has not caught up may not know the latest change. A
         new node knows no members until it has joined.
@@ -482,7 +482,7 @@ class FirstGroup(Group):
         return pending(done)
 
 
-# -- The classes for threads. These helpers tell type checkers what `blocking` cannot: how a result depends on the value.
+# -- The classes for threads. These helpers restore the overloads that `blocking` loses: the result type depends on the argument.
 
 
 class _Write(Protocol[P]):
@@ -603,7 +603,7 @@ class SyncGroup:
 
     @property
     def admin(self) -> SyncAdmin:
-        """The calls of an operator, such as checkpoints, hand-overs and changes of the members."""
+        """The administrative API, for example for checkpoints, hand-overs and changes of the members."""
         return SyncAdmin(self._calls, None, self._waiter)
 
     @property
@@ -633,7 +633,7 @@ class SyncFirstGroup(SyncGroup):
 
     @property
     def admin(self) -> SyncAdmin:
-        """The calls of an operator, such as checkpoints, hand-overs and changes of the members."""
+        """The administrative API, for example for checkpoints, hand-overs and changes of the members."""
         return SyncAdmin(self._calls, self._calls, self._waiter)
 
     def _handle(self, calls: GroupCalls) -> SyncGroup:

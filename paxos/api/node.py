@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 async def _may_open(
     path: str | os.PathLike[str], node: int, cluster: Mapping[int, str], bind: str | None, options: Options, waited: int
 ) -> bool:
-    """Calls ``may_open`` in a thread. If the caller is cancelled, the directory is free before this function ends."""
+    """Calls ``may_open`` in a thread. If the caller is cancelled, the directory is released before this function exits."""
     sockets = Sockets()
     request = asyncio.to_thread(may_open, path, node, cluster, bind, options, waited, sockets)
     if options.join is None:
@@ -65,7 +65,7 @@ def end_killed(node: Node) -> None:
 
 def server_of(node: Node, endpoints: list[Endpoint]) -> Server:
     """Returns a server for the clients of a node."""
-    from paxos.remote.server.server import Server  # Endpoints has loaded it
+    from paxos.remote.server.server import Server  # already imported by Endpoints
 
     return Server(endpoints, node._local, here=True)
 
@@ -90,7 +90,7 @@ class Node(FirstGroup, AnyNode):
         self._every_second()
 
     def _every_second(self) -> None:
-        """Runs the regular work of the node once in a second."""
+        """Runs the node's periodic work once a second."""
         if not self._forked and not self._runtime.first.closed:
             self._loop.call_later(1, self._every_second)
             self._runtime.drain()
@@ -100,7 +100,7 @@ class Node(FirstGroup, AnyNode):
         if self._forked:  # a forked child may continue to run the event loop
             return
         if self._runtime.drain() > 2:
-            # The tasks of all these groups wake in the next turn. Their new proposals should share one log write.
+            # Tasks of several groups will wake in the next loop iteration. Batch their new proposals into one log write.
             self._runtime.first.proposals.gather(True)
             self._loop.call_soon(self._runtime.first.proposals.gather, False)
 
@@ -139,7 +139,7 @@ class Node(FirstGroup, AnyNode):
         :param options: see :class:`paxos.Options`.
         :raises ConfigError: an option, an address or a port is not usable, or gevent has replaced the threads.
         :raises SchemaDiffers: the node needs code that it lacks, or the new code would lose a part of the state.
-        :raises ChangeRefused: the cluster at ``join`` does not take this node. The message says why.
+        :raises ChangeRefused: the cluster at ``join`` refuses to add this node. The message says why.
         :raises StorageError: the directory is in use, belongs to another node, or is damaged.
         """
         refuse_greenlets()
@@ -164,7 +164,7 @@ class Node(FirstGroup, AnyNode):
         endpoints: Endpoints,
     ) -> Self:
         loop = asyncio.get_running_loop()
-        known, waited = Kinds(state_machine, kinds), 0  # the cluster must not add a node that cannot start
+        known, waited = Kinds(state_machine, kinds), 0  # validate first: a node that cannot start must not join
         while not await _may_open(path, node_id, cluster, bind, checked, waited):
             await asyncio.sleep(1)
             waited += 1
@@ -206,10 +206,10 @@ class Node(FirstGroup, AnyNode):
         return node
 
     async def close(self) -> None:
-        """Closes the node. A leader first hands its leadership over. Proposals under way may end with OutcomeUnknown.
-        A small typed state gets a checkpoint. You may call this method again. In a forked child process, it does nothing.
+        """Closes the node. A leader first hands its leadership over. Proposals in flight may end with OutcomeUnknown. The node
+        checkpoints a typed state if it is small. You may call this method again. In a forked child process, it does nothing.
 
-        With the option ``stop_delay``, the node keeps accepting calls until that delay ends, and answers the calls under way. If
+        With the option ``stop_delay``, the node keeps accepting calls until that delay ends, and answers the calls in flight. If
         you cancel this method meanwhile, the node closes at once.
         """
         if self._forked:

@@ -27,13 +27,13 @@ from paxos.node.open_node import may_open, open_node
 from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import LOOK_EVERY
 
-#: The exit of the process waits this many seconds for a method of a state machine.
+#: At process exit, wait at most this many seconds for a running state machine method to return.
 _AT_EXIT: Final = 5.0
 _open: Final[set[SyncNode]] = set()
 
 
 def close_at_exit() -> None:
-    """Closing makes a checkpoint. Without that checkpoint, the node could restart only with the present code."""
+    """Closes all open nodes, so that they make a checkpoint. Without one, a node could restart only with the same code."""
     for node in [*_open]:
         if not node._forked:
             node._close(_AT_EXIT)
@@ -52,7 +52,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
     _serving: LoopThread | None = None  # the thread that serves other processes
 
     def __init__(self, engine: Engine, runtime: NodeRuntime) -> None:
-        runtime.groups.follow_table(FOREVER)  # `group` may be called on another thread, which cannot start groups
+        runtime.groups.follow_table(FOREVER)  # start the groups now: `group()` cannot do so on other threads
         self._thread = threading.Thread(
             target=copy_context().run, args=(self._run,), name=f"paxos-apply-{runtime.first.node_id}", daemon=True
         )
@@ -80,7 +80,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
         refuse_greenlets()
         checked = Options.make(**options)
         with logs_as(node_id), metrics_server(node_id, checked) as metrics, Endpoints(path, checked) as endpoints:
-            known, waited = Kinds(state_machine, kinds), 0  # the cluster must not add a node that cannot start
+            known, waited = Kinds(state_machine, kinds), 0  # validate first: a node that cannot start must not join
             while not may_open(path, node_id, cluster, bind, checked, waited):
                 time.sleep(1)
                 waited += 1
@@ -93,7 +93,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
                 node.close()
                 raise
             if endpoints.open:
-                from paxos.remote.server.server import Server  # Endpoints has loaded it
+                from paxos.remote.server.server import Server  # already imported by Endpoints
 
                 node._server = Server(endpoints.open, node._local, here=False)
                 node._serving = LoopThread(f"paxos-serve-{node_id}")
@@ -119,11 +119,11 @@ class SyncNode(SyncFirstGroup, AnyNode):
             self._runtime.refuse_calls()
 
     def close(self, timeout: float = 30.0) -> None:
-        """Closes the node. If this node is the leader, it first hands over the leadership. Proposals under way may end with
-        OutcomeUnknown. A small typed state gets a checkpoint. You may call this method again. In a forked child process, it does
-        nothing.
+        """Closes the node. If this node is the leader, it first hands over the leadership. Proposals in flight may end with
+        OutcomeUnknown. The node checkpoints a typed state if it is small. You may call this method again. In a forked child
+        process, it does nothing.
 
-        With the option ``stop_delay``, the node keeps accepting calls until that delay ends, and answers the calls under way.
+        With the option ``stop_delay``, the node keeps accepting calls until that delay ends, and answers the calls in flight.
         Ctrl-C during the delay closes the node at once.
 
         :param timeout: time limit in seconds for the method of the state machine that is running. If the method takes

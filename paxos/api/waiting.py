@@ -29,7 +29,7 @@ from paxos.status import BackupInfo
 P = ParamSpec("P")
 T = TypeVar("T")
 
-#: A thread waits this number of seconds longer than its time limit, because the node knows best how the call has ended.
+#: A thread waits this many seconds beyond its timeout, so that the node can report the call's actual outcome first.
 GRACE: Final = 0.5
 STUCK: Final = (
     "the thread that applies values did not answer in time. "
@@ -41,19 +41,19 @@ class Waiter(Protocol):
     """Makes completions that a public method can await."""
 
     def expect(self, timeout: float, late: type[PaxosError] = OutcomeUnknown, /) -> Any:
-        """Returns the completion for a call. Raises RuntimeError if the caller could not wait for it here.
+        """Returns the completion for a call. Raises RuntimeError if the caller is on the wrong thread or event loop.
 
-        If a stuck node lets ``timeout`` seconds pass without an answer, the completion may end with ``late``.
+        If the node is stuck and does not answer within ``timeout`` seconds, the completion may fail with the error ``late``.
         """
 
     def expect_fact(self, timeout: float, /) -> Any:
-        """Like ``expect``, for a call that changes nothing, and that a node in this process answers at once on any thread."""
+        """Like ``expect``, but for read-only calls such as ``status``, which a local node answers at once on any thread."""
 
     def expect_within(self, seconds: float, /) -> Any:
         """Returns a completion that gets the result None after ``seconds``. Call its ``cancel`` when the wait has ended."""
 
     def check(self) -> None:
-        """Raises RuntimeError if the caller could not wait here."""
+        """Raises RuntimeError if the caller is not allowed to wait on this thread or event loop."""
 
     def now(self) -> float:
         """Returns the time of the caller's clock, in seconds."""
@@ -86,7 +86,7 @@ class LoopWaiter:
         return self._loop.time()
 
     async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
-        from paxos.group.backups.backup_file import save_apart  # most clients need not load the formats of files
+        from paxos.group.backups.backup_file import save_apart  # lazy: most clients never need the backup formats
 
         return await save_apart(open_(), to)
 
@@ -97,13 +97,13 @@ class ThreadAnswer:
     __slots__ = ("_done", "_late", "_outcomes", "_result", "_timeout", "unchecked")
 
     def __init__(self, timeout: float, late: type[PaxosError]) -> None:
-        if timeout != timeout:  # nobody can wait for NaN seconds, so the call must not begin
+        if timeout != timeout:  # reject a NaN timeout before the call begins
             nanoseconds(timeout)
         self._timeout, self._late = timeout, late
         self._done = False
         self._result: object = None
         self._outcomes: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()  # the first one wins
-        #: Checks that this thread may wait. It is set if the check can be put off until the thread really has to wait.
+        #: A deferred check that this thread is allowed to block, or None. `wait` runs it only if there is no outcome yet.
         self.unchecked: Callable[[], None] | None = None
 
     def done(self) -> bool:
@@ -132,7 +132,7 @@ class ThreadAnswer:
             try:
                 raise error
             finally:
-                del error  # otherwise the error and this frame would keep each other alive
+                del error  # break the reference cycle between the error and this frame
 
     def __await__(self) -> Generator[ThreadAnswer, None, object]:
         yield self  # to `_finish`, which calls `wait`
@@ -142,7 +142,7 @@ class ThreadAnswer:
 
 
 class _Pause(ThreadAnswer):
-    """An answer whose wait ends without an error when the time is over."""
+    """An answer whose ``wait`` returns on timeout instead of raising an error."""
 
     __slots__ = ()
 
@@ -155,7 +155,7 @@ class _Pause(ThreadAnswer):
 
 
 class ThreadWaiter:
-    """Lets threads wait. ``refuse_own_thread`` raises RuntimeError on a thread that must not."""
+    """Lets threads wait. ``refuse_own_thread`` raises RuntimeError on a thread that must not block."""
 
     def __init__(self, refuse_own_thread: Callable[[], None]) -> None:
         self._refuse_own_thread = refuse_own_thread
@@ -181,7 +181,7 @@ class ThreadWaiter:
     now = staticmethod(time.monotonic)
 
     async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
-        from paxos.group.backups.backup_file import save_backup  # most clients need not load the formats of files
+        from paxos.group.backups.backup_file import save_backup  # lazy: most clients never need the backup formats
 
         self._refuse_own_thread()
         with open_() as stream:
@@ -191,7 +191,7 @@ class ThreadWaiter:
 def _finish(call: Awaitable[T]) -> T:
     """Runs a call to its end on this thread. The call may await only the completions of a :class:`ThreadWaiter`.
 
-    An error bypasses the coroutine, which would replace some exceptions of commands, such as StopIteration.
+    Errors are raised here, not thrown into the coroutine, which would replace exceptions such as a command's StopIteration.
     """
     steps = call.__await__()
     try:
@@ -259,7 +259,7 @@ def unchanged(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[
 
 
 class _Changes(AsyncIterator[Any]):
-    """See :func:`changes`. An async generator would need an event loop to close it."""
+    """The iterator that :func:`changes` returns. It is a class, because closing an async generator needs an event loop."""
 
     def __init__(self, waiter: Waiter, next_: NextChange) -> None:
         self._waiter, self._next = waiter, next_
@@ -283,5 +283,5 @@ class _Changes(AsyncIterator[Any]):
 
 
 def changes(waiter: Waiter, next_: NextChange) -> AsyncIterator[Any]:
-    """Yields a value, and then each new one."""
+    """Yields the current value, and then the new value after each change."""
     return _Changes(waiter, next_)

@@ -32,7 +32,7 @@ from paxos.errors import group_title, kind_title, listed
 
 #: The time limit of upgrade, skip, resume and reset-time, in seconds.
 TIMEOUT: Final = 30.0
-#: Number of groups that are asked at the same time. One slow group then delays no other group.
+#: Number of groups that are checkpointed concurrently, so that one slow group does not delay the others.
 AT_ONCE: Final = 4
 #: Seconds between two checks whether the state machine of a group hangs during its checkpoint.
 HANG_CHECK: Final = 0.25
@@ -103,7 +103,7 @@ def checkpoint(at: Target, group: str | None, timeout: float, as_json: bool) -> 
 async def _checkpoint(client: Operator, name: str, patient: bool) -> dict[str, Any]:
     """Returns the old and the new checkpoint of a group. Unless ``patient``, fails as soon as its state machine hangs."""
     group = _group(client, name)
-    status = await group.status(timeout=math.inf)  # a snapshot may block the event loop of the node for any time
+    status = await group.status(timeout=math.inf)  # a snapshot may block the event loop of the node indefinitely
     row = {"name": name, "before": status.checkpoint, "checkpoint": 0}
     if name and not status.applied and status.state_machine_error is None:
         return row  # a new group has no state until its first leader has taken over
@@ -126,7 +126,7 @@ async def _checkpoint(client: Operator, name: str, patient: bool) -> dict[str, A
 
 
 async def _checkpoint_all(client: Operator, held: dict[str, bool]) -> tuple[list[dict[str, Any]], list[str]]:
-    """Tries all groups, also after a failure. Returns their checkpoints, and the groups that only other nodes hold."""
+    """Tries all groups, even after a failure. Returns their checkpoints, and the groups that only other nodes hold."""
     made: dict[str, dict[str, Any]] = {}
     failed: dict[str, PaxosError] = {}
     elsewhere: list[str] = []
@@ -272,7 +272,7 @@ def accept(directory: Path | None) -> None:
     may get other effects than their callers were told. `paxos freeze --from` has no such risk. See
     docs/how-to/change-your-code.md.
     """
-    from paxos.offline.deploy.accept_code import accept_code  # the other commands need not load the log
+    from paxos.offline.deploy.accept_code import accept_code  # lazy: the other commands do not need the log modules
 
     for kind, accepted in accept_code(data_directory(directory)).items():
         checked = "nothing checks this" if accepted.alone else "the node stops if a checksum shows this"
@@ -330,9 +330,9 @@ def skip(instance: int, index: int, checksum: str, group: str | None, at: Target
 async def _failed_group(client: Operator) -> str:
     """Returns the name of the group that ``skip`` means without ``--group``.
 
-    The alarm of the first group advises a command without this option, so the first group comes first, also when that
-    command is repeated. Two other groups may fail at values with the same numbers. A skipped value is lost, so this function
-    does not choose between them.
+    The first group takes precedence, even when the command is repeated, because its alarm suggests a command without ``--group``.
+    If several named groups have failed, this function refuses to guess: their failed values may have the same numbers, and a
+    skipped value is lost.
     """
     if (await client.status()).state_machine_error is not None:
         return ""

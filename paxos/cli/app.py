@@ -80,7 +80,7 @@ def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
         complain("paxos: terminated")
         return 143
     except (PaxosError, OSError) as error:
-        # These errors may show code to copy, or a list of wrong lines.
+        # Keep the line breaks of ConfigError and SchemaDiffers: they may show code to copy, or a list of invalid lines.
         text = str(error) if isinstance(error, ConfigError | SchemaDiffers) else " ".join(str(error).split())
         for line in f"paxos: {text or type(error).__name__}".split("\n"):
             complain(line)

@@ -23,14 +23,14 @@ revision_option = click.option(
 
 
 def load_name(text: str, form: str) -> Any:
-    """Imports ``module:name`` from the user's code. Raises ValueError. ``form`` describes a valid text."""
+    """Imports ``module:name`` from the user's code. Raises ValueError. ``form`` describes the syntax, for the error message."""
     module, _, name = text.partition(":")
     if not module or not name or module.endswith(".py") or "/" in module:
         raise ValueError(f"{text!r} is not {form}")
     if os.getcwd() not in sys.path:  # as under `python -m`
         sys.path.insert(0, os.getcwd())
     try:
-        with redirect_stdout(sys.stderr):  # stdout belongs to the result of the tool
+        with redirect_stdout(sys.stderr):  # stdout is reserved for the tool's own output
             return pkgutil.resolve_name(text)
     except (Exception, SystemExit) as error:  # the import runs the user's code
         advice = ""
@@ -54,7 +54,7 @@ def load_app(text: str) -> Any:
 
 
 def _load(ctx: click.Context, param: click.Parameter, text: str | None) -> object:
-    ctx.meta["app"] = text  # for advice that repeats the option
+    ctx.meta["app"] = text  # saved so that suggested commands can include the same --app
     return parsed(load_app)(ctx, param, text)
 
 

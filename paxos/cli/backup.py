@@ -39,7 +39,7 @@ def command() -> None:
 
 
 def print_backup(name: str, info: BackupInfo, as_json: bool, err: bool = False) -> None:
-    """Prints what a verified backup holds. ``err``: print to stderr."""
+    """Prints a summary of a verified backup. ``err``: print to stderr."""
     if as_json:
         click.echo(json.dumps(asdict(info)), err=err)
         if err:  # the JSON names the missing groups, and more lines on stderr would make it unreadable

@@ -28,7 +28,7 @@ from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode
 
-#: Seconds within which a chosen value must reach the archive, and within which its nodes count it in their archive lag.
+#: Seconds allowed for a chosen value to reach the archive, and for a node to include that value in its reported archive lag.
 ARRIVES_WITHIN, NOTICED_WITHIN = 10.0, 2.0
 
 
@@ -62,7 +62,7 @@ def print_archive(clusters: Sequence[ArchiveInfo], as_json: bool) -> None:
 
 
 def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: bool) -> None:
-    """Raises PaxosError if an object is damaged, or a newest state cannot be restored."""
+    """Verifies an archive. Raises PaxosError if an object is damaged, or if a group's newest state cannot be restored."""
     with refusing(), showing_progress() as progress:
         running, doubt = _compare_with_node(archive, cluster_id)
         if trial:  # a trial needs a single cluster, so check that before hours of reading
@@ -81,7 +81,7 @@ def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: b
             else _age(each)
         )
         click.echo(f"cluster {each.cluster_id}: {conclusion}", err=True)
-    if trial:  # even if the cluster is down, because its operator may soon need the restore
+    if trial:  # run the trial even if the cluster is down: the operator may soon need a real restore
         try_restore(archive, cluster_id)
     if doubt:
         raise PaxosError(doubt)
@@ -94,7 +94,7 @@ def _age(cluster: ArchiveInfo) -> str:
 
 
 def _compare_with_node(archive: str, cluster_id: str | None) -> tuple[str | None, str]:
-    """Returns the cluster of the node in the settings, and why the archive may lack its writes."""
+    """Returns the cluster id of the configured node, and the reason why the archive may lack writes ("" if there is none)."""
     running = None
     try:
         if not (settings().path or settings().options.get("serve")):
@@ -138,20 +138,20 @@ def _lacking(archive: str, node: Target, cluster_id: str) -> list[str]:
 
 
 async def _chosen(client: Operator) -> dict[int, int]:
-    """Returns a chosen watermark for the id of each group. It is 1 for the groups of other nodes."""
-    await client.ask("CATCHUP")  # a node that is cut off may know as little as the archive
+    """Returns the chosen watermarks by group id. Groups that only other nodes hold get the value 1."""
+    await client.ask("CATCHUP")  # a partitioned node may be as stale as the archive
     chosen = {0: (await client.status()).chosen}
     for each in await client.groups():
         chosen[each.id], group = 1, client.group(each.name)
         if each.instance is not None:
-            with suppress(UnknownGroup):  # it has just been dropped
-                await group.wait_ready(STEP_TIMEOUT)  # it may lack a majority, although the first group has one
+            with suppress(UnknownGroup):  # the group has just been dropped
+                await group.wait_ready(STEP_TIMEOUT)  # this group may lack a majority, although the first group has one
                 chosen[each.id] = (await group.status()).chosen
     return chosen
 
 
 async def _unconfirmed(begun: float, client: Operator) -> set[int]:
-    """Returns the groups of other nodes, except those whose writes before ``begun`` a voter reports as archived."""
+    """Returns the ids of groups held only by other nodes, unless a voter reports their writes before ``begun`` as archived."""
     if not (elsewhere := [each for each in await client.groups() if each.instance is None]):
         return set()
     waited = time.monotonic() - begun - NOTICED_WITHIN

@@ -55,7 +55,7 @@ def bring_back(
     locations: dict[str, Any] = {"at": None if files else at, "path": None, "backup": None, "cluster_id": cluster_id}
     for file in files:
         locations |= {"path": Path(file)} if Path(file).is_dir() and not is_archive(file) else {"backup": file}
-    at.run(lambda client: client.members())  # its errors have the advice for the command line
+    at.run(lambda client: client.members())  # connect first: `at.run` adds command-line advice to errors
     try:
         with (
             redirect_stdout(sys.stderr),  # the user's code may print

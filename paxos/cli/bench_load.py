@@ -1,5 +1,4 @@
-"""The load of ``paxos bench``. Tasks in the process of a node propose or read values. Each task has one call under
-way."""
+"""The load of ``paxos bench``. Tasks in the process of a node propose or read values. Each task has one call in flight."""
 
 from __future__ import annotations
 
@@ -14,8 +13,8 @@ from typing import Any, Final
 
 import paxos
 
-#: Only this number of clients measure the time of their calls. A sample of every call would slow down the node, and would need
-#: more memory than the node itself.
+#: Only this many clients time their calls. Sampling every call would slow the node down, and would need more memory than the node
+#: itself.
 TIMED: Final = 32
 
 
@@ -40,8 +39,8 @@ class LoadOptions:
 
 @dataclass(frozen=True)
 class LoadResult:
-    """The results. ``values`` counts the calls that ended during the measurement. The latencies are those of calls that
-    also began during it, of at most :data:`TIMED` clients."""
+    """The results. ``values`` counts the calls that ended during the measurement. The latencies cover only calls that both began
+    and ended during the measurement, from at most :data:`TIMED` clients."""
 
     values: int
     seconds: float
@@ -62,15 +61,14 @@ async def run_load(
 ) -> LoadResult:
     """Runs the load during the warm-up and the measurement. Spreads the clients over the groups, if there are any.
 
-    ``opened`` is called before the measurement, and ``closed`` after it, while the load runs. They may take long without
-    an effect on the results. Refused calls are counted and repeated. After any other error, the load ends and this
-    function raises the error.
+    ``opened`` is called before the measurement, and ``closed`` after it, while the load runs. Their duration does not affect the
+    results. Refused calls are counted and retried. After any other error, the load ends and this function raises the error.
     """
     value = b"v" * options.value_size
     argument = value if options.batch == 1 else [value] * options.batch
     method = ("read" if options.read else "propose") + ("" if options.batch == 1 else "_many")
     own = (await node.status()).node_id
-    # A single client calls at the leader, as it does without groups.
+    # Put the groups that this node leads first, so that a single client calls the leader, as it does without groups.
     rows = sorted(await node.groups(), key=lambda row: row.leader is None or row.leader.node_id != own)
     groups = [node.group(row.name) for row in rows] or [node]
     calls = [getattr(group, method) for group in groups]
@@ -79,7 +77,7 @@ async def run_load(
     measuring = stopping = False
     refused = ended = 0
 
-    # The choice is random, because every n-th client could be in a group with the same leader.
+    # Pick the timed clients at random: with a fixed stride, all their groups could have the same leader.
     timed = random.Random(0).sample(range(options.clients), min(TIMED, options.clients))
 
     async def client(call: Callable[[Any], Awaitable[object]], is_timed: bool) -> None:

@@ -3,8 +3,8 @@
 Messages are JSON objects, one in each line. The process reads ``{"do": "status"}`` and ``{"do": "load", …}`` from
 stdin, and writes ``{"event": …}`` to stdout. It stops when stdin ends.
 
-After the warm-up of a load, the process writes the event ``opened``. It measures from the message ``{"do": "measure"}``
-on. So the parent process can first ask all nodes for their status, which takes long if they have many groups.
+After the warm-up of a load, the process writes the event ``opened``. It starts measuring when it receives ``{"do": "measure"}``.
+So the parent process can first ask all nodes for their status, which is slow if they have many groups.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Echo(paxos.StateMachine):
         return len(query)
 
     def snapshot(self, writer: paxos.SnapshotWriter) -> None:
-        """Writes nothing. Without this method, a long benchmark could not delete old log."""
+        """Writes nothing. Without this method, a long benchmark could not truncate its log."""
 
     def restore(self, reader: paxos.SnapshotReader) -> None:
         """Reads nothing."""
@@ -129,7 +129,7 @@ def main() -> int:
     # Log only errors. Otherwise the first nodes to start would log warnings, because the other nodes do not run yet.
     logging.basicConfig(level=logging.ERROR, format="%(message)s")
     try:
-        # Both modules have a function run().
+        # Both asyncio and uvloop have a function run().
         importlib.import_module(options["loop"]).run(work(options))
     except (paxos.PaxosError, OSError) as error:
         say("failed", error=f"{type(error).__name__}: {error}")

@@ -1,6 +1,6 @@
-"""The option ``-c``, with which a command takes what it needs from the settings of ``paxos run``.
+"""The option ``-c``, which lets a command read its defaults from the settings of ``paxos run``.
 
-A command reads the settings only if its own arguments leave something open.
+A command reads the settings only for values that its own arguments do not supply.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ def config_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def has_config() -> bool:
-    """Whether the command line names settings."""
+    """Whether the user passed ``-c`` or ``--set``."""
     meta = click.get_current_context().meta
     return bool(meta["config"] or meta["set"])
 
 
 def given_again() -> list[str]:
-    """Returns these options and ``--app`` as the user gave them, for advice that names another command."""
+    """Returns ``--app``, ``-c``, ``--node-id`` and ``--set`` as the user gave them, for use in a suggested command."""
     meta = click.get_current_context().meta
     pairs = [("--app", meta["app"]), ("-c", meta["config"]), ("--node-id", meta["node_id"])]
     pairs += [("--set", each) for each in meta["set"]]
@@ -48,12 +48,12 @@ def given_again() -> list[str]:
 def settings(*only: str) -> run_settings.RunSettings:
     """Returns the settings from the file, the environment and the flags. Raises UsageError.
 
-    With ``only``, all other keys keep their defaults. So a ``{node_id}`` in their values needs no id.
+    With ``only``, just those keys are parsed, and the rest keep their defaults. So ``{node_id}`` in the rest needs no node id.
     """
     meta = click.get_current_context().meta
     flags = {} if meta["node_id"] is None else {"node_id": meta["node_id"]}
     try:
-        if "given" not in meta:  # the file may be a pipe
+        if "given" not in meta:  # read the file only once, because it may be a pipe
             meta["given"] = run_settings.read(meta["config"], flags | dict(map(run_settings.split_pair, meta["set"])))
         given = {key: each for key, each in meta["given"].items() if not only or key in (*only, "node_id")}
         return run_settings.parse(meta["config"], given)
@@ -63,7 +63,7 @@ def settings(*only: str) -> run_settings.RunSettings:
 
 def setting(key: str, instead: str) -> Any:
     """Returns a setting that the command needs. ``instead`` is the argument that the user could have given in its place."""
-    found = settings(key) if key in ("cluster", "archive") else settings()  # these are the same for each node id
+    found = settings(key) if key in ("cluster", "archive") else settings()  # these two do not depend on the node id
     if not (found.options.get(key) or getattr(found, "path" if key == "serve" else key, None)):
         raise click.UsageError(
             f"give {instead}, or -c FILE with the settings of the node: the setting {key} is not known"
@@ -79,7 +79,7 @@ def data_directory(given: Path | None) -> Path:
 
 
 def app_of(kind: str, required: bool = True, here_first: bool = False) -> Any:
-    """Returns the class that ``paxos run`` has for a kind of groups, or None. The kind of the first group is empty."""
+    """Returns the class that ``paxos run`` uses for groups of this kind, or None. The kind of the first group is ``""``."""
     from paxos.cli.run import import_machines  # most commands need not load SQLite and the Redis service
 
     meta = click.get_current_context().meta

@@ -72,9 +72,9 @@ class DemoReport:
 
 
 class Load:
-    """Runs several writers, and remembers each acknowledged order. Each writer has a client, which begins at one of the nodes.
+    """Runs several writers, and records each acknowledged order. The clients of the writers are spread over the nodes.
 
-    The writers repeat nothing: ``execute`` goes on at another node, and applies each command exactly once.
+    The writers never retry: ``execute`` itself fails over to another node, and applies each command exactly once.
     """
 
     def __init__(self, addresses: list[str], writers: int) -> None:
@@ -97,8 +97,8 @@ class Load:
                 raise result
 
     def first_after(self, since: float) -> float | None:
-        """Returns the time when the first write that was sent after ``since`` was acknowledged, or None if there is none
-        yet. All times are from ``time.monotonic()``."""
+        """Returns the earliest acknowledgement time among the writes sent after ``since``, or None if there is none yet. All
+        times are from ``time.monotonic()``."""
         later = itertools.takewhile(lambda times: times[1] >= since, reversed(self._times))
         return min((acknowledged for sent, acknowledged in later if sent >= since), default=None)
 

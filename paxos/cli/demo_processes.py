@@ -37,7 +37,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def write_settings(directory: Path, nodes: int, more: str = "") -> Path:
-    """Writes the one file of settings for a cluster on this machine, and returns its path."""
+    """Writes the settings file that all nodes of a local cluster share, and returns its path."""
     cluster = ", ".join(f'{number} = "127.0.0.1:{port}"' for number, port in enumerate(free_ports(nodes), 1))
     file = directory / "node.toml"
     file.write_text(f'cluster = {{ {cluster} }}\npath = "{{node_id}}"\n{more}')

@@ -1,4 +1,4 @@
-"""``paxos doctor``: checks a machine before it gets a node."""
+"""``paxos doctor``: checks whether a machine is fit to run a node."""
 
 from __future__ import annotations
 

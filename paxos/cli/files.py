@@ -54,10 +54,10 @@ def showing_progress() -> Iterator[Callable[[str, int, int], None]]:
 @contextlib.contextmanager
 def exit_on_sigterm() -> Iterator[None]:
     """Turns SIGTERM, and the SIGHUP of a terminal that closes, into an exception, so that unfinished files are removed."""
-    if threading.current_thread() is not threading.main_thread():  # only that thread gets signals
+    if threading.current_thread() is not threading.main_thread():  # only the main thread receives signals
         yield
         return
-    numbers = [signal.SIGTERM] + [signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) != signal.SIG_IGN)  # as under nohup
+    numbers = [signal.SIGTERM] + [signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) != signal.SIG_IGN)  # respect nohup
     before = {each: signal.signal(each, lambda number, frame: sys.exit(128 + number)) for each in numbers}
     try:
         yield

@@ -25,9 +25,9 @@ Examples:
 
 
 def _machines(names: tuple[str, ...]) -> list[tuple[str, int, StateMachine]]:
-    """Returns a tuple for each class: the name by which it was found, the id of its state machine, and an object."""
+    """Returns a tuple for each class: its import name, the id of its state machine, and an instance of the class."""
     given = settings("state_machine", "kinds")
-    if given.folder is not None:  # as for `paxos run`
+    if given.folder is not None:  # the same import path as in `paxos run`
         sys.path[:0] = [str(given.folder), os.getcwd()]
     found: dict[type, tuple[str, int, StateMachine]] = {}
     for name in names or filter(None, [given.state_machine, *given.kinds.values()]):
@@ -44,7 +44,7 @@ def _machines(names: tuple[str, ...]) -> list[tuple[str, int, StateMachine]]:
 
 
 def _needed(at: Target, keep_for: tuple[str, ...]) -> tuple[set[str], dict[str, set[str]]]:
-    """Returns the checksums of the code that the cluster needs, and those that each backup and archive needs."""
+    """Returns the checksums of the code versions that are still needed: by the cluster, and by each backup and archive."""
     members = at.run(lambda client: client.ask("OVERVIEW", every_group=False))["members"]
     if silent := [each["node_id"] for each in members if each["code"] is None]:
         raise RequestFailed(

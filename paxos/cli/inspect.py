@@ -135,9 +135,9 @@ def _read(
     depth: int,
     rows: int | None,
 ) -> tuple[object, str]:
-    """Returns the part of the state, and a text with its instance and its time."""
+    """Returns the requested part of the state, and a text that names the state's instance and time."""
     if app is not None:
-        _refuse_files(app)  # before a large state is fetched
+        _refuse_files(app)  # fail early, before fetching a large state
     group = report.group
     with (
         showing_progress() as progress,
@@ -191,17 +191,17 @@ def _gap(first: int, last: int, wall: int) -> None:
 
 
 def _after(first: Moment, last: Moment | None) -> Moment | None:
-    """Returns the moment that follows ``--to``. The lines show whole milliseconds."""
+    """Returns the exclusive end for ``--to``: the next instance, or the next millisecond (the precision of the output)."""
     if type(first) is type(last) and first > last:  # type: ignore[operator]
         raise click.UsageError(f"--from {first} is above --to {last}")
     return last + 1 if isinstance(last, int) else last and last + timedelta(milliseconds=1)
 
 
 def _without_pages(entry: HistoryEntry) -> HistoryEntry:
-    """Replaces the bytes in a write of a database with its summary, and numbers that tell a large change from a small one."""
+    """Replaces the raw pages of a SQL write with a summary of its statements, and with page counts that show its size."""
     match entry.command, entry.arguments:
         case "write", {"onto": bytes(), "packed": bytes(packed), "size": size, "owner": owner}:
-            from paxos.sql.protocol import summary_of  # other groups need not load SQLite
+            from paxos.sql.protocol import summary_of  # lazy: only databases need SQLite
 
             shown: dict[str, object] = {} if size is None else {"statements": summary_of(packed)}
             shown |= {"pages_changed": int.from_bytes(packed[:4], "little"), "pages_after": size, "owner": owner}
@@ -244,13 +244,12 @@ def history_(
     """
     first, count, unknown = first or 0, 0, 0
     end = _after(first, last)
-    wanted = {
-        name.rpartition(".")[2].lower() for name in names
-    }  # the warning about a slow call and the metrics say Shop.pay
+    # Also accept "Shop.pay", because slow-call warnings and metrics name commands in this form.
+    wanted = {name.rpartition(".")[2].lower() for name in names}
     seen: set[str | None] = set()
     # Output on the same terminal would garble a progress bar.
     bar = nullcontext(lambda what, done, of: None) if sys.stdout.isatty() else showing_progress()
-    out, undecoded = sys.stdout, False  # the user's code may print, and the bar replaces sys.stdout
+    out, undecoded = sys.stdout, False  # save the real stdout: the redirect below and the progress bar both replace it
     with (
         redirect_stdout(sys.stderr),
         bar as progress,

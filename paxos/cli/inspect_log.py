@@ -163,7 +163,7 @@ def _segment(segment: Segment) -> str:
     if segment.header is None:
         return f"segment {segment.number}  {segment.name}  {segment.size} bytes: the header does not verify"
     header = segment.header
-    durable = divmod(header["durable"], header["size"] or 1)  # a damaged first segment gives the log no size
+    durable = divmod(header["durable"], header["size"] or 1)  # the size is 0 if the first segment is damaged
     return (
         f"segment {segment.number}  {segment.name}  {segment.used} of {segment.size} bytes in use, "
         f"{segment.writes} writes, {segment.records} records; header: durable {durable[0]}:{durable[1]}, "

@@ -33,7 +33,7 @@ _STATUS: Final = {"passed": 0, "failed": 1, "not compared": 3}
 def _named_groups(
     first: GroupSource, locations: dict[str, Any], names: list[str], progress: Progress
 ) -> Generator[GroupSource]:
-    """Yields these groups, from the location of the first one."""
+    """Yields the groups in ``names``, read from the same location as ``first``."""
     if locations["backup"] is not None:
         yield from groups_in_backup(locations["backup"], set(names), progress)
     elif isinstance(first, StoredGroup):
@@ -68,9 +68,9 @@ def _rehearse(
 
 
 def _classes(app: Any, kinds: set[str]) -> Iterator[tuple[str, Path]]:
-    """Yields the rehearsed classes with their files, because the old and the new code have the same names."""
+    """Yields the name and the file of each rehearsed class. The name alone would not tell the old code from the new."""
     for kind in kinds:
-        with suppress(PaxosError):  # the report has this error
+        with suppress(PaxosError):  # the report already includes this error
             for each in map(type, machines_of(app or app_of(kind, here_first=True)).values()):
                 yield (
                     each.__name__,
@@ -79,7 +79,7 @@ def _classes(app: Any, kinds: set[str]) -> Iterator[tuple[str, Path]]:
 
 
 def _refuse_hidden_code(file: Path) -> None:
-    """Raises UsageError if ``file``, which has the code in force, hides other code beside the settings."""
+    """Raises UsageError if ``file``, which holds the code in force, shadows a different version in the settings folder."""
     if (folder := settings("state_machine").folder) and file.is_relative_to(Path.cwd()):
         other = folder / file.relative_to(Path.cwd())
         with suppress(OSError):
@@ -181,7 +181,7 @@ def command(
         raise click.UsageError("give either --kind or --group")
     args = ["LOG", "", "0", "0"] if kind or names else ["ALL", ""]
     try:
-        # The user's code may print, and stdout belongs to the report.
+        # The user's code may print, and stdout is reserved for the report.
         with (
             refusing(),
             showing_progress() as progress,
@@ -190,7 +190,7 @@ def command(
         ):
             reports = _rehearse(first, locations, app, revision_of(results_revision), kind, names)
             classes = sorted({*_classes(app, {first.kinds.get(each.group, "") for each in reports})})
-    except PaxosError as error:  # the errors of the code are in the reports
+    except PaxosError as error:  # a problem with the data or the node; errors in the user's code are in the reports
         raise click.UsageError(str(error)) from error
     if not app and not any(each.upgrade or each.problem for each in reports):
         for _, file in classes:

@@ -25,7 +25,7 @@ from paxos.offline.moments import Moment, TooEarly, cut, position_text, require_
 from paxos.offline.replay import GroupSource, StoredGroup
 from paxos.offline.stopped_node import Progress, StoppedNode
 
-#: Seconds for one answer. The node may have to read its whole log for it.
+#: Timeout for one answer, in seconds. It is long because the node may have to read its whole log.
 _ANSWER_TIMEOUT: Final = 600.0
 
 cluster_id_option = click.option("--cluster-id", metavar="ID", help="The cluster, if the archive has several.")
@@ -53,9 +53,9 @@ def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 @contextmanager
 def group_at(locations: dict[str, Any], args: list[str], progress: Progress) -> Iterator[GroupSource]:
-    """Yields a group at the one location that the user has named. ``locations`` has the values of the options, by their names.
+    """Yields a group, read from the one location that the user specified. ``locations`` maps option names to their values.
 
-    ``args`` ask a running node for an excerpt; see :mod:`paxos.remote.server.backups`. The second one is the name of the group.
+    ``args`` is the request for an excerpt from a running node; see :mod:`paxos.remote.server.backups`. ``args[1]`` is the group.
     """
     _check_one(locations)
     path, group = locations["path"], args[1]
@@ -72,7 +72,7 @@ def group_at(locations: dict[str, Any], args: list[str], progress: Progress) -> 
             if path is not None:
                 yield StoredGroup(stack.enter_context(StoppedNode(path)), group, progress)
             elif locations["at"] is not None:
-                again = args[0] == "BEFORE"  # the first pass finds the instance of the time
+                again = args[0] == "BEFORE"  # two passes are needed: the first maps the time to an instance
                 yield stack.enter_context(fetched_group(io.BufferedReader(stream), group, progress, again=again))
             else:
                 yield stack.enter_context(group_in_backup(locations["backup"], group, progress))
@@ -86,12 +86,12 @@ def group_at(locations: dict[str, Any], args: list[str], progress: Progress) -> 
 def group_before(
     locations: dict[str, Any], group: str, before: Moment | None, progress: Progress, *, since: Moment | None = None
 ) -> Iterator[GroupSource]:
-    """Yields a group that ends at the moment ``before``. For ``locations``, see :func:`group_at`.
+    """Yields the data of a group up to the moment ``before``. For ``locations``, see :func:`group_at`.
 
-    ``locations`` may also have an archive as ``backup``, and its ``cluster_id``. The archive in the settings takes the place of a
-    node that does not have the moment, or whenever ``cluster_id`` is given.
+    ``locations`` may also name an archive in ``backup``, with a ``cluster_id``. The configured archive is used instead of the
+    node if the node has no data for that moment, or if ``cluster_id`` is given.
 
-    With ``since``, the group can only give a history. It may have more instances than those between the two moments.
+    With ``since``, the result can only be used to list the history. It may include instances outside the requested range.
     """
     locations = dict(locations)
     cluster_id, archive, known = locations.pop("cluster_id", None), locations.get("backup"), None
@@ -100,14 +100,14 @@ def group_before(
         if (archive := _archive_of_node(locations)) is None:
             raise click.UsageError("--cluster-id goes with an archive")
     elif not is_archive(archive):
-        restores = click.get_current_context().params.get("new_name")  # perhaps a dropped group
+        restores = click.get_current_context().params.get("new_name")  # a restore may ask for a dropped group
         is_past = before is not None or since is not None or restores
         archive = _archive_of_node(locations) if is_past else None
         with ExitStack() as stack:
             try:
                 known = stack.enter_context(group_at(locations, _args(group, before, since), progress))
                 _prepare(known, before, since, strict=archive is not None)
-            except (TooEarly, UnknownGroup, NotRunning, click.UsageError) as error:  # the last: its directory is gone
+            except (TooEarly, UnknownGroup, NotRunning, click.UsageError) as error:  # UsageError: no data directory
                 if archive is None and isinstance(error, UnknownGroup) and _archive_of_node(locations):
                     raise UnknownGroup(f"{error}. To read a dropped group from the archive, give --before") from error
                 if archive is None:
@@ -117,7 +117,7 @@ def group_before(
                 yield known
                 return
         cluster_id = _cluster_id(locations, known)
-    # An instance means something else in another group of the same name.
+    # Pin the group id: a re-created group with the same name numbers its instances differently.
     id_ = known.row.id if known and known.row and not isinstance(before, datetime) else None
     with (
         exit_on_sigterm(),
@@ -137,24 +137,24 @@ def group_before(
 
 
 def _archive_of_node(locations: dict[str, Any]) -> Any:
-    # With only --at, the user may mean another cluster than that of this machine's variables.
+    # With only --at, the target may not be the cluster that this machine's environment variables describe.
     if locations["at"] is None or (click.get_current_context().params["at"] and not has_config()):
         return None
     return settings("archive").options.get("archive")
 
 
 def _prepare(source: GroupSource, before: Moment | None, since: Moment | None, *, strict: bool) -> None:
-    """Makes a source end at the wanted state. Raises TooEarly; with ``strict`` also if an archive may have a better answer."""
+    """Truncates ``source`` at ``before``. Raises TooEarly if it lacks the data or, with ``strict``, an archive may have more."""
     if strict and isinstance(before, datetime):
         require_group(source, before)
-    if strict and since:  # without a beginning, the log of the node is enough
+    if strict and since:  # without a start moment, any history that the node still has is enough
         require_values(source, since)
     if before is not None and since is None:
         cut(source, before)
 
 
 def running_cluster() -> str | None:
-    """Returns the id of the cluster whose node runs with the settings, or None if no such node answers."""
+    """Returns the cluster id that the configured node reports, or None if that node does not answer."""
     try:
         return id_of(own_node().run(Operator.signature)) or None
     except (PaxosError, click.UsageError):

@@ -19,7 +19,7 @@ from paxos.cli.params import check_address, json_option, node_id, parse_nodes, p
 from paxos.cli.run_settings import REDIS
 from paxos.cli.target import Operator, Target, at_option
 
-#: Seconds between two polls of what a change is waiting for.
+#: Seconds between two polls for the reasons why a change is still pending.
 ASK_EVERY: Final = 3.0
 
 EXAMPLES: Final = """\
@@ -43,7 +43,7 @@ def _examples(command: str) -> str:
 
 
 async def _run(client: Operator, change: Callable[[], Awaitable[Members]]) -> tuple[int, dict[str, Any]]:
-    """Makes a change. Returns the id of the node, and the members with what they wait for."""
+    """Makes a change. Returns the id of the connected node, and a dict of the members and the reasons for pending changes."""
     own = (await client.status()).node_id
     progress = asyncio.create_task(_show_waiting(client))
     try:
@@ -53,7 +53,7 @@ async def _run(client: Operator, change: Callable[[], Awaitable[Members]]) -> tu
         raise
     finally:
         progress.cancel()
-    waiting = await _waiting(client) if own in members.ids else None  # a removed node may have ended
+    waiting = await _waiting(client) if own in members.ids else None  # a removed node may have exited
     return own, asdict(members) | {"waiting": waiting or []}
 
 
@@ -67,7 +67,7 @@ def _lines(told: dict[str, Any], node: int) -> list[str]:
 
 
 async def _waiting(client: Operator) -> list[str] | None:
-    """Returns what the changes of the members wait for. If this query fails, the change must not seem to have failed."""
+    """Returns why membership changes are pending. Returns None on an error, so that the change does not seem to have failed."""
     try:
         return list(await client.ask("WAITING"))
     except PaxosError as error:
@@ -76,7 +76,7 @@ async def _waiting(client: Operator) -> list[str] | None:
 
 
 async def _show_waiting(client: Operator) -> None:
-    """Prints what the changes of the members wait for, each sentence once."""
+    """Polls for the reasons why membership changes are pending, and prints each reason once."""
     shown: set[str] = set()
     await asyncio.sleep(ASK_EVERY)
     while (sentences := await _waiting(client)) is not None:
@@ -88,7 +88,7 @@ async def _show_waiting(client: Operator) -> None:
 
 
 async def protect_keys(client: Operator, group: str, way_out: str) -> None:
-    """Refuses to take the group of the Redis service from a node, which could then serve no keys."""
+    """Raises ConfigError if ``group`` is the Redis service's group. A node without that group could serve no keys."""
     if group == REDIS and any(info.name == info.kind == REDIS for info in await client.groups()):
         raise ConfigError(
             f"group {group!r} has the keys of the Redis service, and each node serves all keys. {way_out}"
@@ -96,7 +96,7 @@ async def protect_keys(client: Operator, group: str, way_out: str) -> None:
 
 
 def _advice(told: dict[str, Any], given: dict[str, Any]) -> list[str]:
-    """Returns the command that starts the new node, if it has not joined yet, or the result of ``voters``."""
+    """Returns the closing lines of the output: how to start a new node that has not joined yet, or the result of ``voters``."""
     if "group" in given:
         return [f"group {given['group']!r} has its new voters: paxos status --all shows them"]
     new = given.get("new")

@@ -1,7 +1,7 @@
-"""Plain tables, and the output of a command that runs a node. A thread of its own writes that output.
+"""Plain tables, and the output of a command that runs a node. A dedicated thread writes that output.
 
-A write to stdout or stderr may take forever, for example if the reader of a pipe hangs, or the disk of a log file.
-Without this thread, the node would then stop, too.
+A write to stdout or stderr may block forever, for example if the reader of a pipe or the disk of a log file hangs. Without this
+thread, the node would block, too.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-#: Number of messages that may wait. Further ones are lost.
+#: Maximum number of queued messages. Further messages are dropped.
 _MOST: Final = 10_000
-#: Seconds to wait at the end of the process for a reader.
+#: At process exit, wait at most this many seconds for the output to be read.
 _READER_TIMEOUT: Final = 1.0
 
 
@@ -40,7 +40,7 @@ class Output(logging.Handler):
         self._put(1, line)
 
     def end(self) -> None:
-        """Waits until everything is written, but not long. Then the thread ends."""
+        """Waits up to ``_READER_TIMEOUT`` for the queue to drain, and then stops the thread."""
         with self._waiting.all_tasks_done:
             self._waiting.all_tasks_done.wait_for(lambda: not self._waiting.unfinished_tasks, _READER_TIMEOUT)
         with suppress(queue.Full):  # nobody reads, so the thread is blocked anyway
@@ -87,7 +87,7 @@ def complain(line: str) -> None:
 
 
 def columns(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Returns the lines of a table. Unlike a table of rich, it cuts no cell, and takes little time for 10,000 rows."""
+    """Returns the lines of a table. Unlike a ``rich`` table, it truncates no cell, and is fast even with 10,000 rows."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 

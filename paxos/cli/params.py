@@ -1,5 +1,5 @@
 """Parsers for the values of options, such as addresses and clusters. They raise ``ValueError`` for a wrong value.
-:class:`paxos.ConfigError` is such an error."""
+:class:`paxos.ConfigError` is a subclass of ``ValueError``."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import click
 from paxos import ConfigError
 from paxos.config import BOUNDS, DEFAULTS, MAX_ID, parse_address
 
-#: No instance has this number.
+#: An upper bound that is larger than any instance number.
 NO_END: Final = 1 << 62
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
@@ -29,7 +29,7 @@ def parse_cluster(text: str) -> dict[int, str]:
             )
         parse_address(address)
         if cluster.get(int(number)) == address.strip():
-            continue  # a template for all nodes may name the first nodes, and then the node itself
+            continue  # allow an exact duplicate: a shared template may list the initial nodes plus the node itself
         if int(number) in cluster:
             raise ConfigError(f"node {int(number)} is named twice")
         if address.strip() in cluster.values():
@@ -39,7 +39,7 @@ def parse_cluster(text: str) -> dict[int, str]:
 
 
 def check_address(text: str) -> str:
-    """Returns ``HOST:PORT`` unchanged."""
+    """Validates ``HOST:PORT``, and returns it unchanged."""
     parse_address(text)
     return text
 
@@ -53,15 +53,15 @@ def parse_nodes(text: str) -> tuple[int, ...]:
 
 
 def parse_moment(text: str) -> int | datetime:
-    """Parses an instance, an ISO time, or a text such as ``90m ago``. Says on stderr what a time without a zone means."""
-    from paxos.offline.moments import require_past  # most commands need not load the offline tools
+    """Parses an instance, an ISO time, or a text such as ``90m ago``. Prints to stderr how it reads a time without a zone."""
+    from paxos.offline.moments import require_past  # lazy: most commands do not need the offline tools
 
     if text.isascii() and text.isdigit() and int(text) < NO_END:
         return int(text)
     try:
         if ago := re.fullmatch(r"(\d+(?:\.\d+)?) ?(d|days?|h|hours?|m|min|minutes?|s|seconds?) ago", text):
             time = datetime.now(UTC) - timedelta(seconds=float(ago[1]) * _SECONDS[ago[2][0]])
-        elif text[4:5] != "-":  # 20261227.10 is a line of the history, but Python would read a time
+        elif text[4:5] != "-":  # reject a history position such as 20261227.10, which Python would parse as a time
             raise ValueError(text)
         else:
             time = datetime.fromisoformat(text)
@@ -91,7 +91,7 @@ def parsed(parse: Callable[[Any], object]) -> Callable[[click.Context, click.Par
 
 
 class Commands(click.Group):
-    """A command with subcommands. Its help ends with the first example of each."""
+    """A command with subcommands. Its help ends with the first example of each subcommand."""
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         firsts = [str(each.epilog).splitlines()[2].partition("  #")[0].rstrip() for each in self.commands.values()]

@@ -187,8 +187,7 @@ def command(
     if new_cluster and as_json and not (yes or dry_run):
         raise click.UsageError("--new-cluster with --json needs --yes: look at the report first, without --new-cluster")
     with refusing(), ExitStack() as stack:
-        # The progress bars must end before the question to the user. The directories stay locked until the command
-        # ends.
+        # Close the progress bars before prompting the user. The directories stay locked until the command ends.
         with showing_progress() as progress:
             recovery = stack.enter_context(
                 Recovery(directories, quarantined=not no_quarantine, copies=copies, progress=progress)

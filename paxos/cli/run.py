@@ -1,4 +1,4 @@
-"""``paxos run``: runs a node with the user's classes, SQLite databases and the Redis service, in any mixture."""
+"""``paxos run``: runs a node with the user's classes, SQLite databases and the Redis service, in any combination."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from paxos.remote.server.endpoint import make_folder_above
 
 logger = logging.getLogger("paxos")
 
-#: Seconds until a node tries again to make a group, and seconds between two warnings about it.
+#: Seconds between attempts to create a group, and seconds between warnings about failed attempts.
 _AGAIN: Final = 0.1
 _TELL_EVERY: Final = 10.0
 
@@ -34,8 +34,8 @@ _TELL_EVERY: Final = 10.0
 def import_machines(settings: RunSettings, here_first: bool = False) -> dict[str, Any]:
     """Imports the user's code, and returns the arguments ``state_machine`` and ``kinds``. Raises ValueError.
 
-    Each node knows the kinds of the databases and of the Redis service, because another node may make such a group.
-    With ``here_first``, code in the current folder hides the deployed code beside the settings.
+    Every node registers the SQL and Redis kinds, because another node may create a group of either kind. With ``here_first``,
+    code in the current folder shadows the deployed code in the settings folder.
     """
     if settings.folder is not None:
         sys.path[:0] = [os.getcwd(), str(settings.folder)] if here_first else [str(settings.folder), os.getcwd()]
@@ -47,9 +47,9 @@ def import_machines(settings: RunSettings, here_first: bool = False) -> dict[str
 
 
 async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop: asyncio.Event) -> None:
-    """Runs a node until ``stop`` is set, and opens it again if it needs that. Raises an error if it cannot start."""
+    """Runs a node until ``stop`` is set, and reopens the node when it needs a restart. Raises an error if it cannot start."""
     raise_file_limit()
-    # A group that is dropped later must not return when the node is opened again.
+    # Built once, outside the loop, so that reopening the node does not re-create a group that was dropped meanwhile.
     missing = dict.fromkeys(settings.databases or (), SQL) | ({REDIS: REDIS} if settings.redis else {})
     tried: set[object] = set()
     while not stop.is_set():
@@ -76,26 +76,26 @@ async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop:
 
 
 async def _get_ready(node: paxos.Node, settings: RunSettings, missing: dict[str, str], say: Say) -> None:
-    """Makes the groups in ``missing`` (name: kind), and removes them from it. Then says whether the node is ready."""
+    """Creates each group in ``missing`` (name: kind), and deletes its entry. Then prints whether the node is ready."""
     loop = asyncio.get_running_loop()
     tell_at = loop.time() + _TELL_EVERY
     while missing:
         name, kind = next(iter(missing.items()))
         try:
-            # A node that knows the group needs no majority.
+            # Skip create_group if the node already knows the group, because that call needs a majority.
             if (name, kind) not in {(group.name, group.kind) for group in await node.groups()}:
-                await node.create_group(name, kind=kind, timeout=5)  # far nodes need seconds
+                await node.create_group(name, kind=kind, timeout=5)  # with distant nodes, this can take seconds
             del missing[name]
         except paxos.PaxosError as error:
             if loop.time() >= tell_at:
                 tell_at = loop.time() + _TELL_EVERY
                 logger.warning("the group %r is not made yet. This node tries again: %s", name, error)
-            missing[name] = missing.pop(name)  # a name that is taken must not hold up the other groups
+            missing[name] = missing.pop(name)  # retry it last, so that a name conflict does not block the other groups
             await asyncio.sleep(_AGAIN)
     for name in (settings.options.get("share") or {}).keys() - {group.name for group in await node.groups()}:
         logger.warning("the setting share names %r, but this node knows no such database yet", name)
     redis = f", and for Redis clients at {settings.redis.bind}" if settings.redis else ""
-    # A class may fail only in the replay. But a long replay must not delay the message with the address.
+    # Wait for the replay, because the class may fail during it. Limit the wait, so that the address is printed soon.
     status, give_up_at = await node.status(), loop.time() + _TELL_EVERY
     logged = status.chosen
     while status.applied < logged and not status.state_machine_error and loop.time() < give_up_at:

@@ -30,9 +30,9 @@ Service: TypeAlias = Callable[[Say, asyncio.Event], Coroutine[Any, Any, None]]
 WATCH_PERIOD: Final = 1.0
 #: Seconds without a leader before the first warning.
 _LONELY: Final = 3.0
-#: Seconds until a removed node with ``join`` asks again.
+#: Seconds between the attempts of a removed node with ``join`` to rejoin.
 _ASK_AGAIN: Final = 2.0
-#: While a node with ``stop_delay`` is open: the call that announces its stop, for the handler of signals.
+#: Holds the function that the signal handler calls to announce a stop. Empty unless a node with ``stop_delay`` is open.
 _announcers: list[Callable[[], float]] = []
 
 
@@ -51,7 +51,7 @@ def raise_file_limit() -> int:
 
 
 def new_loop() -> asyncio.AbstractEventLoop:
-    """Returns an event loop of uvloop if that is installed, because it needs less time for each command."""
+    """Returns a new event loop. Prefers uvloop if it is installed, because its overhead per command is lower."""
     try:
         import uvloop
     except ImportError as error:
@@ -72,7 +72,7 @@ def run(service: Service, log_level: str, until_stdin_ends: bool) -> None:
         with asyncio.Runner(loop_factory=new_loop) as runner:
             runner.run(_with_signals(service, output.say, until_stdin_ends))
     finally:
-        for number, handler in handlers.items():  # a closed loop of uvloop keeps its handlers, which then do nothing
+        for number, handler in handlers.items():  # a closed uvloop loop leaves its dead handlers installed
             signal.signal(number, handler)
         output.end()
 
@@ -82,7 +82,7 @@ async def _with_signals(service: Service, say: Say, until_stdin_ends: bool) -> N
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, _on_signal, stop)
-    # The system sends SIGHUP when a terminal closes, and some tools send it after they have moved log files.
+    # The system sends SIGHUP when a terminal closes, and some tools send it after they have rotated log files.
     loop.add_signal_handler(signal.SIGHUP, logger.info, "SIGHUP has no effect")
     if until_stdin_ends:
         _watch_stdin(loop, stop)
@@ -104,7 +104,7 @@ async def opened(
 ) -> AsyncIterator[paxos.Node | None]:
     """Opens the node, and closes it at the end. Yields None if ``stop`` is set before the node is open.
 
-    An alarm sets ``again`` if the node must be opened again. ``tried`` collects the problems for which that was done.
+    An alarm sets ``again`` if the node must be reopened. ``tried`` collects the problems that have already caused a restart.
     ``machines`` are ``state_machine`` and ``kinds``.
     """
 
@@ -116,7 +116,7 @@ async def opened(
         elif alarm.kind == "removed" and settings.when_removed == "exit":
             end()
         elif alarm.kind == "restart-needed" and (alarm.cause != "old-copy" or options.get("self_repair", True)):
-            # Only once for each problem. Otherwise two processes with one id could keep replacing each other.
+            # Restart only once for each problem. Otherwise two processes with one id could keep replacing each other.
             if (problem := (alarm.cause, alarm.group, alarm.instance, alarm.index)) in tried:
                 logger.error(
                     "this problem has returned after an automatic restart: find its cause, and restart the node"
@@ -148,12 +148,12 @@ async def opened(
                     return None
             await asyncio.sleep(_ASK_AGAIN)
 
-    node = await until([stop], opening())  # it may wait for the name of this machine, or to be added
+    node = await until([stop], opening())  # may wait until the host name resolves, or until the node is added
     if node is None:
         yield None
         return
     if options.get("stop_delay"):
-        from paxos.metrics import announce_stop  # other nodes need not load prometheus_client
+        from paxos.metrics import announce_stop  # lazy: without stop_delay, prometheus_client is not needed
 
         _announcers.append(lambda: announce_stop(node))
     try:
@@ -162,9 +162,9 @@ async def opened(
         if _announcers:
             announce = _announcers.pop()
             if announce():
-                announce()  # no signal has come, and the service has ended: a delay would help nobody
+                announce()  # the service ended without a signal, so a delay is useless: this second call cancels it
             else:
-                stop.set()  # a node that has got a signal must not be opened again
+                stop.set()  # a node that has received a signal must not be reopened
         await node.close()
 
 
@@ -208,13 +208,13 @@ def _watch_stdin(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:
 
 
 async def _watch(node: paxos.Node) -> None:
-    """Logs the problems of the status while there is no leader. The node itself logs alarms, and each change of the leader."""
+    """Logs the problems in the status while there is no leader. Alarms and leader changes are logged by the node itself."""
     loop = asyncio.get_running_loop()
     since = loop.time()
     warn_after = _LONELY
     while True:
         status = await node.status()
-        if status.leader_id or not status.formed:  # a node without a cluster itself logs what it waits for
+        if status.leader_id or not status.formed:  # before the formation, the node logs its own reasons for waiting
             since = loop.time()
             warn_after = _LONELY
         elif loop.time() - since > warn_after:

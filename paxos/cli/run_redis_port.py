@@ -22,11 +22,10 @@ from paxos.remote.server.listener import listen
 
 logger = logging.getLogger("paxos")
 
-#: Number of descriptors that a node needs itself: for its log, its checkpoints and this program, and for each other
-#: node.
+#: File descriptors reserved for the node: a fixed number for its log, its checkpoints and this program, plus some for each peer.
 _OWN_FILES: Final = 40
 _FILES_PER_NODE: Final = 2
-#: A limit of open files that allows fewer clients gets a warning.
+#: Warn if the open-file limit allows fewer clients than this.
 FEW_CLIENTS: Final = 3000
 #: The length of leases in seconds, unless ``redis.lease`` gives one.
 _LEASE: Final = 0.25
@@ -70,10 +69,10 @@ class RedisPort:
             raise
 
     async def start(self, node: paxos.Node) -> None:
-        """Begins to serve. Until the group of the keys exists, commands with keys get the error ``UNAVAILABLE``."""
+        """Begins to serve. Until the Redis group exists, commands with keys get the error ``UNAVAILABLE``."""
         settings = self._settings
         if settings.options.get("metrics") and not (settings.state_machine or settings.kinds or settings.databases):
-            from paxos.remote.metrics.health import require_group  # other nodes need not load prometheus_client
+            from paxos.remote.metrics.health import require_group  # lazy: only metrics need prometheus_client
 
             require_group(node, REDIS)
         self._server = KvServer(
@@ -85,7 +84,7 @@ class RedisPort:
             reads=self._redis.reads,
             access=self._redis,
         )
-        await self._server.start(sock=self.socket.dup())  # the port outlives this server
+        await self._server.start(sock=self.socket.dup())  # a duplicate, because the socket outlives this server
 
     async def close(self) -> None:
         """Stops listening, and ends all connections."""
@@ -93,7 +92,7 @@ class RedisPort:
         await self._server.close()
 
     async def look_after(self, node: paxos.Node) -> None:
-        """Maintains the group that holds the keys. After a drop, serves the next group with its name."""
+        """Maintains the group that holds the keys. If the group is dropped and re-created, switches to the new group."""
         while True:
             async for _ in node.admin.group_changes():
                 with contextlib.suppress(paxos.UnknownGroup):
@@ -102,13 +101,13 @@ class RedisPort:
             else:
                 return  # the node is closed
             await self._offer(group)
-            await self._server.close()  # a WATCH of its clients would mean something else in the next group
+            await self._server.close()  # disconnect the clients: their WATCHes are not valid in a re-created group
             await self.start(node)
 
     async def _offer(self, group: paxos.Group) -> None:
-        """Tells the group of the keys the memory and the address of this node, and the length of leases, until its drop."""
+        """Publishes this node's memory limit, address and lease length to the Redis group. Returns when the group is dropped."""
         host, port = parse_address(self._redis.bind)
-        if reachable_from(host) == "nowhere":  # clients use the name that the other nodes use
+        if reachable_from(host) == "nowhere":  # a wildcard address: advertise this node's host from cluster= instead
             host, _ = parse_address(self._settings.cluster[self._settings.node_id])
         lease = (self._redis.lease or _LEASE) if self._redis.reads == "lease" else 0.0
         while True:
@@ -119,13 +118,13 @@ class RedisPort:
                 await _set_lease(group, lease)
             except paxos.UnknownGroup:
                 return
-            except paxos.PaxosError as error:  # the group may get a leader, or return from other nodes
+            except paxos.PaxosError as error:  # retry: the group may yet elect a leader, or move back to this node
                 logger.debug("the group of the keys is not ready: %s", error)
             await asyncio.sleep(WATCH_PERIOD)
 
 
 def _group_of_keys(node: paxos.Node) -> paxos.Group:
-    """Returns the group of the keys, or raises UnknownGroup. Redis commands could stop a group of another kind."""
+    """Returns the Redis group, or raises UnknownGroup. Checks the kind, as Redis commands could halt a group of another kind."""
     if not any(info.name == info.kind == REDIS and not info.dropping for info in node.groups().result()):
         raise paxos.UnknownGroup(f"this node knows no group {REDIS!r} of the kind {REDIS!r} yet: see its log")
     return node.group(REDIS)
@@ -141,10 +140,9 @@ async def open_port(settings: RunSettings, redis: RedisSettings) -> RedisPort:
 
 
 async def _set_lease(node: paxos.Group, seconds: float) -> None:
-    """Whenever this node becomes the leader, sets the length of leases to ``seconds``, unless it already has this
-    value.
+    """Whenever this node becomes the leader, sets the lease length to ``seconds``, unless it is already set.
 
-    So the settings of the leader decide, and no lease of earlier settings remains.
+    So the current leader's settings win, and replace any lease length that was configured earlier.
     """
     own = (await node.status()).node_id
     async for leader in node.leaders():

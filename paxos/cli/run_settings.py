@@ -1,7 +1,7 @@
 """The settings of ``paxos run``. They come from a TOML file, the environment and flags; a later source wins.
 
-The keys are the arguments and options of :meth:`paxos.Node.open`, and a few of the command itself. This module imports no code
-of the user, so the other commands can read the same file.
+The keys are the arguments and options of :meth:`paxos.Node.open`, plus a few that only the command uses. This module imports no
+user code, so the other commands can read the same file.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class RunSettings:
     options: dict[str, Any] = field(default_factory=dict)
     """The keys that are options of the node."""
     folder: Path | None = None
-    """The folder of the file, which may have the modules of the user. It is no key."""
+    """The folder of the settings file, which may contain the user's modules. This field is not itself a setting."""
 
     def __post_init__(self) -> None:
         Options(**self.options)
@@ -124,9 +124,9 @@ _FLAGS: Final = {
     "path": ("--path", "DIR", "Data directory of this node."),
     "state_machine": ("--app", "MODULE:CLASS", "Your class. This is the key state_machine."),
 }
-#: Words that users try, and that do not look like the key that they mean.
+#: Maps common wrong guesses to the intended key, where fuzzy matching would not find it.
 _MEANT: Final = {"id": "node_id", "data": "path", "data_dir": "path", "app": "state_machine"}
-#: The variables that are no settings. Other commands log in with them, or they belong to the build or the tests.
+#: PAXOS_* variables that are not settings: the login options of other commands, and variables of the build and the tests.
 _OTHER_VARIABLES: Final = re.compile(
     r"PAXOS_(USER|PASSWORD|PASSWORD_FILE|TLS_(CA|CERT|KEY)|PORTABLE|DEBUG|OPENSSL|PROOF|OTHER_PYTHONS|REDIRECTED_FILES"
     r"|(BENCH|BUILD|MUTANT|TESTING)_\w+|\w+_(ROUNDS|SEEDS?))"
@@ -149,7 +149,7 @@ def _missing(key: str) -> ConfigError:
 
 
 def _nearest(name: str) -> str:
-    """Returns the key that is most like an unknown one. A key may also be in the wrong table."""
+    """Returns the known key that is most similar to ``name``. Also detects a valid key in the wrong table."""
     last = name.rpartition(".")[2]
     moved = [key for key in KEYS if key.rpartition(".")[2] == last]
     return _MEANT.get(name) or difflib.get_close_matches(name, moved or KEYS.keys() - _TABLES.keys(), 1, 0)[0]
@@ -163,7 +163,7 @@ _WANTED: Final = {bool: "true or false", int: "a whole number, as in 4096 or 64M
 
 
 def _typed(kind: Any, value: Any) -> Any:
-    """Returns a value of TOML, or a text from any source, as the type ``kind``. Raises ValueError."""
+    """Converts a TOML value, or a string from any source, to the type ``kind``. Raises ValueError."""
     origin, inner = get_origin(kind), get_args(kind)
     if origin is Literal:
         if value not in inner:
@@ -200,7 +200,7 @@ def split_pair(text: str) -> tuple[str, str]:
 
 @dataclass(frozen=True)
 class _Given:
-    """A value as its source has it. A relative path in it starts at ``folder``."""
+    """A raw value, with its source. Relative paths in the value are resolved against ``folder``."""
 
     value: object
     source: str
@@ -217,7 +217,7 @@ class _Given:
                 raise ValueError("the value is empty")
             typed = _typed(str if KEYS[key] is Path else KEYS[key], value)
             if key == "secret":
-                Options(secret=typed)  # the text of a secret must not become a path, which an error would show
+                Options(secret=typed)  # reject a literal secret: as a path, it would leak in an error
             elif key == "archive":
                 return config.ArchiveUrl.parse(typed).with_paths(self._absolute)
             elif key == "node_id":
@@ -231,7 +231,7 @@ class _Given:
             raise ConfigError(f"{self.source}: {key}: {error}") from None
 
     def _absolute(self, path: str) -> str:
-        if placeholder := re.search(r"\{\w*\}", path):  # all nodes would share this path
+        if placeholder := re.search(r"\{\w*\}", path):  # unexpanded, it would give all nodes the same path
             raise ValueError(f"{placeholder[0]} is not replaced: only {{node_id}} is")
         return os.path.abspath(self.folder / os.path.expanduser(path))
 
@@ -262,7 +262,7 @@ def _from_environment() -> Iterator[tuple[str, _Given]]:
     injected = tuple(service + rest for service in services for rest in ("_SERVICE_", "_PORT"))
     for name, value in os.environ.items():
         if name in keys:
-            if value:  # templates leave a variable empty where they mean none
+            if value:  # treat an empty variable as unset, because templates produce these
                 yield keys[name], _Given(value, name)
         elif is_setting(name) and not name.startswith(injected):
             nearest = _variable(_nearest(name.removeprefix("PAXOS_").lower()))
@@ -270,18 +270,18 @@ def _from_environment() -> Iterator[tuple[str, _Given]]:
 
 
 def load(file: Path | None, flags: Mapping[str, str] | None = None) -> RunSettings:
-    """Reads the file, the environment, and ``flags``, which has texts by their keys. Raises ConfigError."""
+    """Reads the file, the environment, and ``flags``, which maps keys to strings. Raises ConfigError."""
     return parse(file, read(file, flags))
 
 
 def read(file: Path | None, flags: Mapping[str, str] | None) -> dict[str, _Given]:
-    """Returns what the sources give, and checks only the keys. Raises ConfigError."""
+    """Returns the raw values from all sources, and validates only their keys. Raises ConfigError."""
     given = dict(_from_file(file) if file else ()) | dict(_from_environment())
     given |= {key: _Given(text, "the command line") for key, text in (flags or {}).items()}
     for key, each in given.items():
         if key not in KEYS:
             nearest = _nearest(key)
-            if each.source == str(file) and key.partition(".")[2] == nearest:  # a line was added at the end
+            if each.source == str(file) and key.partition(".")[2] == nearest:  # a top-level key inside a table
                 nearest += ", which belongs above the first table"
             raise ConfigError(f"{each.source} has the unknown setting {key}. The nearest known one is {nearest}")
         if key in _TABLES:
@@ -303,7 +303,7 @@ def parse(file: Path | None, given: Mapping[str, _Given]) -> RunSettings:
 
 
 def settings_options(*needed: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Adds the flags to a command with the parameter ``file``. It gets ``settings`` instead, with the keys ``needed``."""
+    """Adds the settings flags to a command, and replaces its argument ``file`` with ``settings``. ``needed``: required keys."""
 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(command)
@@ -313,7 +313,7 @@ def settings_options(*needed: str) -> Callable[[Callable[..., Any]], Callable[..
                 settings = load(file, flags | dict(map(split_pair, pairs)))
                 for key in needed:
                     settings.need(key)
-                # Only a starting node needs this. Other commands must find a new member that the file does not name yet.
+                # Only a starting node must be in `cluster`. Other commands must work for a new member that the file lacks.
                 if settings.node_id and settings.cluster:
                     config.parse_cluster(settings.node_id, settings.cluster)
             except ConfigError as error:

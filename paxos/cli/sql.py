@@ -93,7 +93,7 @@ async def _databases(client: Operator) -> list[dict[str, Any]]:
             row: dict[str, Any] = {"name": group.name, "bytes": None, "quota": None}
             # A failed group may not have read its state, and its zeros would mislead.
             if group.instance is not None and not group.failed:
-                with contextlib.suppress(Refused, NotAvailable):  # it has just gone, or the user lacks the right
+                with contextlib.suppress(Refused, NotAvailable):  # the group was just removed, or access is denied
                     status = await client.group(group.name).status()
                     row |= {"bytes": status.stored_bytes, "quota": status.quota}
             databases.append(row)

@@ -41,7 +41,7 @@ def _pragma(db: sqlite3.Connection, name: str) -> int:
 
 
 def _begin_reading(db: sqlite3.Connection) -> int:
-    """Fixes the state that the connection sees, and returns its number of pages. Otherwise each write restarts a copy."""
+    """Starts a read transaction, and returns the page count. Without one, each concurrent write would restart the copy."""
     db.execute("begin")
     db.execute("select count(*) from sqlite_master").fetchall()
     return _pragma(db, "page_count")
@@ -59,7 +59,7 @@ def _check(source: sqlite3.Connection, file: Path) -> None:
         except sqlite3.OperationalError as error:
             if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_ERROR:
                 raise
-            # The schema needs a function or a collation that only its own program has.
+            # The schema needs a function or a collation that only the file's own application defines.
             click.echo(f"{file}: the {check} is not possible here: {error}", err=True)
         else:
             if found != "ok":
@@ -69,7 +69,7 @@ def _check(source: sqlite3.Connection, file: Path) -> None:
 
 @contextmanager
 def _source(file: Path, progress: _Progress) -> Iterator[sqlite3.Connection]:
-    """Yields a connection that reads one checked state of the file, with the page size of a replicated database."""
+    """Yields a connection that reads a verified snapshot of the file, with the page size of a replicated database."""
     with ExitStack() as stack:
         try:
             name = f"{file.absolute().as_uri()}?mode=ro"
@@ -141,23 +141,23 @@ def import_(database: str, file: Path, at: Target, replace: bool, timeout: float
 
         def step(status: int, left: int, pages: int) -> None:
             nonlocal locked
-            if status in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):  # `backup` would try for ever
+            if status in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):  # `backup` would retry forever
                 raise RequestFailed(f"the database {database!r} is locked by another writer, so nothing was imported")
             if status == sqlite3.SQLITE_OK:
                 if not locked:
                     refuse_content()  # somebody may have written before this connection got the lock
                     last_writer().watch_commits(functools.partial(progress, "sending to the nodes"))
                 locked = True
-                progress("reading the file", pages - left, pages - min(left, _STEP))  # the last step also sends
+                progress("reading the file", pages - left, pages - min(left, _STEP))  # omit the step that sends
 
         refuse_content()
         with _source(file, progress) as source:
             pages = _pragma(source, "page_count")
             earlier = paxos.sql.last_error()
             try:
-                # The last step commits, so there must be one before it.
+                # Use at least two steps: the last step commits, and `step` must run its checks before that.
                 source.backup(db, pages=max(min(_STEP, pages - 1), 1), progress=step)
-            except sqlite3.OperationalError as error:  # the plain connection knows only a code
+            except sqlite3.OperationalError as error:  # plain sqlite3 reports only an error code, so look up the cause
                 if (reason := paxos.sql.last_error()) is None or reason is earlier:
                     raise
                 raise reason from error
@@ -190,7 +190,7 @@ def export(database: str, file: Path, before: Moment | None, app: Any, reads: st
     node, the user then needs the right +backup. Only a subclass of Database needs --app.
     """
     for old in (f"{file}-wal", f"{file}-journal"):
-        if os.path.exists(old) and os.path.getsize(old):  # an import leaves an empty one
+        if os.path.exists(old) and os.path.getsize(old):  # ignore an empty file, which an import leaves behind
             raise RequestFailed(f"{old} exists, and SQLite would apply it to the new file: choose another name")
     if before is None and [name for name, location in locations.items() if location is not None] == ["at"]:
         size = _export_live(database, file, locations["at"], reads)
@@ -200,7 +200,7 @@ def export(database: str, file: Path, before: Moment | None, app: Any, reads: st
 
 
 def _export_replayed(database: str, file: Path, locations: dict[str, Any], before: Moment | None, app: Any) -> int:
-    if file.exists():  # `new_file` would say so only after a long replay
+    if file.exists():  # fail early: `new_file` would detect this only after a long replay
         raise RequestFailed(f"{file} exists: choose another name")
     with (
         showing_progress() as progress,
@@ -224,7 +224,7 @@ def _write_pages(database: Database, file: Path, progress: _Progress) -> None:
         for pages in pages_of(database):
             unfinished.write(pages)
             if unfinished.tell() % (_STEP * PAGE) < len(pages):
-                sync_data(unfinished.fileno())  # one large sync at the end would delay the log of a node
+                sync_data(unfinished.fileno())  # one large sync at the end would delay a node's log writes
                 progress("copying", unfinished.tell(), database.stored_bytes())
         unfinished.flush()
         progress("checking the file", 0, 1)
@@ -245,10 +245,10 @@ def _export_live(database: str, file: Path, at: Target, reads: str) -> int:
     ):
 
         def step(status: int, left: int, pages: int) -> None:
-            sync_data(unfinished.fileno())  # one large sync at the end would delay the log of the node
+            sync_data(unfinished.fileno())  # one large sync at the end would delay the node's log writes
             progress("copying", pages - left, pages)
 
-        copy.executescript("pragma journal_mode=off; pragma synchronous=off")  # `new_file` syncs, or removes the file
+        copy.executescript("pragma journal_mode=off; pragma synchronous=off")  # `new_file` syncs it at the end
         pages = _begin_reading(db)
         db.backup(copy, pages=_STEP, progress=step)
     return pages * PAGE

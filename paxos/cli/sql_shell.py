@@ -27,7 +27,7 @@ from paxos.cli.target import RequestFailed, Target, at_option
 
 #: A table is printed in parts of this many rows, so that a large result needs little memory.
 _TABLE_ROWS: Final = 1000
-#: Steps of SQLite between two checks for Ctrl-C.
+#: Number of SQLite virtual machine steps between two checks for Ctrl-C.
 _STEPS: Final = 10_000
 _HISTORY_LINES: Final = 1000
 _HELP: Final = """\
@@ -50,7 +50,7 @@ reads_option = click.option("--reads", type=click.Choice(["linearizable", "lease
 
 @contextlib.contextmanager
 def connected(at: Target, database: str, **options: Any) -> Iterator[sqlite3.Connection]:
-    """Yields a connection that begins no transaction by itself. Errors of SQLite leave the block as RequestFailed."""
+    """Yields a connection in autocommit mode. SQLite errors in the block are re-raised as RequestFailed."""
     at.run(lambda _: asyncio.sleep(0))  # fail at once if the node is down; only programs should wait for it
     try:
         with contextlib.closing(
@@ -61,7 +61,7 @@ def connected(at: Target, database: str, **options: Any) -> Iterator[sqlite3.Con
         at.explain_refused_login(error)
         raise RequestFailed(str(error)) from error
     except (KeyboardInterrupt, SystemExit) as error:
-        for note in getattr(error, "__notes__", ())[:1]:  # it says what has become of a commit
+        for note in getattr(error, "__notes__", ())[:1]:  # the note reports the outcome of an interrupted commit
             click.echo(note, err=True)
         raise
 
@@ -70,7 +70,7 @@ def connected(at: Target, database: str, **options: Any) -> Iterator[sqlite3.Con
 def interruptible(db: sqlite3.Connection) -> Iterator[None]:
     """Lets Ctrl-C end a statement with KeyboardInterrupt. A commit that has begun goes on, so that its outcome is known."""
     before = signal.signal(signal.SIGINT, lambda number, frame: db.interrupt())
-    db.set_progress_handler(lambda: None, _STEPS)  # Python handles a signal only while it runs
+    db.set_progress_handler(lambda: None, _STEPS)  # signal handlers run only while Python code executes
     try:
         yield
     except sqlite3.OperationalError as error:
@@ -138,7 +138,7 @@ class Shell:
         db.text_factory = lambda data: data.decode(errors="backslashreplace")
         self._db = db
         self._format = format_
-        self._begun = ""  # the start of a statement
+        self._begun = ""  # the incomplete statement collected so far
         self._ended = False
 
     def run_lines(self, lines: Iterable[str]) -> None:
@@ -150,7 +150,7 @@ class Shell:
             self._execute(rest)
 
     def interact(self, name: str) -> None:
-        """Runs what a person types, and prints the errors."""
+        """Runs the interactive prompt. Prints errors instead of raising them."""
         click.echo('End each statement with a semicolon. ".help" lists the other commands.')
         while not self._ended:
             prompt = f"{name}{'*' * self._db.in_transaction}> "
@@ -172,7 +172,7 @@ class Shell:
         *parts, rest = line.split(";")
         for part in parts:
             self._begun += part + ";"
-            if sqlite3.complete_statement(self._begun.replace("\0", " ")):  # `execute` refuses this character
+            if sqlite3.complete_statement(self._begun.replace("\0", " ")):  # mask NUL here; `execute` will reject it
                 statement, self._begun = self._begun, ""
                 self._execute(statement)
         if self._begun or (rest.strip() and not rest.lstrip().startswith("--")):
@@ -199,7 +199,7 @@ class Shell:
             case [".schema", *table] if len(table) < 2:
                 self._show_schema("sql || ';'", "sql is not null order by rowid", *table)
             case [".dump"]:
-                self._db.execute("savepoint dump")  # all tables at the same moment
+                self._db.execute("savepoint dump")  # read all tables from one snapshot
                 try:
                     with interruptible(self._db):
                         sys.stdout.writelines(line + "\n" for line in self._db.iterdump())
@@ -217,7 +217,7 @@ class Shell:
 
 @contextlib.contextmanager
 def _history() -> Iterator[None]:
-    """Lets ``input`` edit lines, and keeps them in a file that only this user can read."""
+    """Enables line editing for ``input``, and saves the history in a file that only this user can read."""
     path = Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "paxos", "sql_history")
     with contextlib.ExitStack() as stack:
         try:
@@ -271,7 +271,7 @@ def command(database: str, statements: Sequence[str], at: Target, format_: str, 
                 shell.interact(database)
         else:
             try:
-                # The ends of lines inside a string are data, so they must stay as they are.
+                # Do not translate line endings: inside a SQL string, they are data.
                 for text in statements:
                     shell.run_lines(io.StringIO(text, "\n"))
                 if not statements:

@@ -22,7 +22,7 @@ _COLORS: Final = {"healthy": "green", "degraded": "yellow", "down": "red"}
 GROUPS, ALARMS, SLOW = 20, 8, 6
 #: Seconds between two views of --watch.
 PERIOD: Final = 2.0
-#: A certificate gets a note if it has fewer seconds left.
+#: Print a note about a certificate that expires within this many seconds.
 SOON: Final = 30 * 86400
 
 
@@ -59,7 +59,7 @@ def _duration(seconds: float) -> str:
 
 
 def _expiring(told: dict[str, Any]) -> Iterator[str]:
-    """Names the certificates that expire soon but have no alarm. A short-lived one gets it in the last fifth of its life."""
+    """Lists certificates that expire soon but have no alarm yet: the alarm may wait for the last fifth of their lifetime."""
     warned = {alarm["node_id"] for alarm in told["alarms"] if alarm["kind"] == "certificate" and alarm["active"]}
     ends = {each["node_id"]: each["certificate_expires"] for each in told["members"] if each["node_id"] not in warned}
     if soon := {node: left for node, end in ends.items() if end and 0 < (left := end - time.time()) < SOON}:
@@ -90,7 +90,7 @@ def _members(told: dict[str, Any]) -> list[str]:
                 "idle" if write is None else f"{write * 1000:.1f} ms", str(member["leads"]) * bool(told["group_count"]),
                 "" if left is None else f"{_duration(left)} left" if left > 0 else "EXPIRED",
                 "" if member["archive_lag"] is None else f"{member['archive_lag']:.0f} s",
-                _duration(member["comparison_lag"]) if member["comparison_lag"] >= 60 else "",  # some seconds are usual
+                _duration(member["comparison_lag"]) if member["comparison_lag"] >= 60 else "",  # a short lag is normal
             ]  # fmt: skip
         else:
             row += ["NO ANSWER" if member["connected"] else "NO CONNECTION", *[""] * 7]
@@ -111,7 +111,7 @@ def _links(members: list[dict[str, Any]]) -> list[str]:
 
 
 def _limits(members: list[dict[str, Any]], every: bool) -> Iterator[str]:
-    """Shows the highest use of each limit. The limit of databases always appears, because it is far below the free space."""
+    """Shows the highest usage of each limit. Always shows database-bytes, because that limit is far below the free space."""
     found = [{**limit, "node": member["node_id"]} for member in members for limit in member["limits"] or ()]
     rows: dict[str, list[str]] = {}
     for limit in sorted(found, key=lambda each: -each["used"] / each["allowed"]):
@@ -157,14 +157,14 @@ def _groups(told: dict[str, Any], most: int | None) -> Iterator[str]:
 
 
 def _alarms(alarms: list[dict[str, Any]], most: int | None) -> Iterator[str]:
-    # A value that fails on one node fails on all, and the same long text three times would fill the screen.
+    # Merge identical alarms. A value that fails on one node fails on all, and the repeated text would fill the screen.
     same: dict[tuple[str, str, bool], dict[str, Any]] = {}
     for each in alarms:
         same.setdefault((each["kind"], each["text"], each["active"]), {**each, "nodes": []})["nodes"].append(
             each["node_id"]
         )
     alarms = list(same.values())
-    # The first alarm of each cause comes first, so that many groups with the same alarm hide no other one.
+    # List one alarm of each cause first, so that the same alarm from many groups does not crowd out other causes.
     firsts = {(alarm["cause"], alarm["active"]): alarm for alarm in reversed(alarms)}
     ordered = sorted(alarms, key=lambda each: (not each["active"], firsts[each["cause"], each["active"]] is not each))
     for alarm in ordered[:most]:
@@ -219,7 +219,7 @@ def command(at: Target, every: bool, watch: bool, as_json: bool) -> int:
       3  degraded: the cluster takes writes, but something needs attention
       4  down: the main state machine takes no writes, as far as this node can tell
     """
-    told = _ask(at, every)  # a wrong address also ends --watch
+    told = _ask(at, every)  # outside the `try`, so that a wrong address fails even with --watch
     while True:
         if as_json:
             click.echo(json.dumps(told))

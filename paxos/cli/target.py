@@ -35,10 +35,10 @@ from paxos.remote.server.acl_file import read_password
 
 _T = TypeVar("_T")
 
-#: Seconds for each step of the connection, and for an answer after the time limit of its call. The node may be in trouble.
+#: Timeout in seconds for each connection step, and the extra wait after a call's own timeout. It allows for a struggling node.
 STEP_TIMEOUT: Final = 10.0
 _WHICH_ADDRESS: Final = "Name the address that a running node has as serve, not one of cluster, redis or metrics"
-#: The advice for a connection that has failed, by a phrase in the reason. The first match counts.
+#: Maps a phrase in the error of a failed connection to advice. The first match wins.
 _ADVICE: Final = {
     "needs TLS": "Give --tls-ca FILE",
     "password": "Give the password with --password-file FILE or in PAXOS_PASSWORD, and its user with --user",
@@ -60,7 +60,7 @@ _OPTIONS: Final = {
 
 
 class RequestFailed(PaxosError):
-    """A node cannot be reached, or has not done what it was asked for. The message says why."""
+    """A node cannot be reached, or has not carried out the request. The message says why."""
 
 
 class NotRunning(RequestFailed):
@@ -71,7 +71,7 @@ class Operator(Client):
     """A client that can also make the calls of ``VERBS`` that only the command line needs."""
 
     async def signature(self) -> str:
-        """Returns the signature of the node's cluster, or an empty text. It needs no right."""
+        """Returns the signature of the node's cluster, or an empty string. This call needs no permission."""
         return self._link.cluster_identity.signature
 
     async def ask(self, name: str, timeout: float = STEP_TIMEOUT, **arguments: object) -> Any:
@@ -82,7 +82,7 @@ class Operator(Client):
 
 @dataclass(frozen=True)
 class Target:
-    """A node, and the means to log in there."""
+    """The address of a node, and the credentials for it."""
 
     address: str
     login: Login
@@ -92,7 +92,7 @@ class Target:
         return asdict(self.login)
 
     def run(self, work: Callable[[Operator], Awaitable[_T]], late: str = "") -> _T:
-        """Connects, and returns the result of ``work``. Raises RequestFailed, with ``late`` if the outcome is unknown."""
+        """Connects, and returns the result of ``work``. Raises RequestFailed; appends ``late`` if the outcome is unknown."""
 
         async def connected() -> _T:
             async with Operator(await self._connect()) as client:
@@ -110,7 +110,7 @@ class Target:
     def fetch(
         self, *args: str, stall: float, progress: Callable[[int, int], object] | None = None
     ) -> Iterator[io.RawIOBase]:
-        """Yields the stream that the call BACKUP begins with ``args``; see :class:`FetchedBackup`."""
+        """Sends a BACKUP call with ``args``, and yields the stream of its reply; see :class:`FetchedBackup`."""
         with (
             closing(LinkThread(self._connect())) as thread,
             FetchedBackup(thread.post, lambda: None, args, CATCH_UP, stall, progress) as stream,
@@ -121,12 +121,12 @@ class Target:
                 raise self._denied(error) from error
 
     def explain_refused_login(self, error: Exception) -> None:
-        """Raises RequestFailed if a refused login has caused this error of :mod:`paxos.sql`, whose advice is for programs."""
+        """If a refused login caused this :mod:`paxos.sql` error, raises RequestFailed with advice for the command line."""
         if isinstance(error.__cause__, AccessDenied):
-            self.run(Operator.signature)  # succeeds if the user only lacks a right
+            self.run(Operator.signature)  # logs in again; does not raise if the user merely lacks a permission
 
     def _denied(self, error: AccessDenied) -> RequestFailed:
-        local = self.address.startswith("unix:")  # only a socket of the option share refuses a call
+        local = self.address.startswith("unix:")  # of the Unix sockets, only those of the option `share` deny calls
         advice = "Use the node's own socket, as its user" if local else "Give another --user, or add the right"
         return RequestFailed(f"{self.address}: {error}. {advice}")
 
@@ -138,7 +138,7 @@ class Target:
             if made.all_reasons().endswith((os.strerror(errno.ECONNREFUSED), os.strerror(errno.ENOENT))):
                 text = f"{self.address}: nothing listens there. If that node is down, ask another one. {_WHICH_ADDRESS}"
                 raise NotRunning(text) from error
-            # The advice of the link names the arguments of connect().
+            # Strip the link's own advice, because it refers to arguments of connect(), not to command-line options.
             why = made.all_reasons().partition(": give connect()")[0].partition(". Check tls_ca=")[0].rstrip(".")
             usual = _TLS_ADVICE if self.login.tls_ca else _WHICH_ADDRESS
             if why.endswith(os.strerror(errno.EACCES)):
@@ -150,8 +150,8 @@ class Target:
 def at_option(command: Callable[..., Any]) -> Callable[..., Any]:
     """Adds ``-c``, ``--at`` and the options to log in. The command gets a :class:`Target` as ``at``.
 
-    If the command also has ``--path`` or ``--backup``, and the user gives one of them instead, ``at`` is None. The same
-    holds if it has ``--prune`` or ``--as``, and the user does not give that.
+    ``at`` is None if the user passes ``--path`` or ``--backup`` instead of ``--at``. It is also None if the command has the
+    option ``--prune`` or ``--as``, and the user omits that option.
     """
 
     @functools.wraps(command)
@@ -175,7 +175,7 @@ def at_option(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def own_node() -> Target:
-    """Returns the node of the settings, with their login or that in the environment. Raises UsageError."""
+    """Returns the configured node, with credentials from the settings or the environment. Raises UsageError."""
     user, *files = (os.environ.get(f"PAXOS_{name.upper()}") or None for name in _OPTIONS)
     return _target(None, user, *(Path(file) if file else None for file in files))
 

@@ -1,6 +1,6 @@
-"""One Paxos group on one node. The group hands the events of the engine to its parts.
+"""One Paxos group on one node. The group dispatches the events of the engine to its components.
 
-Most chosen values never come here: they take the fast path in ``native/engine/_receiver.pyx``.
+Most chosen values never reach this module: they take the fast path in ``native/engine/_receiver.pyx``.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ class GroupRuntime:
         return self.state.closed
 
     def needs_code_before(self, version: int) -> bool:
-        """Whether the next start of this node may need the typed code of an earlier version. Any thread may ask."""
+        """Whether the next start of this node may need the typed code of an earlier version. Safe on any thread."""
         typed = self.agreed.typed
         if not typed.begun:
             return self.applied + 1 < self.engine.chosen()
@@ -145,7 +145,7 @@ class GroupRuntime:
         return self.leadership.now is not None and self.leadership.now.node_id == self.state.node_id
 
     def waits(self) -> bool:
-        """Returns whether time limits must be watched, although there may be no events."""
+        """Returns whether the group needs timeout checks even if no events arrive."""
         return bool(self.proposals.waiting) or self.applier.applying or self.applier.suspended
 
     # -- startup
@@ -154,7 +154,7 @@ class GroupRuntime:
         """Restores a checkpoint if the log lacks needed instances. Then calls ``recovered``, and starts the engine.
 
         A group with ``own_thread`` restores and applies after this method has returned, because its methods may hang. A
-        state on disk restores later, too. The first group restores here in any case: the node needs its table of groups.
+        state on disk restores later, too. The first group always restores at once: the node needs its table of groups.
         """
         self.recovery.open_files()
         log = self.engine.recovered()
@@ -174,7 +174,7 @@ class GroupRuntime:
             self.engine.install(manifest.instance, manifest.chain, manifest.membership)
 
     def _recover_then_start(self, restored: Manifest | None, first_logged: int, recovered: Notify) -> None:
-        """The group is RUNNING if this node has all instances after its state. Else it is RECOVERING, and needs a checkpoint."""
+        """Recovers, then starts the engine. The group is RUNNING, or RECOVERING if it lacks instances and needs a checkpoint."""
         applier = self.applier
         if restored is not None:
             applier.restored(restored)
@@ -187,18 +187,18 @@ class GroupRuntime:
         self._start_engine(first, first_logged, recovered, from_files=from_files)
 
     def _start_then_recover(self, manifest: Manifest, first_logged: int, recovered: Notify) -> None:
-        """The group is RECOVERING until it has restored the checkpoint. The node votes meanwhile."""
+        """Starts the engine first, so that the node can vote. The group is RECOVERING until it has restored the checkpoint."""
         first = max(self.applier.applied + 1, manifest.instance)
         self.state.change(StateChange.LOSE_STATE)
         self._start_engine(first, first_logged, recovered, from_files=self._files_fill_gap(first, first_logged))
         self.recovery.restore_newest()
 
     def _files_fill_gap(self, first: int, first_logged: int) -> bool:
-        """Whether the log begins after the instance ``first``, and the files of unapplied values have all that it lacks."""
+        """Whether the log begins after the instance ``first``, and the files of unapplied values cover the whole gap."""
         return first < first_logged <= self.checkpoints.unapplied.end(first)
 
     def _start_engine(self, first: int, first_logged: int, recovered: Notify, *, from_files: bool) -> None:
-        """``first`` is the next instance to apply. With ``from_files``, the group is suspended until it has reached the log."""
+        """Starts the engine at instance ``first``. ``from_files`` suspends the group until it has applied the copied values."""
         recovered(self)
         self.applier.started(self.engine.start(first - 1))
         if self.applier.marked is not None:
@@ -211,7 +211,7 @@ class GroupRuntime:
             self.engine.deliver_after(first_logged - 1)
 
     def _propose_for(self, machine: int, value: bytes) -> Callable[[], bool]:
-        """Proposes a value once. The returned function says whether the proposal has ended; the state shows if it succeeded."""
+        """Proposes a value once. Returns a function that tells whether the proposal has ended. Only the state shows success."""
         ended: Future[object] = Future()
         try:
             self.proposals.submit(ended, value, 1.0, machine)
@@ -244,7 +244,7 @@ class GroupRuntime:
             raise
 
     def answer_reads(self, event: ReadAnswer) -> None:
-        """Replaces ``handle`` for a lone read index while the fast path is open. No other work of the group is due then."""
+        """A shortcut for ``handle`` if the only event is a read index and the fast path is open. No other work is due then."""
         try:
             self._handle_event(event)
             self.checks.follow_objections()
@@ -257,7 +257,7 @@ class GroupRuntime:
                 self.engine.poke()
 
     def _take_values(self, new: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
-        """Does what cannot wait for a slow method of the state machines. Returns the events that need more work."""
+        """Does the urgent part of handling events, even while a state machine is busy. Returns events that need more work."""
         for event in new:
             if type(event) is Chosen:
                 if self.id and self._find_tombstone(event.runs):
@@ -282,7 +282,7 @@ class GroupRuntime:
         return bool(new)
 
     def _handle_during_hang(self, new: Sequence[EngineEvent]) -> None:
-        """Handles the events that need no state machine. So the group keeps a leader, and follows its members."""
+        """Handles the events that need no state machine. So the group keeps a leader, and tracks membership changes."""
         self._events += new
         while self._events:
             event = self._events.popleft()
@@ -290,7 +290,7 @@ class GroupRuntime:
                 self.applier.pass_over(event.instance, event.settled)
             elif type(event) is ChunkFailed:
                 self.proposals.settle(event.number, event.code)
-            elif type(event) is PeerMessage:  # the other nodes repeat the messages that are dropped here
+            elif type(event) is PeerMessage:  # the other nodes resend the messages that are dropped here
                 self.guard(self.peers.receive, event.node, event.data, WITHOUT_STATE)
             elif type(event) in (LeaderChanged, LeadershipChosen, MembershipChanged, FellBehind, LogMessage):
                 self._handle_event(event)
@@ -299,12 +299,12 @@ class GroupRuntime:
         self.guard(self.members.refresh)
 
     def _read_records(self, instance: int, runs: Runs) -> None:
-        """Handles the records that a group reads without applying, in an instance from a file."""
+        """Handles the skip records and the tombstone in an instance that comes from a file of unapplied values."""
         self.skip_vote.learn(instance, runs)
         self._find_tombstone(runs)
 
     def _find_tombstone(self, runs: Runs) -> bool:
-        """Stops the group and returns True at its tombstone (rule 41). No node applies a tombstone, so no checkpoint hides it."""
+        """Stops the group and returns True on a tombstone (rule 41). Tombstones are never applied, so no checkpoint hides one."""
         for id_, records in runs:
             if id_ == SKIPS and Tombstone(self.id).encode() in records:
                 self.state.change(StateChange.DROP)
@@ -312,7 +312,7 @@ class GroupRuntime:
         return False
 
     def _finish(self, notify: Notify, only_values: bool) -> None:
-        """Does the work that the events have made due. Opens the fast path if nothing waits for a later instance."""
+        """Does the follow-up work after a batch of events. Opens the fast path if nothing waits for a later instance."""
         if not only_values or self.reads.ready() or self.members.now.pending:
             self._do_due_work()
         self.guard(notify, self)
@@ -321,7 +321,7 @@ class GroupRuntime:
             self.applier.open_fast_path()
 
     def _await_method(self, notify: Notify) -> None:
-        """Only ends the calls that are late. All other work waits until the method of the state machines has returned."""
+        """Only times out overdue calls. All other work waits until the running method of a state machine has returned."""
         self._end_late()
         self.applier.before_next_instance(partial(self.guard, notify, self), partial(self._continue, notify))
 
@@ -333,12 +333,12 @@ class GroupRuntime:
         self.handle((), notify)
 
     def out_of_memory(self, error: MemoryError) -> None:
-        """Call this after events may have been lost. The group must not apply later ones."""
+        """Fails the group after a MemoryError. Events may have been lost, so the group must not apply later instances."""
         if self.state.error is None:
             self.applier.fail(error)
 
     def _handle_events(self) -> bool:
-        """Returns whether the events have only brought values and ended proposals."""
+        """Handles the queued events. Returns whether all of them were chosen values or failed chunks."""
         events, applier, verdicts, only_values = self._events, self.applier, self.verdicts, True
         # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
         # `apply` may still run on its own thread.
@@ -389,7 +389,7 @@ class GroupRuntime:
             self.applier.fail_ahead(event.instance)
         elif type(event) is FellBehind:
             if self.applier.suspended and event.first_instance <= self.engine.chosen():
-                return  # only the state machines lack instances, and the files may have these
+                return  # only the state machines are behind, and the files of unapplied values may fill the gap
             if self.checkpoints.installed and event.first_instance <= min(self.checkpoints.newest, self.applied + 1):
                 return  # the event became stale during a long restore. Acting on it would cause fetch after fetch
             if self.state.error is None or self.state.hangs:
@@ -416,7 +416,7 @@ class GroupRuntime:
         self.applier.leader_found()
         self.checks.send_objection()
         # A node that has taken over as leader knows all instances that were chosen before it took over. So if this node
-        # is the leader, its watermark can prove the claims of the state machine wrong. The watermark of another leader
+        # is the leader, its watermark can disprove a state machine's last applied instance. Another leader's watermark
         # proves nothing, because that leader may have been replaced in the meantime.
         if leader_id == self.node_id:
             heard_chosen, _, _ = self.engine.backlog()
@@ -440,7 +440,7 @@ class GroupRuntime:
                 self.reads.end_late(now)
 
     def _follow_state(self, change: StateChange) -> None:
-        """Closes the fast paths after a change of the state. Ends the calls that cannot succeed any more."""
+        """Closes the fast paths after a life-cycle change of the group. Fails the calls that can no longer succeed."""
         self.applier.close_fast_path()
         self.proposals.follow_state()
         failed = change in (StateChange.FAIL, StateChange.DIVERGE)
@@ -461,7 +461,7 @@ class GroupRuntime:
             self.state.fail(self.error, self.state.cause.text, differs=True)
 
     def _follow_failure(self) -> None:
-        """Tells the parts that work for a failed group. The group may have failed on the thread that opens the node."""
+        """Notifies the components that handle a failure. Runs deferred: the group may fail on the thread that opens the node."""
         self.last_resort.follow_changes()
         if self.state.error is not None:
             if self.applier.machines.results.objects:
@@ -484,11 +484,11 @@ class GroupRuntime:
             return self.leadership.settled or self.state.error is not None
 
         async def wait() -> None:
-            # Wake every second: a task notices only in a step that its caller has given up.
+            # Wake up every second, because a sleeping task does not notice that its caller has cancelled.
             while not is_ready():
                 await self._readiness.wait(self.engine.now() + 10**9)
 
-        if self.applier.thread is not None and is_ready() and not self.closed:  # a task would wait for that thread
+        if self.applier.thread is not None and is_ready() and not self.closed:  # a task would wait for `applier.thread`
             complete(completion, None)
         else:
             self.tasks.start(wait(), completion)
@@ -496,8 +496,8 @@ class GroupRuntime:
     def checkpoint(self, completion: Completion, *, for_backup: bool = False) -> None:
         """Makes a checkpoint. ``completion`` receives the number of instances that the checkpoint holds.
 
-        The checkpoint has all applied values. Afterwards the group takes values again, so that a value can correct its
-        state. With ``for_backup``, the checkpoint may be older, and a group that refuses values keeps refusing them.
+        The checkpoint covers all applied values. A group that was refusing proposals then accepts them again, so that a write
+        can correct its state. With ``for_backup``, the checkpoint may be older, and the group keeps refusing proposals.
         """
         ended: Future[None] = Future()
         needed = 0 if for_backup else self.applied + 1
@@ -552,7 +552,7 @@ class GroupRuntime:
         self.proposals.close()
         self.reads.end()
         self.publisher.end()
-        if gone is not node_closed:  # the node runs on, so nobody else wakes those who wait for the next leader
+        if gone is not node_closed:  # the node keeps running, so nothing else wakes callers that await a leader
             self.leadership.heard(0, False)
             unfreeze()
         self.leadership.end()

@@ -38,14 +38,14 @@ def hand_over(group: GroupRuntime, node_id: int, completion: Completion) -> Lead
 
     def ask_core(pause: float) -> None:
         # The core ignores the request until a heartbeat has shown that the other node has caught up, for example after a
-        # checkpoint. New values wait during each attempt, so the pauses grow.
+        # checkpoint. Each attempt blocks new values, so retry with exponential backoff.
         if not (completion.done() or group.closed) and group.leadership.now == leader:
             group.engine.transfer(node_id)
             group.tasks.background.later(pause, partial(ask_core, 2 * pause))
 
     if group.agreed.due is None:
         ask_core(0.05)
-    else:  # the other node may just have started, so first record in a timestamp how long the timer has waited
+    else:  # a timer is pending and the new leader may have just started, so first log the elapsed time in a timestamp
         propose_timestamp(group)
         group.upkeep.background.later(0.05, partial(ask_core, 0.05))
     return leader
@@ -60,17 +60,17 @@ def has_majority(group: GroupRuntime, without: Iterable[int] = ()) -> bool:
 
 
 def propose_timestamp(group: GroupRuntime, *, as_follower: bool = False) -> None:
-    """Proposes an empty batch, by default only if this node leads. Its timestamp has the time that the leader has measured."""
+    """Proposes an empty batch, by default only if this node leads. Its timestamp records the time measured by the leader."""
     if (as_follower or group.leads()) and not group.applier.suspended:  # else the timestamp would not be applied
         with contextlib.suppress(PaxosError):  # the next timer tries again
             group.proposals.submit_cluster_record(NOBODY, EMPTY, group.peers.stretch(1))
 
 
 def set_lease(group: GroupRuntime, seconds: float, completion: Completion) -> None:
-    """Proposes a new length of leases. ``completion`` gets its result after the length is chosen.
+    """Proposes a new lease duration. ``completion`` gets its result after the duration is chosen.
 
     May be called on any thread. Raises ``NotAvailable`` if this node is not the leader, and ``ConfigError`` if the
-    length is not valid.
+    duration is not valid.
     """
     leader = _as_leader(group, "change the lease")
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= LEASE_MAX:

@@ -25,7 +25,7 @@ cdef struct Span:
 
 
 cdef bint take_name(Span *rest, const char *head, const char *name) noexcept:
-    """Moves behind the 8 bytes of `head` and a name of 3 letters in any case. Returns False if other bytes are next."""
+    """Consumes the 8 bytes of `head` and a case-insensitive 3-letter name. Returns False if the input does not match."""
     cdef int i
     if rest.size < NAMED or memcmp(rest.data, head, 8) or memcmp(rest.data + 11, b"\r\n", 2):
         return False
@@ -38,7 +38,7 @@ cdef bint take_name(Span *rest, const char *head, const char *name) noexcept:
 
 
 cdef bint take_word(Span *rest, Span *word) noexcept:
-    """Moves behind a bulk string. Returns False unless all of it is there."""
+    """Consumes a bulk string. Returns False unless a complete one is next."""
     cdef Py_ssize_t at = 1, size = 0
     if rest.size == 0 or rest.data[0] != c"$":
         return False

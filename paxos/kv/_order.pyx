@@ -1,5 +1,5 @@
 # cython: overflowcheck=False
-"""Keys in the order of a number: their deadline, or their position for SCAN. See the stub _order.pyi."""
+"""Keys sorted by a number: their deadline, or their position for SCAN. See the stub _order.pyi."""
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING
@@ -21,7 +21,7 @@ cdef struct Entry:
 @cython.final
 @cython.internal
 cdef class Block:
-    """Entries that lie between those of the neighbours. Sorting is lazy, so that an insertion touches little memory."""
+    """A contiguous range of the entries. Sorting is lazy, so that an insertion touches little memory."""
 
     cdef Py_ssize_t size
     cdef Py_ssize_t in_order        # this many entries at the start are sorted
@@ -56,7 +56,7 @@ cdef class Block:
         self.size = start
 
     cdef Py_ssize_t find(self, int64_t number, bytes key) except -1:
-        """Sorts the block. Returns the index of the first entry that is not before this one."""
+        """Sorts the block. Returns the index of the first entry that is not less than (number, key)."""
         cdef Py_ssize_t low = 0, high = 0, middle, i
         self.sort()
         for i in range(self.size):      # without branches, the processor loads all entries at once
@@ -86,7 +86,7 @@ cdef class Order:
 
     cdef list blocks        # in order; none is empty
     cdef int64_t *lasts     # the highest number of each block, so that a search reads few cache lines
-    cdef Py_ssize_t room    # in `lasts`
+    cdef Py_ssize_t room    # the capacity of `lasts`
 
     def __cinit__(self):
         self.blocks = []
@@ -120,7 +120,7 @@ cdef class Order:
         return 0
 
     cdef Py_ssize_t block_of(self, int64_t number, bytes key) except -1:
-        """Returns the index of the first block whose last entry is not before this one, or else of the last block."""
+        """Returns the index of the first block whose last entry is not less than (number, key), or else of the last block."""
         cdef Py_ssize_t low = 0, count = len(self.blocks), half
         cdef Block block
         cdef bint before
@@ -165,7 +165,7 @@ cdef class Order:
         block.size -= 1
         block.in_order -= 1
         memmove(block.entries + at, block.entries + at + 1, (block.size - at) * sizeof(Entry))
-        # Blocks that are nearly empty would take memory that no key accounts for.
+        # Merge nearly empty blocks, which would otherwise use memory that is not charged to any key.
         if index and (<Block>self.blocks[index - 1]).size + block.size <= ROOM // 2:
             block.move_to(<Block>self.blocks[index - 1], 0)
             self.note_last(index - 1)

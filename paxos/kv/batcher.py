@@ -6,8 +6,8 @@ call. :class:`_Calls` makes these calls. A :class:`Batcher` has one object for w
 A batch of read-only commands writes nothing to the log. If a batch has both reads and writes, it becomes a transaction
 (see :mod:`paxos.kv.transactions`). Splitting the batch would cost additional round trips.
 
-A read that finds a key due becomes a transaction, too. Its instance has a new time, which decides whether the key has
-expired (rule 50).
+A read of a key whose deadline may have passed also becomes a transaction. The fresh timestamp of that transaction's instance
+decides whether the key has expired (rule 50).
 """
 
 from __future__ import annotations
@@ -76,11 +76,11 @@ class Batcher:
 
     @cached_property
     def group(self) -> Group:
-        """The first group that ``find`` has returned. Until then, each use raises the error of ``find``."""
+        """The group that ``find`` returns, cached. Until ``find`` succeeds, each access raises its error."""
         return self._find()
 
     def submit(self, caller: Submitter, commands: list[bytes], size: int) -> Transaction | None:
-        """Takes a batch. If it has both reads and writes, returns the transaction that they became."""
+        """Submits a batch. A batch with both reads and writes becomes a transaction, which is returned."""
         reads = sum([command[1] in v.READ_ONLY for command in commands])
         if 0 < reads < len(commands):
             return self.submit_transaction(caller, Transaction(commands, size))
@@ -88,7 +88,7 @@ class Batcher:
         return None
 
     def submit_transaction(self, caller: Submitter, transaction: Transaction) -> Transaction:
-        """Takes a transaction, and returns it."""
+        """Submits a transaction, and returns it."""
         if transaction.reads:
             self.reader.submit(caller, [transaction], transaction.size)
         else:
@@ -97,7 +97,7 @@ class Batcher:
 
 
 class _InLog:
-    """Repeats a batch of reads in a new instance. The whole batch is repeated, so that no read sees less than the one before."""
+    """Retries a batch of reads through the log. The whole batch is retried, so that the reads stay monotonic."""
 
     def __init__(self, proposer: _Calls, caller: Submitter, queries: list[Any]) -> None:
         self._caller = caller
@@ -118,7 +118,7 @@ class _Calls:
 
     ``start`` calls the node, which returns one outcome for each value or raises an error. ``start_one`` does this
     for a single value, which is faster for a write. ``doubt`` makes the outcome of a value after an unexpected error.
-    Only ``reads`` have :class:`Unsure` outcomes. ``repeat`` takes over their batch. Without ``repeat``, they count as final.
+    Only reads have :class:`Unsure` outcomes. ``repeat`` then retries the batch. Without ``repeat``, the outcomes are final.
     """
 
     def __init__(
@@ -139,7 +139,7 @@ class _Calls:
         self.under_way: set[asyncio.Future[Any]] = set()
 
     def submit(self, caller: Submitter, values: list[Any], size: int) -> None:
-        """Takes a batch of a connection. ``size``: the number of bytes in it."""
+        """Queues a connection's batch of ``size`` bytes."""
         if not self._waiting:
             asyncio.get_running_loop().call_soon(self._flush)
         self._waiting.append((caller, values, size))

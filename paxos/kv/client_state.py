@@ -57,7 +57,7 @@ class Multi:
     """The number of ``SCAN`` commands among the entries."""
 
     def add(self, entry: bytes | Local, size: int) -> None:
-        """Keeps a command that needs ``size`` bytes for ``EXEC``."""
+        """Queues a command for ``EXEC``. The command occupies ``size`` bytes."""
         if not self.refused:
             self.entries.append(entry)
             self.size += size
@@ -103,14 +103,14 @@ class Session:
         """Changes the user, or returns an error and keeps the user."""
         digest = digest_of(password)
         if (user := self.server.gate.log_in(name, digest)) is None:
-            # The log does not get the name, because people type passwords in its place.
+            # Do not log the user name, because people sometimes type their password there.
             self.server.warn(f"{self.address} has sent a wrong user name or password")
             return ErrorReply("WRONGPASS invalid username-password pair or user is disabled.")
         self.user, self._digest = user, digest
         return None
 
     def renew_user(self) -> bool:
-        """Call this after the users were loaded again. Returns False if the session has lost its password or a right."""
+        """Call this after reloading the users. Returns False if the session's password or one of its rights was revoked."""
         if (new := self.server.gate.renewed(self.user, self._digest)) is None:
             return False
         self.user = new

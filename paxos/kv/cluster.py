@@ -25,7 +25,7 @@ ALL_SLOTS: Final = (0, 16383)
 
 
 def slot_of(key: bytes) -> int:
-    """Answers ``CLUSTER KEYSLOT``. If the key has a hash tag, as in ``{user1}:name``, only the tag counts."""
+    """Answers ``CLUSTER KEYSLOT``. If the key has a hash tag, as in ``{user1}:name``, only the tag is hashed."""
     start = key.find(b"{") + 1
     if start and (end := key.find(b"}", start)) > start:
         key = key[start:end]
@@ -48,7 +48,7 @@ async def _serving(server: Service) -> list[tuple[int, str, int]]:
     found = await server.batcher.group.read_many([v.encode_bare(v.OP_ADDRESS)], consistency="stale")
     known = {node: parse_address(address.decode()) for node, address in found[0].pairs}
     others = [(node, *known[node]) for node, connected in sorted(status.peers.items()) if connected and node in known]
-    own = known.get(status.node_id, ("", server.address[1]))  # without a host, clients use the one that they know
+    own = known.get(status.node_id, ("", server.address[1]))  # empty host: clients keep their current host
     return [(status.node_id, *own), *others]
 
 

@@ -39,15 +39,15 @@ Handler: TypeAlias = Callable[[Session, Args], Entry]
 
 @dataclass(frozen=True, slots=True)
 class CommandSpec:
-    """A command or subcommand with ``least`` to ``most`` arguments. Its names count as arguments."""
+    """A command or subcommand with ``least`` to ``most`` arguments. The count includes the command and subcommand names."""
 
     least: int
     most: int
     categories: str
-    """The ACL categories, as in Redis 7. No user can get the right to run a command without categories."""
+    """The ACL categories, as in Redis 7. A command without categories cannot be granted to any user."""
     handler: Handler
     last_key: int = 0
-    """The index of the last argument that is a key. The keys begin with argument 1. 0: there are no keys. -1: the last one."""
+    """The index of the last key argument. Keys start at argument 1. 0: there are no keys. -1: keys run to the last argument."""
     key_step: int = 1
     """The distance between two arguments that are keys."""
     after_multi: Literal["queued", "runs", "refused"] = "queued"
@@ -105,9 +105,9 @@ def dispatch(session: Session, args: Args) -> Entry:
 
 
 def _handle(session: Session, args: Args) -> Entry:
-    """All commands pass through this function, also those in a transaction. So it checks the rights of the user.
+    """Checks the user's rights, and calls the handler. All commands pass through here, including those in a transaction.
 
-    The only exception is :func:`paxos.kv._fast_path.fast_path_commands`, which takes only ``unchecked`` commands of the user.
+    The only exception is :func:`paxos.kv._fast_path.fast_path_commands`, which accepts only the user's ``unchecked`` commands.
     """
     name = args[0]
     command = COMMANDS.get(name)
@@ -153,8 +153,8 @@ def _refusal(session: Session, name: bytes, command: CommandSpec) -> ErrorReply 
 
 
 def _keep(session: Session, multi: Multi, args: Args) -> Entry:
-    """Keeps a command for ``EXEC``. If this function refuses a command, ``EXEC`` executes no command at all. So a client
-    that tries again writes nothing twice."""
+    """Queues a command for ``EXEC``. If this function refuses a command, ``EXEC`` executes no command at all. So a client can
+    retry the transaction without writing anything twice."""
     name = args[0].upper()
     rule = COMMANDS[name].after_multi if name in COMMANDS else "queued"
     if rule == "runs":
@@ -201,7 +201,7 @@ def _watch(session: Session, args: Args) -> Local | Work:
     names = {name: key for key in args[1:] if (name := v.watched_name(key)) not in watched}
     if len(names) + len(watched) > _MAX_WATCHED:
         return Local(ErrorReply(f"ERR a transaction can watch at most {_MAX_WATCHED} keys"))
-    # If the versions cannot be found out, the transaction is not executed.
+    # Start with NEVER, so that the transaction is not executed if fetching the versions fails.
     watched.update(dict.fromkeys(names, NEVER))
 
     async def work() -> Reply:
@@ -292,7 +292,7 @@ _SET_OPTIONS: Final = {b"NX": v.SET_NX, b"XX": v.SET_XX, b"GET": v.SET_GET, b"KE
 def _options(args: Args, start: int, known: Mapping[bytes, int]) -> tuple[int, int] | Local:
     """Returns the flags and the milliseconds for the options of ``SET`` or ``GETEX``, which begin at the argument ``start``."""
     flags, number = 0, None
-    timed = b""  # the option that concerns the deadline. It may be repeated, but it excludes the others
+    timed = b""  # the expiry option seen so far. It may be repeated, but not combined with another expiry option
     rest = iter(args[start:])
     for arg in rest:
         option = arg.upper()
@@ -316,11 +316,11 @@ def _options(args: Args, start: int, known: Mapping[bytes, int]) -> tuple[int, i
 
 
 def _milliseconds(name: bytes, option: bytes, arg: bytes, least: int) -> int | Local:
-    """Returns the number after one of the options ``_TIMES`` in ms, or the error of the command ``name``."""
+    """Converts the argument of a ``_TIMES`` option to ms. If it is invalid, returns an error reply for the command ``name``."""
     if (number := parse_int64(arg)) is None:
         return BAD_INTEGER
     start, unit = _TIMES[option]
-    # This clock only refuses a deadline that would overflow. The deadline itself comes from the agreed time.
+    # The local clock is only used to reject a deadline that would overflow. The deadline itself comes from the agreed time.
     if not least <= number * unit <= v.INT64_MAX - (time.time_ns() // 10**6 if start == v.AFTER else 0):
         return Local(ErrorReply(f"ERR invalid expire time in '{name.decode().lower()}' command"))
     return number * unit
@@ -435,7 +435,7 @@ def _lrem(session: Session, args: Args) -> bytes | Local:
 
 
 def _keys(session: Session, args: Args) -> bytes | Local:
-    # The general patterns of Redis can take very long. Prefixes are enough to go through all keys in parts.
+    # Matching general Redis patterns can be very slow. Prefixes are enough to list all keys piece by piece.
     found = re.fullmatch(rb"((?:[^*?\[\\]|\\.)*)\*", args[1], re.DOTALL)
     if found is None:
         return Local(
@@ -560,7 +560,7 @@ def describe(name: bytes) -> Reply:
     step = first_key * command.key_step
     flags: list[Reply] = [Status(b"write" if "write" in kinds else b"readonly")] if first_key else []
     categories: list[Reply] = [Status(b"@" + kind.encode()) for kind in kinds]
-    # The three empty lists would have hints, more positions of keys, and subcommands.
+    # In Redis, the last three lists hold the tips, the key specifications and the subcommands.
     return [name.lower(), arity, flags, first_key, command.last_key, step, categories, [], [], []]
 
 

@@ -1,10 +1,10 @@
 """The connections to clients.
 
 The server keeps the commands of each connection in order, and gives them to the node in batches. A connection has only
-one batch under way. Commands that arrive meanwhile form the next batch. So the pipelined commands of a connection take
+one batch in flight. Commands that arrive meanwhile form the next batch. So the pipelined commands of a connection take
 effect in the order in which they were sent, and a busy connection makes larger batches.
 
-Requests of clients need memory, and so do answers that they have not taken. The server counts these bytes; see
+Requests and unread replies both occupy memory. The server charges these bytes to a budget; see
 :mod:`paxos.remote.server.budgets`.
 """
 
@@ -39,7 +39,7 @@ _PAUSE_COMMANDS: Final = 1024
 _PAUSE_BYTES: Final = 4 * 1024 * 1024
 #: Approximate size of one write to a client, in bytes.
 _WRITE_BYTES: Final = 256 * 1024
-#: A connection that holds fewer bytes is not counted.
+#: A connection that buffers fewer bytes than this is not charged to the memory budget.
 _FEW_BYTES: Final = 4096
 
 
@@ -52,7 +52,7 @@ class Clients(PortClients["KvConnection"]):
         self._past_commands = 0  # of the connections that have ended
 
     def keep_count(self, connection: KvConnection) -> None:
-        """Keeps the number of commands of a connection that ends. You may repeat the call after its end."""
+        """Adds the command count of a closing connection to the total. Has no effect once the connection has been removed."""
         if connection in self.connections:
             self._past_commands += connection.commands
 
@@ -77,7 +77,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
     """The connection to one client.
 
     New commands wait in ``_queue``. The commands that the node is working on are in ``_batch``. Replies wait in
-    ``_ready`` until the client reads them. The next batch starts only after the client has taken these replies.
+    ``_ready`` until the client reads them. The next batch starts only after the client has read these replies.
 
     ``_queue`` and ``_batch`` contain encoded commands for the node. They also contain :class:`Local` replies, so that
     all replies are sent in the right order. :class:`Work` and :class:`Transaction` are always alone in a batch.
@@ -158,7 +158,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
             self._take()
 
     def _take(self) -> None:
-        """Queues commands that have arrived. If there are many, the others wait as bytes, which need less memory."""
+        """Parses and queues received commands, up to a limit. The rest stay buffered as bytes, which need less memory."""
         self._taking = False
         if self._closing:
             return
@@ -201,12 +201,12 @@ class KvConnection(PortConnection, asyncio.Protocol):
         if stranger is not None or session.user is not account.user or session.user is NOBODY:
             self._limit_stranger(session.user, len(commands))
             if not self._closing:
-                self._send_and_start()  # it counts the bytes for the new user
+                self._send_and_start()  # charges the buffered bytes to the new user
         if self._tunnel is not None and self._tunnel.ended and not (self._reader.more or account.waits):
             self.finish()
 
     def _enter(self, args: list[bytes]) -> Entry:
-        """Like ``dispatch``, for a connection that is not counted for its user yet."""
+        """Like ``dispatch``, for a connection that does not yet count toward its user's connection limit."""
         if args[0].upper() not in (b"AUTH", b"HELLO") and (full := self.account.enter(self.session.user)):
             return Local(ErrorReply(f"ERR max number of clients reached: {full}"), close=True)
         return dispatch(self.session, args)
@@ -242,7 +242,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
         self._send_and_start()
 
     def finish(self) -> None:
-        """Takes no more commands, and closes the connection after the last reply."""
+        """Stops accepting commands, and closes the connection after the last reply."""
         self._closing = True
         self._pause(True)
         self._send_and_start()
@@ -278,7 +278,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
             if not waiting:
                 self.end()
             return
-        # After a pause, the server reads again when half of the limits is free.
+        # After a pause, reading resumes only when usage has fallen to half of the limits.
         share = 1 if self._reading else 2
         if waiting * share > _PAUSE_COMMANDS or self._unanswered * share > _PAUSE_BYTES or not self._writable:
             self._pause(True)
@@ -321,7 +321,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
                 break
             batch.append(queue.popleft())
             if type(entry) is bytes and entry[1] == OP_SCAN:
-                break  # it may take milliseconds, so other clients come before the next one
+                break  # a SCAN may take milliseconds, so let other clients run before the next command
         self._batch_size = size
         self._transaction = self._server.batcher.submit(self, values, size)
 

@@ -1,4 +1,4 @@
-"""The lists of the service."""
+"""The Redis list type."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ BLOCK: Final = 256
 
 
 class Elements:
-    """A list in blocks that never change. So a reply can share the blocks, and a pop does not move the whole list.
+    """A list stored in immutable blocks. So a reply can share the blocks, and a pop does not move the whole list.
 
-    The borders of the blocks differ between nodes. No result may depend on them.
+    Block boundaries differ between nodes. No result may depend on them.
     """
 
     __slots__ = ("_blocks", "_length")
@@ -44,7 +44,7 @@ class Elements:
             self._blocks.append(block)
 
     def part(self, start: int, stop: int) -> Elements:
-        """Returns the elements from ``start`` to before ``stop``. Later changes of this list do not reach them."""
+        """Returns the slice ``[start:stop]``. Later changes to this list do not affect the slice."""
         found = Elements()
         for block in self._blocks:
             if stop <= 0:
@@ -68,7 +68,7 @@ class Elements:
         return popped
 
     def remove(self, element: bytes, most: int, left: bool) -> int:
-        """Removes ``element`` up to ``most`` times, beginning at one end. Returns how often."""
+        """Removes ``element`` up to ``most`` times, beginning at one end. Returns the number of removals."""
         blocks, step, removed = self._blocks, 1 if left else -1, 0
         for at in range(len(blocks))[::step]:
             if removed < most and element in blocks[at]:

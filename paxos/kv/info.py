@@ -13,12 +13,12 @@ if TYPE_CHECKING:
 REDIS_VERSION: Final = "7.0.0"
 
 SECTIONS: Final = ("server", "clients", "memory", "persistence", "stats", "replication", "cluster", "keyspace", "paxos")
-#: The sections that need an answer of the state machine.
+#: The sections that require a query to the state machine.
 WITH_USAGE: Final = frozenset({"memory", "stats", "keyspace"})
 
 
 class Usage(NamedTuple):
-    """The figures of the state machine that has the keys."""
+    """Usage statistics of the key-value state machine."""
 
     used: int
     """The bytes that the data needs."""

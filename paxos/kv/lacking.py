@@ -1,4 +1,4 @@
-"""The commands of Redis 7.0 that this service lacks. Errors tell them apart from typos, and ACL files may name them."""
+"""The commands of Redis 7.0 that this service lacks. Errors distinguish them from typos, and ACL files may name them."""
 
 from __future__ import annotations
 

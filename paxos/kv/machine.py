@@ -8,9 +8,9 @@ error is a result like any other.
 The state also has the memory limit and a count of the bytes that the data needs. So all nodes refuse the same commands
 when the data has reached the limit, whatever else is in the memory of each node.
 
-A key has expired as soon as the agreed time of an instance has reached its deadline (rule 50). No command sees it from then on.
-Its memory is freed later, some keys in each instance, so that many equal deadlines do not stall the node. A query changes
-nothing. If the clocks of this node say that a key is due, the answer is :class:`Unsure`.
+A key expires once the agreed time of an instance reaches its deadline (rule 50). From then on, no command sees the key. Expired
+keys are freed later, a few per instance, so that a mass expiry does not stall the node. A query changes nothing. If only this
+node's clocks suggest that a key has expired, the answer is :class:`Unsure`.
 """
 
 from __future__ import annotations
@@ -52,12 +52,12 @@ FULL: Final = ErrorReply(
 )
 FULL_EXEC: Final = ErrorReply(f"EXECABORT Transaction discarded because of: {FULL.text}")
 
-#: The state keeps versions for this number of keys, namely for the keys that were watched last. A transaction that watches
-#: an older key is not executed.
+#: The state tracks versions only for this many most recently watched keys. A transaction that watches an evicted key is not
+#: executed.
 WATCHED_KEYS: Final = 16384
 #: An instance frees at most this many expired keys, and one more for each deadline that it sets.
 SWEEP: Final = 1000
-#: The longest wait for a deadline, in seconds. The agreed time may jump meanwhile, but the timer follows the steady time.
+#: The longest timer for a deadline, in seconds. The cap is needed because timers use steady time, while agreed time may jump.
 LONGEST_WAIT: Final = 60
 #: ``TTL`` needs no new instance if the two estimates of the agreed time differ by at most this many ms.
 TTL_ERROR: Final = 100
@@ -96,7 +96,7 @@ class KvStateMachine(StateMachine):
     The state is kept in memory. After a restart, the node restores it from a checkpoint and the log. Not thread-safe:
     the node calls it from one thread.
 
-    :param clock: the clocks of this process, which only queries use. A simulation gives its own.
+    :param clock: the clocks of this process, which only queries use. A simulation passes simulated clocks.
     """
 
     #: After the first release, a new operation needs a new version here: see docs/internals/changes.md.
@@ -104,7 +104,7 @@ class KvStateMachine(StateMachine):
 
     def __init__(self, clock: Clock | None = None) -> None:
         self._clock = clock or Clock()
-        # This count is for INFO, and begins with the process. It is not part of the state.
+        # The number of keys expired since this process started, for INFO. It is not part of the replicated state.
         self._expired = 0
         self._take(KvState())
 
@@ -119,7 +119,7 @@ class KvStateMachine(StateMachine):
             self._by_position.add_key(key)
         for key, deadline in state.deadlines.items():
             self._by_deadline.add(deadline, key)
-        #: Returns the value of a key for a query. Without deadlines, this is the method of the dictionary.
+        #: Looks up a key for a query. While no key has a deadline, this is just ``dict.get``.
         self._find: Callable[[bytes], Value | None] = self._find_living if state.deadlines else state.data.get
         #: The estimates of the agreed time for the present query, and whether its answer depends on them.
         self._earliest = self._latest = state.time
@@ -128,7 +128,7 @@ class KvStateMachine(StateMachine):
         #: The memory that the data needs: the sum of ``bytes_of`` for all keys, and the deadlines.
         self._used = sum([bytes_of(key, value) for key, value in state.data.items()])
         self._used += sum(map(len, state.deadlines)) + DEADLINE * len(state.deadlines)
-        #: The memory limit, except during a transaction.
+        #: The effective memory limit. It is lifted while an EXEC transaction runs.
         self._limit = state.limit
         self._reads: dict[int, Callable[[bytes], Reply]] = {
             v.OP_GET: self._get,
@@ -174,7 +174,7 @@ class KvStateMachine(StateMachine):
     def contents(self) -> dict[str, object]:
         """Returns the keys that have not expired, and their deadlines in ms since 1970. ``paxos inspect state`` prints this."""
 
-        def text(value: Value) -> object:  # it loses no byte, so a program can write the key back
+        def text(value: Value) -> object:  # lossless, so that a program can write the key back
             return [*map(text, value)] if isinstance(value, Elements) else value.decode(errors="surrogateescape")
 
         state = self._state
@@ -188,7 +188,7 @@ class KvStateMachine(StateMachine):
         return [] if self._state.limit == NO_LIMIT else [("memory-bytes", self._used, self._state.limit)]
 
     def digest(self) -> tuple[int, int, int]:
-        """Returns the number of keys, their memory, and the memory limit. Nodes compare these, because most replies are OK."""
+        """Returns the key count, memory use and memory limit. Nodes compare these, because most replies are just ``OK``."""
         return len(self._data), self._used, self._state.limit
 
     @property
@@ -247,18 +247,18 @@ class KvStateMachine(StateMachine):
         return results
 
     def _unknown(self, instance: int, value: bytes) -> Reply:
-        """Returns the reply to a value that is no command. Stops the node if a newer release may know the command,
+        """Returns the reply to a value that is not a known command. Stops the node if a newer release may know the command,
         because other nodes may execute it."""
         if later := _of_later_release(value):
             raise UnsupportedValue(f"instance {instance} holds {later}: install the release that wrote it on this node")
         return MALFORMED
 
     def _paxos_check_client(self, values: Sequence[bytes]) -> None:
-        """Refuses the values of a client that would stop all nodes. ``validate`` would cost the Redis port its fast path."""
+        """Rejects client values that would stop all nodes. Using ``validate`` would disable the Redis port's fast path."""
         for value in values:
             commands = [value]
             if value[:2] == bytes([v.VERSION, v.OP_EXEC]):
-                with suppress(v.MalformedValue):  # this only gives an error reply
+                with suppress(v.MalformedValue):  # harmless: applying a malformed value only yields an error reply
                     commands += v.decode_exec(value)[3]
             for later in filter(None, map(_of_later_release, commands)):
                 raise InvalidValue(f"{value[:40]!r} holds {later}: use the Redis port. Nothing of this batch was done")
@@ -271,7 +271,7 @@ class KvStateMachine(StateMachine):
         """Answers read-only commands, and returns one reply for each. The commands are encoded as for the log.
         ``values.READ_ONLY`` lists their operations.
 
-        A query may also be a transaction of such commands. It keeps its answer itself, and the reply is None.
+        A query may also be a read-only transaction. Its answer is stored in the ``Transaction`` object, and its reply is None.
 
         A reply is wrapped in ``Unsure`` if a new instance might give a different reply, only because time has passed.
 
@@ -305,7 +305,7 @@ class KvStateMachine(StateMachine):
     _paxos_upkeep = True  # a paused group hides expired keys anyway, so it may free them
 
     def wake_at(self) -> float | None:
-        """Returns the steady time at which the first deadline is due, or at which the dates must be compared again."""
+        """Returns the steady time of the earliest deadline, but at most ``LONGEST_WAIT`` seconds from now."""
         if not self._deadlines or (first := self._by_deadline.first()) is None:
             return None
         context = self.paxos
@@ -342,7 +342,7 @@ class KvStateMachine(StateMachine):
         return None if deadline is not None and self._has_passed(deadline) else self._data.get(key)
 
     def _has_passed(self, deadline: int) -> bool:
-        """Returns whether an instance has reached a deadline. Makes the answer unsure if only the estimate has."""
+        """Returns whether the agreed time has reached a deadline. Marks the answer unsure if only the local estimate has."""
         if deadline <= self._state.time:
             return True
         if deadline <= self._latest:
@@ -364,7 +364,7 @@ class KvStateMachine(StateMachine):
         self._find = self._find_living
         if self._watched:
             self._changed(key)
-        self._sweep(1)  # so that keys are freed as fast as they come, however large the instances are
+        self._sweep(1)  # so that freeing keeps pace with new deadlines, however large the instances are
 
     def _clear_deadline(self, key: bytes) -> bool:
         """Returns whether the key had a deadline."""
@@ -388,7 +388,7 @@ class KvStateMachine(StateMachine):
         answer = self._together(whole, watched, writes, asked.commands if asked is not None else None)
         if asked is not None:
             asked.take_answer(answer)
-        # All nodes have the same result, also those that were not asked.
+        # The result must be the same on all nodes, including those that do not answer the client.
         return None
 
     def _together(
@@ -408,13 +408,13 @@ class KvStateMachine(StateMachine):
             return NullArray()  # a watched key has expired, but is not freed yet
         for write in writes:
             if write and (len(write) == 1 or write[0] != v.VERSION or write[1] not in v.IN_EXEC):
-                return self._unknown(state.applied + 1, write)  # may raise, so no command has changed anything yet
+                return self._unknown(state.applied + 1, write)  # may raise, so check before any command runs
         if whole:
             if self._used >= self._limit and any([write and write[1] in v.GROWING for write in writes]):
                 return FULL_EXEC
-            self._limit = NO_LIMIT  # so that it does not refuse a part of the transaction
+            self._limit = NO_LIMIT  # the limit must not reject a command in mid-transaction
         replies: list[Reply] = []
-        room = resp_replies.MAX_ANSWER // 2  # for all pops, so that the one answer of EXEC loses none of their elements
+        room = resp_replies.MAX_ANSWER // 2  # shared by all pops, so that the popped elements fit in the EXEC reply
         for write, command in zip(writes, asked or writes, strict=True):
             if write and self._used >= self._limit and write[1] in v.GROWING:
                 replies.append(FULL)
@@ -441,7 +441,7 @@ class KvStateMachine(StateMachine):
             name = v.watched_name(key)
             if key in self._deadlines:
                 state.watched_until[name] = self._deadlines[key]
-            # Put the key at the end, so that it is forgotten last.
+            # Move the key to the end, so that it is evicted last.
             version = self._watched.pop(name, None) or state.next_version()
             self._watched[name] = version
             found.append(version)
@@ -461,7 +461,7 @@ class KvStateMachine(StateMachine):
     # -- one method for each operation. The callers have checked the version and the operation of the value.
 
     def _put(self, key: bytes, old: Value | None, new: Value) -> None:
-        """Stores a value in place of ``old``. A deadline stays."""
+        """Stores a value in place of ``old``. The key keeps its deadline."""
         if type(old) is bytes and type(new) is bytes:  # the most common case
             self._used += len(new) - len(old)
         else:
@@ -543,7 +543,7 @@ class KvStateMachine(StateMachine):
         if self._stored(key) is None:
             return 0
         old, new = self._deadlines.get(key), self._deadline_of(flags, ms)
-        if old is None:  # such a key counts as one with an infinite deadline
+        if old is None:  # a key without a deadline is treated as having an infinite one
             refused = v.EXPIRE_XX | v.EXPIRE_GT
         else:
             refused = v.EXPIRE_NX | (v.EXPIRE_GT if new <= old else 0) | (v.EXPIRE_LT if new >= old else 0)
@@ -644,7 +644,7 @@ class KvStateMachine(StateMachine):
         if type(found) is not Elements:
             return WRONGTYPE
         popped: list[Reply] = [*islice(found if left else reversed(found), 1 if count < 0 else count)]
-        if (size := size_of(popped)) > min(room, resp_replies.MAX_ANSWER):  # the client would never get them
+        if (size := size_of(popped)) > min(room, resp_replies.MAX_ANSWER):  # the elements would never reach the client
             return too_large(size, ", or half of that for all pops of a transaction. Nothing was removed")
         if popped:
             self._shrunk(key, found.pop(len(popped), left))
@@ -709,9 +709,9 @@ class KvStateMachine(StateMachine):
         return [b"%d" % (following or 0), found]
 
     def _dbsize(self, value: bytes) -> Reply:
-        """As in Redis, an expired key counts until it is freed."""
+        """Returns the number of keys. As in Redis, this includes expired keys that have not been freed yet."""
         if (first := self._by_deadline.first()) is not None:
-            self._has_passed(first[0])  # if this key is due, a new instance frees it first
+            self._has_passed(first[0])  # may mark the answer unsure, so that a new instance frees the key first
         return len(self._data)
 
     def _memory(self, value: bytes) -> Reply:
@@ -760,7 +760,7 @@ def _string(found: Value | None) -> Reply:
 
 
 def _bounds(size: int, start: int, stop: int) -> tuple[int, int]:
-    """Returns the bounds of a slice for a range of Redis, which includes ``stop``. Negative numbers count from the end."""
+    """Converts a Redis range, which includes ``stop``, to slice bounds. Negative numbers count from the end."""
     start = max(start + size, 0) if start < 0 else min(start, size)
     stop = max(stop + size, -1) if stop < 0 else min(stop, size - 1)
     return start, max(stop + 1, start)

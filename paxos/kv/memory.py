@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("paxos")
 
-#: The data may take a quarter of the memory. The process that makes checkpoints needs the data a second time. A node
+#: The data may take a quarter of the memory. The process that makes checkpoints holds a second copy of the data. A node
 #: that fetches a checkpoint holds the old and the new data for a moment.
 SHARE: Final = 4
 
@@ -34,7 +34,7 @@ async def lower_memory_limit(group: Group) -> None:
 
 
 async def offer_memory(group: Group, retry: float = 1.0) -> None:
-    """Lowers the memory limit of the group that has the keys, if this node has too little memory for this limit.
+    """Lowers the memory limit of the key-value group if the current limit is too high for this node's memory.
 
     Tries again every ``retry`` seconds until the proposal succeeds.
     """

@@ -9,14 +9,14 @@ from typing import Final
 #: The largest size of a pattern, in bytes.
 MAX_PATTERN: Final = 1024
 
-# A class without its closing bracket ends with the pattern.
+# An unclosed character class extends to the end of the pattern.
 _TOKEN: Final = re.compile(rb"\[(\^?)((?:\\.|[^\]]-.|[^\]])*+)\]?|\\?(.)", re.DOTALL)
 _MEMBER: Final = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 
 
 @lru_cache(maxsize=64)
 def compiled(pattern: bytes) -> re.Pattern[bytes]:
-    """Returns a regular expression for ``fullmatch``. A match takes at most the size of the key times that of the pattern."""
+    """Returns a regular expression for ``fullmatch``. Matching takes O(key length * pattern length) time."""
     parts = [b""]  # between the stars
     for token in _TOKEN.finditer(pattern):
         if token[0] == b"*":
@@ -25,7 +25,7 @@ def compiled(pattern: bytes) -> re.Pattern[bytes]:
             parts[-1] += _class(token[1], token[2])
         else:
             parts[-1] += b"." if token[0] == b"?" else re.escape(token[3])
-    # The first position where a middle part fits is as good as any later one. So an atomic group may forbid to try the others.
+    # The earliest match of a middle part is as good as any later one, so an atomic group can safely prevent backtracking.
     middle = b"".join([b"(?>.*?%b)" % part for part in parts[1:-1] if part])
     return re.compile(parts[0] + middle + (b".*" + parts[-1] if len(parts) > 1 else b""), re.DOTALL)
 

@@ -3,7 +3,7 @@
 A reply is a plain Python object: ``int``, ``bytes`` (a bulk string), ``None``, ``list`` or ``Elements`` (an array), or one of
 the small classes here. Never change a reply after it was made, because several connections may use the same object.
 
-A reply only refers to large data. The bytes for the client are made when the client is ready to take them.
+A reply references large data without copying it. The reply is encoded only when the client is ready to receive it.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ class Map:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A part of a string of the state machine, without a copy of it.
+    """A zero-copy slice of a string in the state machine.
 
-    The state machine only appends to such an object, or puts another one in its place. So the part never changes.
+    The state machine only appends to a string or replaces the whole object, so the slice never changes.
     """
 
     whole: bytes | bytearray
@@ -53,14 +53,14 @@ class Part:
 
 @dataclass(frozen=True, slots=True)
 class NullArray:
-    """The null in place of an array, as from ``EXEC`` if a watched key has changed. RESP2 has two forms of null."""
+    """The null array, which ``EXEC`` returns if a watched key has changed. RESP2 distinguishes it from the null string."""
 
 
 @dataclass(frozen=True, slots=True)
 class Unsure:
-    """An answer that may be out of date since the last instance, for example because its key is due.
+    """An answer that may have become outdated since the last instance, for example because its key may have expired.
 
-    A stale read takes ``reply``. Any other read must be repeated in a new instance (rule 50).
+    A stale read returns ``reply``. Any other read must be repeated in a new instance (rule 50).
     """
 
     reply: Reply
@@ -106,7 +106,7 @@ def encode(reply: object, protocol: int, out: bytearray) -> None:
     """Appends the bytes of ``reply`` in RESP version ``protocol`` to ``out``. A reply above ``MAX_ANSWER`` becomes an
     error.
 
-    :raises TypeError: the object is not a reply. ``out`` may then have a part of it.
+    :raises TypeError: the object is not a reply. ``out`` may then contain partial output.
     """
     # This function runs for every command, and isinstance() would take twice as long.
     if type(reply) is bytes and len(reply) <= MAX_ANSWER:

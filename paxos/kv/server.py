@@ -47,7 +47,7 @@ class KvServer:
         smaller.
     :param max_clients: largest number of connections at the same time.
     :param client_memory: largest number of bytes that all clients hold together, in unfinished and unanswered commands
-        and in answers that they have not taken. Default: an eighth of the memory of this machine or container, from
+        and in unread replies. Default: an eighth of the memory of this machine or container, from
         256 MiB to 1 GiB. The clients of ``serve=`` share this budget.
     :param reads: the consistency of read-only commands.
     :param group: returns the group that has the keys, or raises UnknownGroup until it exists. Default: the first group.
@@ -80,7 +80,7 @@ class KvServer:
     async def start(self, host: str = "127.0.0.1", port: int = 0, *, sock: socket.socket | None = None) -> None:
         """Listens on ``host:port``, or on ``sock``, which must be bound already. Raises ``OSError`` if that fails.
 
-        If ``host`` is a name, its first address counts. If it is empty, the server listens on all IPv4 addresses.
+        If ``host`` is a name, its first address is used. If it is empty, the server listens on all IPv4 addresses.
         Raises ConfigError, and closes the socket, if other machines could connect without a password or certificate.
         """
         if sock is None:
@@ -102,7 +102,7 @@ class KvServer:
         return self.clients.listeners[0].address
 
     async def close(self, grace: float = 2.0) -> None:
-        """Stops listening, waits up to ``grace`` seconds for commands under way, and ends all connections."""
+        """Stops listening, waits up to ``grace`` seconds for in-flight commands, and closes all connections."""
         self.clients.stop_listening()
         for connection in list(self.clients.connections):
             connection.finish()
@@ -129,10 +129,8 @@ class KvServer:
         uptime = time.monotonic() - self._started
         try:
             status = self.batcher.group.status().result()
-        except (
-            NotAvailable,
-            UnknownGroup,
-        ):  # the group does not run on this node, so it has no leader and no values here
+        except (NotAvailable, UnknownGroup):
+            # The group does not run on this node, so report no leader and no values.
             status = replace(
                 status_without_data(self.node.status().result()),
                 role="follower",
@@ -147,7 +145,7 @@ class KvServer:
         )
 
     async def usage(self) -> Usage | None:
-        """Returns the figures of the state machine, or None if it has failed."""
+        """Returns the usage statistics of the state machine, or None if it has failed."""
         try:
             found = await self.batcher.group.read(encode_bare(OP_MEMORY), consistency="stale", timeout=self._timeout)
         except PaxosError as error:
@@ -163,7 +161,7 @@ class KvServer:
             return error_reply(error)
 
     async def load_users(self, asker: Session) -> Reply:
-        """Answers ``ACL LOAD``. A connection ends if it has lost its password or a right."""
+        """Answers ``ACL LOAD``. Closes each connection whose password or one of whose rights was revoked."""
         await self.gate.reload()
         logger.info("the users were loaded again, at the request of %s", asker.address)
         for connection in list(self.clients.connections):

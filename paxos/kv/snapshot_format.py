@@ -1,4 +1,4 @@
-"""The state of the service, which a checkpoint contains: how it is written and read again.
+"""The state of the service, and its serialization in checkpoints.
 
 Numbers are little-endian and without padding::
 
@@ -49,7 +49,7 @@ _PIECE: Final = 1 << 18
 
 Value: TypeAlias = bytes | bytearray | Elements
 
-#: The memory limit if there is none. It is above all sizes.
+#: Means "no memory limit". It is larger than any possible size.
 NO_LIMIT: Final = (1 << 64) - 1
 #: Memory that Python needs for a key, and for an element of a list, in addition to their bytes.
 KEY: Final = 152
@@ -71,7 +71,7 @@ class KvState:
     fixed: bool = False
     """Whether an operator has chosen the limit."""
     version: int = 0
-    """The last version that a watched key got."""
+    """The most recent version assigned to a watched key."""
     watched: dict[bytes, int] = field(default_factory=dict)
     """The versions of the watched keys, by ``values.watched_name``."""
     addresses: dict[int, bytes] = field(default_factory=dict)
@@ -90,7 +90,7 @@ class KvState:
 
 def bytes_of(key: bytes, value: Value) -> int:
     """Returns the memory that a key and its value need, in bytes. This number depends only on the key and the value, so
-    all nodes count the same."""
+    all nodes compute the same number."""
     size = KEY + len(key)
     return size + (sum(map(len, value)) + ELEMENT * len(value) if type(value) is Elements else len(value))
 

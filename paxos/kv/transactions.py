@@ -58,7 +58,7 @@ class Transaction:
         return encode_exec(token, self.whole, self.watched, writes)
 
     def take_answer(self, answer: Reply) -> None:
-        """Takes the answer of the state machine: a list with a reply for each command, or one reply for all commands."""
+        """Stores the answer of the state machine: a list with a reply for each command, or one reply for all commands."""
         self._answer = answer
 
     def replies(self, outcome: object) -> list[object]:
@@ -73,7 +73,7 @@ class Transaction:
         replies = [next(answers) if isinstance(entry, bytes) else entry.reply for entry in self._entries]
         left = MAX_ANSWER - size_of([None] * len(replies))  # the array and its errors need room, too
         pops = [isinstance(entry, bytes) and entry[1] in POPS for entry in self._entries]
-        for at in sorted(range(len(replies)), key=lambda at: not pops[at]):  # a pop has the last copy of its elements
+        for at in sorted(range(len(replies)), key=lambda at: not pops[at]):  # pops first: they cannot be read again
             size = size_of(replies[at])
             if size > left:
                 replies[at] = too_large(size, " for all answers of a transaction. The transaction was executed")
@@ -82,5 +82,5 @@ class Transaction:
         return [replies]
 
 
-#: The transactions that wait for their position in the log, by their tokens. Each belongs to the server that waits for it.
+#: Pending transactions of this process, by token. The references are weak, because the waiting server owns each transaction.
 ASKED: Final[WeakValueDictionary[bytes, Transaction]] = WeakValueDictionary()

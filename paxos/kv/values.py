@@ -76,7 +76,7 @@ POPS: Final = OP_LPOP, OP_RPOP
 
 _NAMES: Final = {value: name[3:] for name, value in list(globals().items()) if name.startswith("OP_")}
 _OPERATIONS: Final = frozenset(_NAMES)
-#: The highest operation. A higher one in the log comes from a newer release.
+#: The highest known operation code. A higher code in the log was written by a newer release.
 NEWEST: Final = max(_OPERATIONS)
 
 #: Operations that change nothing.
@@ -102,7 +102,7 @@ EXPIRE_GT: Final = 4
 EXPIRE_LT: Final = 8
 #: The reply to ``TTL`` is in seconds.
 TTL_SECONDS: Final = 1
-#: The milliseconds count from the agreed time of the instance, or from 1970. ``GETEX`` without these flags removes the deadline.
+#: The ms count from the instance's agreed time (AFTER) or from 1970 (AT). ``GETEX`` with neither flag removes the deadline.
 AFTER: Final = 32
 AT: Final = 64
 #: The types of keys, for ``SCAN``.
@@ -187,7 +187,7 @@ def encode_address(node: int, address: bytes) -> bytes:
 
 
 def watched_name(key: bytes) -> bytes:
-    """Returns the name of a key that is watched. Long keys get a short name, because all nodes keep it."""
+    """Returns the name under which a watched key is tracked. Long keys are hashed, because every node stores the name."""
     return key if len(key) <= 64 else hashlib.sha256(key).digest()
 
 
@@ -349,7 +349,7 @@ _FIELDS: Final[dict[str, tuple[Callable[[bytes], tuple[object, ...]], *tuple[str
 
 
 def _items(value: bytes, at: int, count: int) -> list[bytes]:
-    """Returns ``count`` byte strings, whose lengths begin at ``at``. The last one ends with the value."""
+    """Returns ``count`` byte strings, whose lengths begin at ``at``. The last string must end where ``value`` ends."""
     size = len(value)
     # Compare the count with the length first. A wrong count could otherwise allocate too much memory.
     if count > (size - at) // 4:

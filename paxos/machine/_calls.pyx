@@ -180,7 +180,7 @@ cdef class Decoder:
         cdef CommandTimer command_timer = command_timer_used()
         cdef int64_t begun = 0 if command_timer is None else command_timer.now(command_timer.context), count = 0
         if command_timer is not None:
-            command_timer.present_row = None    # `wake` or a conversion may have used it
+            command_timer.present_row = None    # `wake` or a conversion may have left a stale entry
         for call in calls:
             try:
                 plan = self.plan_for(<bytes?>call)
@@ -282,7 +282,7 @@ cdef class Answerer:
         return answers
 
     cdef run(self, root, machine, bytes call, method):
-        """Returns the result if the caller is local and so passes `method`. For a remote caller, returns the encoded outcome."""
+        """Returns the result for a local caller, which passes `method`. For a remote caller, returns the encoded outcome."""
         cdef CallPlan plan
         cdef list values, sizes
         try:
@@ -293,7 +293,7 @@ cdef class Answerer:
             return outcome if method is None else method.result(outcome)
         # `self.votes[name]` adds a key to a defaultdict. A query runs on one node only, so remove the new keys afterwards.
         sizes = sizes_of_defaultdicts(machine)
-        cdef object number = <size_t><void *>machine        # its id
+        cdef object number = <size_t><void *>machine        # same as id(machine)
         if self.transaction is not None:
             self.transaction.begin_query(machine)
         answering[number] = plan.method

@@ -11,9 +11,9 @@ cdef class Tally:
     cdef public bint used
     cdef public int64_t stop_at
     cdef readonly bint enabled
-    cdef uint64_t noted             # the entries so far in this ring
+    cdef uint64_t noted             # the number of entries written to the ring buffer below
     cdef uint64_t instances[HISTORY]
-    cdef uint32_t totals[HISTORY]   # after these instances
+    cdef uint32_t totals[HISTORY]   # the running total after each entry of `instances`
 
     cpdef int add(self, uint64_t instance, uint32_t machine, list results, bint typed, uint64_t event=*) except -1
 

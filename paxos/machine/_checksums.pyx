@@ -38,7 +38,7 @@ cdef enum:
 cdef enum:
     ITEMS = 4096                    # the most items to hash in one result, because a result may be the whole state
     DEEPEST = 32
-    SHORT_FORM = 0xC1               # a typed result that begins with this byte has its own checksum in the next four
+    SHORT_FORM = 0xC1               # marks a typed result whose next four bytes are its checksum
     SHORT_BYTES = 5
 
 
@@ -71,7 +71,7 @@ cdef uint64_t _of_bytes(uint64_t kind, const void *data, size_t size) noexcept n
 
 
 cdef uint64_t checksum_of_bytes(const void *data, size_t size) noexcept nogil:
-    return _pair(_of_bytes(BYTES, data, size), 0)       # these checksums are added up, so the last word needs more rounds
+    return _pair(_of_bytes(BYTES, data, size), 0)       # mix the last word more, as these checksums are summed
 
 
 cdef uint64_t joined_checksum(uint64_t first, uint64_t second) noexcept nogil:
@@ -110,7 +110,7 @@ cdef uint64_t _of(object value, Py_ssize_t items, int depth) except? 0:
     if isinstance(value, bytearray):
         return _of_bytes(BYTES, PyByteArray_AS_STRING(value), PyByteArray_GET_SIZE(value))
     if type(value) is Decimal:
-        return _of_text(DECIMAL, str(value).upper())        # the context of the thread decides between e and E
+        return _of_text(DECIMAL, str(value).upper())        # the thread's decimal context chooses between e and E
     if issubclass(type(value), BaseException):
         return _of_text(ERROR, "error" if type(value) is re.error else _name_of(type(value)))  # renamed in Python 3.13
     return _pair(OTHER, 0)
@@ -121,7 +121,7 @@ cdef tuple _CONTAINERS = (list, tuple, dict, set, frozenset)
 
 
 cdef uint64_t _of_container(object value, Py_ssize_t items, int depth) except? 0:
-    """Each item gets the same share of `items`. So the order in a set cannot decide which items are hashed."""
+    """Splits the budget `items` evenly among the elements, so that a set's order cannot affect which ones are hashed."""
     for base in _CONTAINERS:
         if issubclass(type(value), base):
             break

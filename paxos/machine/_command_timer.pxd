@@ -19,7 +19,7 @@ cdef class CommandTimer:
     cdef int64_t calls, longest     # the number of calls in this run, and its time
     cdef tuple row, present_row     # (size, table) of a very large row in the longest run, and in the current run; or None
 
-    # Counts a run of equal commands that began at the time `begun`. Returns the present time.
+    # Records a run of consecutive calls of one command that started at `begun`. Returns the current time.
     cdef int64_t record(self, name, int64_t calls, int64_t begun) except? -1
 
 # Makes `command_timer` time the commands on this thread. Keep a reference to the timer until you call this again with None.

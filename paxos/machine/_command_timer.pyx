@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Times the commands of an instance. The clock is read once for each run of equal commands, not for each command."""
+"""Times the commands of an instance. The clock is read once per run of consecutive calls of the same command, not per call."""
 cimport cython
 from cpython.object cimport PyObject
 from libc.stdint cimport int64_t
@@ -9,7 +9,7 @@ cdef extern from *:
     PyObject *used "paxos_command_timer"
 
 cdef enum:
-    MOST_NAMES = 256                # each name is a series of a metric
+    MOST_NAMES = 256                # bounds the metric's cardinality: each name is a time series
 
 
 @cython.final

@@ -12,12 +12,12 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-#: The threads that are in ``validate``. They must not draw numbers, or an instance on another thread would miss those numbers.
+#: The threads that are in ``validate``. They must not draw numbers, or they would consume those of an instance on another thread.
 VALIDATING: Final[set[int]] = set()
 
 
 class AgreedRandom:
-    """The class of ``self.paxos.random``. Its methods mean the same as those of :class:`random.Random`.
+    """The class of ``self.paxos.random``. Its methods behave like those of :class:`random.Random`.
 
     It has its own algorithms, because those of Python may change. Its numbers can be computed from the log.
     """
@@ -49,7 +49,7 @@ class AgreedRandom:
         return self.getrandbits(end.bit_length() + 64) % end  # the 64 extra bits keep the bias below 2**-64
 
     def random(self) -> float:
-        """Returns a number from 0 to 1, but never 1."""
+        """Returns a float in the range [0, 1)."""
         return self.getrandbits(53) / (1 << 53)
 
     def uniform(self, a: float, b: float) -> float:
@@ -83,12 +83,12 @@ class AgreedRandom:
         return [population[bisect.bisect(sums, self.random() * sums[-1], 0, len(sums) - 1)] for _ in range(k)]
 
     def sample(self, population: Sequence[T], k: int) -> list[T]:
-        """Returns the items at ``k`` different indexes. Raises ValueError if there are fewer."""
+        """Returns the items at ``k`` different indexes. Raises ValueError if there are fewer than ``k`` items."""
         if not isinstance(population, Sequence):
             raise TypeError(f"cannot draw from a {type(population).__name__}: give a list")
         if not 0 <= k <= len(population):
             raise ValueError(f"cannot draw {k} of {len(population)} items")
-        moved: dict[int, int] = {}  # a shuffle of the indexes, without a list of all of them
+        moved: dict[int, int] = {}  # a sparse Fisher-Yates shuffle, which avoids listing all indexes
         drawn = []
         for first in range(k):
             index = first + self._below(len(population) - first)

@@ -37,7 +37,7 @@ def _taken_by(owner: type) -> frozenset[str]:
 def _names_with_bases(*classes: type) -> frozenset[str]:
     from paxos.machine.deploy.frozen import copies_of  # a client need not load the analysis of code
 
-    earlier = {copy.class_name for copy in copies_of(classes[0])}  # old clients know nothing of a rename
+    earlier = {copy.class_name for copy in copies_of(classes[0])}  # old clients still use the class's former name
     return frozenset(type_name(base) for kind in classes for base in kind.__mro__) | earlier
 
 
@@ -53,7 +53,7 @@ class Choice:
         self.only = next(iter(machines)) if len(machines) == 1 else None
 
     def of(self, values: Sequence[object], machine: int | None) -> int:
-        """Returns the id of the state machine for all values or queries of a call. ``machine`` is what the caller has given.
+        """Returns the id of the state machine for all values or queries of a call. ``machine`` is the caller's choice.
 
         Raises ConfigError if several state machines could be meant, and TypeError if none has the class.
         """
@@ -68,7 +68,7 @@ class Choice:
         return self._found[owner]
 
     def of_client(self, names: Collection[str], any_values: bool, machine: int | None) -> int:
-        """Like :meth:`of`, for the call of a client. It takes the result of :func:`class_names`, and also checks these names."""
+        """Like :meth:`of`, for a client's call. ``names`` is the result of :func:`class_names`, and is validated too."""
         if machine is None:
             machine = self._find(names, any_values) if self.only is None else self.only
         if (there := self._machines.get(machine)) is not None:  # otherwise the group refuses the call

@@ -143,7 +143,7 @@ def takes_calls_of(owner: type, caller: type) -> bool:
 
 
 def wrong_machine(call: str, machine: StateMachine) -> TypeError:
-    """Returns the error for a command or query that a state machine does not take."""
+    """Returns the error for a command or query that a state machine does not accept."""
     owner = machine.commands_of
     why = f"the state machine {'takes bytes' if owner is None else f'is a {owner.__name__}'}"
     if isinstance(unwrapped(machine), NoMachine):
@@ -164,7 +164,7 @@ def value_bytes(value: object) -> bytes:
 
 
 def method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) -> Method:
-    """Returns the method of a command. Raises an error if the state machine does not take this command."""
+    """Returns the method of a command. Raises an error if the state machine does not accept this command."""
     if not isinstance(call, Command):
         raise TypeError(f"{call!r} is a query: give it to read(), not to execute()")
     method = call.method
@@ -189,10 +189,10 @@ def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     The parameters and the result need annotations. A command may only use the state and its arguments; see
     :class:`StateMachine`. It gets exact copies of the arguments, but a built-in set arrives as an :class:`OrderedSet`.
 
-    :param raises: exceptions of your domain. If the command raises one of them, the caller gets it, and the nodes continue.
+    :param raises: your domain exceptions. If the command raises one of them, the caller gets it, and the nodes continue.
         In a class with a :class:`Table`, the changes are undone. Otherwise they stay. For any other exception, the caller gets
         :exc:`CommandFailed`, and the nodes raise an alarm. ``MemoryError``, ``RecursionError``, ``ImportError``, ``OSError``
-        and ``SystemError`` stop their node unless they are named here; ``raises=Exception`` does not name them.
+        and ``SystemError`` stop their node unless they are named here; ``raises=Exception`` does not cover them.
     """
     declared = raises if isinstance(raises, tuple) else (raises,)
     if not all(isinstance(each, type) and issubclass(each, BaseException) for each in declared):

@@ -26,8 +26,8 @@ class Context:
     __slots__ = (*_FACTS, "_random")
 
     instance: int
-    """The number of the present instance; -1 before the first one. Several values may share an instance, and a number may come
-    again in a later epoch. So use :meth:`next_number` for ids. In ``restore`` it is the last instance of the snapshot."""
+    """The number of the present instance; -1 before the first one. Several values may share an instance, and a number may recur
+    in a later epoch. So use :meth:`next_number` for ids. In ``restore`` it is the last instance of the snapshot."""
     now: float
     """The agreed time, in seconds since 1970. It follows the wall clocks of a majority, so it can jump forward. Use it for
     dates."""
@@ -41,7 +41,7 @@ class Context:
     """A number below 2**41 that rises when the group is restored, recovered, or made again after a drop. It follows the wall
     clock in milliseconds, so two restores of one backup differ. The first group of a new cluster has the epoch 0."""
     paused: bool
-    """Whether the group is a copy of an earlier state that must not act on the world yet; see :meth:`Admin.resume`."""
+    """Whether the group is a copy of an earlier state that must not cause external side effects yet; see :meth:`Admin.resume`."""
     quota: int
     """The operator's limit on the state in bytes, or 0; see :meth:`Admin.set_quota`. The state machine must enforce it."""
     emitted: list[tuple[str, Any]]
@@ -70,16 +70,16 @@ class Context:
         return self._random
 
     def uuid4(self) -> uuid.UUID:
-        """Returns a new id from :attr:`random`. No other command gets it, in any group or cluster. It is no secret."""
+        """Returns a new UUID from :attr:`random`. It is unique across commands, groups and clusters, but it is not secret."""
         return uuid.UUID(bytes=self.random.randbytes(16), version=4)
 
     def _seed(self) -> bytes:
         return b"%d %d" % (self.epoch, self.instance)
 
     def next_number(self, last: int) -> int:
-        """Returns the number after ``last``, for a fencing token, an id or a cursor. Keep it as the next ``last``.
+        """Returns the number after ``last``, for a fencing token, an id or a cursor. Store the result as the next ``last``.
 
-        In a new epoch, the result jumps above all numbers of earlier epochs, also above those that a restore has lost. It fits
+        In a new epoch, the result jumps above all numbers of earlier epochs, including those lost in a restore. It fits
         a signed 64-bit integer.
         """
         return max(last, self.epoch << COUNTER_BITS) + 1
@@ -106,7 +106,7 @@ class GroupContext(Context):
 
 
 class _View(Context):
-    """A group's context with its own random numbers. A replay skips a state on disk, which would shift a shared sequence."""
+    """A group's context with its own random sequence. A shared sequence would shift when a replay skips a state on disk."""
 
     __slots__ = ("_group", "_machine")
 

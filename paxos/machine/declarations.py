@@ -27,7 +27,7 @@ _SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits"})
 
 
 class ClassRules:
-    """The commands, the queries and the annotated state of a class. Raises TypeError if the class has a mistake."""
+    """The commands, the queries and the annotated state of a class. Raises TypeError if the class is invalid."""
 
     def __init__(self, owner: type) -> None:
         self.owner = owner
@@ -49,7 +49,7 @@ class ClassRules:
         self.events = {
             kind: self.logged.shape(kind, AnnotationSite(f"{owner.__name__}.emits", False)) for kind in emitted
         }
-        # Whether a command fits must depend only on the schema. So the codec for arguments knows only the schema's classes.
+        # A command's validity must depend only on the schema, so the argument codec knows only the schema's classes.
         arguments = ClassCodec(self.logged.classes, self.logged.fields)
 
         #: Like ``logged``, plus the subclasses that the state may contain.
@@ -114,7 +114,7 @@ class ClassRules:
 
 @cached
 def rules_of(owner: type) -> ClassRules:
-    """Returns the rules of a class. Annotations are read at the first call, so they may name classes that come later."""
+    """Returns the rules of a class. Annotations are read at the first call, so they may name classes defined later."""
     return ClassRules(owner)
 
 
@@ -160,7 +160,7 @@ def _check_defaults(method: Method) -> None:
 
 
 def subclasses(kind: type) -> Iterator[type]:
-    """Yields the classes that are derived from a class, also indirectly."""
+    """Yields all direct and indirect subclasses of a class."""
     direct: list[type] = type.__subclasses__(kind)
     for each in direct:
         yield each
@@ -200,5 +200,5 @@ def _declare_attributes(annotations: Annotations, error: type) -> None:
         for annotated in () if is_foreign(kind) else (kind, inspect.getattr_static(kind, "__init__")):
             with contextlib.suppress(TypeError):  # an unsupported attribute reaches the caller as text
                 for hint in annotations_of(annotated, kind).values():
-                    for each in (annotations.copy(), annotations):  # a failure must leave nothing behind
+                    for each in (annotations.copy(), annotations):  # dry run first, so a failure changes nothing
                         each.shape(hint, AnnotationSite(kind.__name__, False))

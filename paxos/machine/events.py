@@ -18,13 +18,13 @@ from paxos.machine.commands import classes_of, with_copies
 from paxos.machine.declarations import ClassRules, own_events, rules_of, subclasses
 from paxos.machine.statemachine import StateMachine
 
-#: The most bytes in the value of an event, and in its topic.
+#: The maximum sizes, in bytes, of an event's value and of its topic.
 LARGEST_EVENT: Final = 256 << 10
 LONGEST_TOPIC: Final = 8 << 10
 
 #: ``record(topic, data)`` adds an event to the log of a group. Empty data stands for an event that was refused.
 Record: TypeAlias = Callable[[bytes, bytes], None]
-#: The module and the name of a class of state machines, and then those of its bases.
+#: The (module, name) of a state machine class, followed by those of its bases.
 ClassNames: TypeAlias = Sequence[tuple[str, str]]
 
 _SCRIPT: Final = "__main__", "__mp_main__"
@@ -99,7 +99,7 @@ def loaded_class(names: ClassNames) -> type:
     ]
     for module, name in names:
         named = [kind for kind in loaded if type_name(kind) == name]
-        # A script that starts uvicorn is imported again by its name, and that copy does the work.
+        # Prefer an imported module to the same file run as a script: uvicorn imports the script again and runs that copy.
         imported = {_file(kind) for kind in named if kind.__module__ not in _SCRIPT} - {None}
         named = [kind for kind in named if kind.__module__ not in _SCRIPT or _file(kind) not in imported]
         near = [kind for kind in named if kind.__module__ == module]

@@ -12,7 +12,7 @@ from paxos.machine.codec.errors import MissingResource
 #: These exceptions come from the host, not from the call. Even if all nodes raise one now, a replay might not.
 _LOCAL: Final = MemoryError, RecursionError, ImportError, OSError, SystemError, DamagedState, MissingResource
 
-#: By the id of a state machine: the function of its group that takes the last three arguments of :func:`fails_call`.
+#: Maps id(state machine) to its group's callback, which gets ``name``, ``index`` and ``error`` from :func:`fails_call`.
 REPORTS: Final[WeakValueDictionary[int, Callable[[str, int | None, Exception], object]]] = WeakValueDictionary()
 
 

@@ -1,4 +1,4 @@
-"""The fingerprint of a request. Calls with the same key are compared by it, so equal requests must share it (rule 39).
+"""The fingerprint of a request. It is compared between calls with the same key, so it must match for equal requests (rule 39).
 
 The fingerprint is computed from the bytes of a call, not from its objects. So it is the same on nodes that run different code.
 """
@@ -19,8 +19,8 @@ from paxos.machine.codec.errors import Malformed, Unknown
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.declarations import rules_of
 
-_CACHED: Final = 256  # heads, and layouts
-_LONGEST_CACHED: Final = 1 << 14  # bytes of one of them
+_CACHED: Final = 256  # entries in each cache (call heads, layouts)
+_LONGEST_CACHED: Final = 1 << 14  # bytes; a longer head or layout is not cached
 _label: Final = msgspec.msgpack.encode
 
 #: The key of a call, and its value as it was before ``validate``.
@@ -29,7 +29,7 @@ _Labels = tuple[bytes | None, ...]
 
 
 class _Forms:
-    """Knows the names in the canonical forms of the calls of one class."""
+    """Provides the encoded names from which the canonical form of a call is built, for one class."""
 
     def __init__(self, codec: ClassCodec) -> None:
         self._codec = codec
@@ -61,7 +61,7 @@ class _Forms:
         try:
             kind = self._codec.class_named(name.encode())
         except Unknown:
-            return None  # the key may have an outcome despite the unknown class. Assume the usual case: not a container
+            return None  # do not fail: the key may have a stored outcome. Assume the usual case: not a container
         if (container := describe(kind).container) is None:
             return None
         return 0 if issubclass(kind, OrderedDict) else container.keys
@@ -75,6 +75,6 @@ def _forms_of(owner: type) -> _Forms:
 def fingerprints(machine: int, owner: type | None, requests: list[Request]) -> bytes:
     """Returns 32 bytes for each request to a state machine: the checksum of the key, and the fingerprint of the value.
 
-    ``owner`` is the class of its commands, or None if it takes bytes.
+    ``owner`` is the class that defines the commands, or None if the state machine takes raw bytes.
     """
     return digests(requests, machine, None if owner is None else _forms_of(owner))

@@ -16,12 +16,12 @@ from paxos.machine.statemachine import StateMachine
 
 #: These methods run the commands and the queries, so no class may replace them.
 _FINAL: Final = frozenset({"apply", "apply_batch", "read", "read_batch"})
-#: Nobody defines both of these by accident.
+#: A class that defines both methods needs no ``@override``, because nobody defines both by accident.
 _TIMER: Final = frozenset({"wake", "wake_at"})
 
 
 def hooks_of(kind: type) -> dict[str, type]:
-    """Returns the names of the hooks of a class, each with the base that has introduced it."""
+    """Maps the name of each hook of a class to the base class that introduced the hook."""
     return {
         name: base
         for base in kind.__mro__

@@ -1,4 +1,4 @@
-"""Finds out what the code of a state machine knows and needs, without calling it."""
+"""Inspects a state machine class, for example for the versions that it supports, without calling its code."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 
 from paxos.errors import ConfigError
 
-#: The lowest and the highest version of the rules that some code knows.
+#: The lowest and the highest state machine version that some code supports.
 Span = tuple[int, int]
 UNVERSIONED: Final[Span] = 1, 1
 #: The end of a span that has no highest version.
@@ -21,7 +21,7 @@ def span_text(span: Span) -> str:
 
 
 def known_versions(factory: object) -> Span:
-    """Returns the versions that a class knows, or the classes in a mapping, which share their versions.
+    """Returns the versions that a class supports. Also accepts a mapping of classes, which share their versions.
 
     Raises ConfigError if the versions are not valid.
     """
@@ -31,7 +31,7 @@ def known_versions(factory: object) -> Span:
         factory = factory.func
     versions = getattr(factory, "versions", None)
     if getattr(factory, "commands_of", None) is not None and isinstance(factory, type):
-        # The cluster numbers the versions of the user's typed classes. Only a base from the library has numbers of its own.
+        # The cluster assigns version numbers to the user's typed classes, so read `versions` only from library base classes.
         own = [vars(base)["versions"] for base in factory.__mro__ if of_library(base) and "versions" in vars(base)]
         versions = max(own, default=None)
     if versions is None or hasattr(versions, "__get__"):  # a method or property of this name has another purpose

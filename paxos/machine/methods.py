@@ -1,7 +1,7 @@
 """The parameters of commands and queries, and their calls in bytes.
 
-A call is a head such as ``transfer(source,target,amount)``, and then a value of the codec for each name in the head. The bytes
-do not depend on the class that made the call. So another version of the class accepts the call if the names and the values fit.
+A call is a head such as ``transfer(source,target,amount)``, followed by an encoded value for each name in the head. The bytes do
+not depend on the class that made the call. So another version of the class accepts the call if the names and the values fit.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Parameter(Struct, frozen=True):
     shape: Shape
     default: object
     by_name: bool
-    """Whether it has no position of its own: it is keyword-only, ``*args`` or ``**kwargs``."""
+    """Whether the parameter has no position of its own: it is keyword-only, ``*args`` or ``**kwargs``."""
 
     @property
     def required(self) -> bool:
@@ -113,7 +113,7 @@ class Signature:
 
 
 def _without_names(shape: Shape, parameters: Sequence[inspect.Parameter]) -> Shape:
-    """Narrows the shape of ``**kwargs``. A key such as "self" would make the call fail on all nodes."""
+    """Makes the shape of ``**kwargs`` reject parameter names: a key such as "self" would make the call fail on all nodes."""
     taken = sorted(each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY))
     if not taken:
         return shape
@@ -237,7 +237,7 @@ class Method:
         return outcomes.decoded(data, self.what, self._readers, self._declared)
 
     def arguments(self, data: bytes) -> dict[str, Any]:
-        """Returns copies of the arguments that a valid call gives, by name."""
+        """Returns copies of the arguments in a valid call, by name."""
         plan, values = CallDecoder("method", {self.name: self}, self.codec).decode(data)
         return dict(zip(plan.names, values, strict=True))
 
@@ -249,7 +249,7 @@ class Method:
 def _shown(value: object) -> str:
     try:
         return repr(value)
-    except ValueError:  # Python does not write numbers of more than 4,300 digits
+    except ValueError:  # repr() refuses integers of more than 4,300 digits
         return brief(value)
 
 

@@ -1,6 +1,6 @@
 """The outcome of a command in bytes: its result, its exception, or the reason why it did not run.
 
-A plain result is a value of the codec. Any other outcome begins with ``SUMMED``, four bytes that nodes compare, and a letter.
+A plain result is just an encoded value. Any other outcome begins with ``SUMMED``, a 4-byte checksum to compare, and a letter.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ _UNDONE: Final = b"t"  # replaces _FAILED in a class with a table
 _HEAD: Final = 6  # bytes
 _GROUPS: Final = 8  # levels of exception groups
 _LARGEST_ERROR: Final = 1 << 20  # bytes; the exception of a query may have the whole state in it
-_LARGEST_FAILURE: Final = 4000  # bytes; the outcome must be kept for a repeated call
+_LARGEST_FAILURE: Final = 4000  # bytes; small, because the outcome is stored for retries of the call
 _MAIN: Final = "__main__", "__mp_main__"
 _BUILT_IN: Final = {name: kind for name, kind in vars(builtins).items() if name.endswith("Error")}
 _ITERATOR: Final = b"i"
-_MOST_YIELDED: Final = 10_000_000  # items; a generator may have no end
+_MOST_YIELDED: Final = 10_000_000  # items; a generator may be infinite
 #: Results that are views of other data, by their letter: the class, what the node sends, and how the caller rebuilds the view.
 _VIEWS: Final[dict[bytes, tuple[type, Callable[[Any], object], Callable[[Any], object]]]] = {
     b"k": (KeysView, list, lambda keys: dict.fromkeys(keys).keys()),
@@ -77,7 +77,7 @@ def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
 
 
 def of_transaction(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
-    """Like :func:`of_command`, but before a commit. It raises TypeError for a result that cannot be sent."""
+    """Like :func:`of_command`, but raises TypeError for a result that cannot be sent. It runs before the transaction commits."""
     outcome = of_command(result, error, codec)
     if outcome[_HEAD - 1 : _HEAD] == _UNSENDABLE:
         raise TypeError(outcome[_HEAD:].decode()) from None
@@ -139,7 +139,7 @@ def _parts(error: BaseException, codec: ClassCodec, levels: int) -> tuple[object
 
     attributes = dict(vars(error))
     for name, slot in _slots(type(error)).items():
-        if slot.__objclass__ is AttributeError and name == "obj":  # Python puts it there, and it may be the whole state
+        if slot.__objclass__ is AttributeError and name == "obj":  # set by Python; may be the whole state
             continue
         with contextlib.suppress(AttributeError):  # the slot has no value
             if (value := slot.__get__(error)) is not None or slot.__objclass__.__module__ != "builtins":
@@ -172,11 +172,11 @@ def _slots(kind: type) -> dict[str, Any]:
 
 
 class _NoResult(Exception):
-    """A call has run, but its outcome cannot be delivered. The message follows the words "has run, but"."""
+    """A call has run, but its outcome cannot be delivered. The message completes a sentence after "has run, but"."""
 
     @property
     def for_reader(self) -> type[Exception]:
-        """The class of the error for a query or an event."""
+        """The exception class to raise when a query's result or an event cannot be read."""
         return VersionRefused if isinstance(self.__cause__, Unknown) else TypeError
 
 
@@ -267,13 +267,13 @@ def _family(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseExcepti
 
 
 def _may_be(kind: type[BaseException], module: str) -> bool:
-    """Whether a loaded class may stand for a query's exception of the same name. A peer must not make this process exit."""
+    """Whether a local class may represent a query's exception of the same name. Excludes those that would exit the process."""
     if issubclass(kind, SystemExit | KeyboardInterrupt | _NoResult):
         return False
     own = str(kind.__module__)
     if own.partition(".")[0] == module.partition(".")[0] and not is_standard(own):
         return True  # another release of the user's package may have the class in another module
-    # The script of one process may be a module of the other.
+    # A file that one process runs as a script may be an imported module in the other process.
     return own == module or any(
         script in _MAIN and other.partition(".")[0] not in sys.stdlib_module_names - {*_MAIN}
         for script, other in ((own, module), (module, own))
@@ -297,7 +297,7 @@ def _exception(
     def value(data: bytes) -> object:
         try:
             return _value(data, 0, codecs)
-        except _NoResult as error:  # the exception matters more than one of its parts
+        except _NoResult as error:  # use a placeholder rather than lose the whole exception
             return f"<{error}>"
 
     classes, text, arguments, attributes, members = parts
@@ -325,7 +325,7 @@ def _failure(parts: Any, what: str, codecs: Sequence[ClassCodec], letter: bytes)
     effect = "Nothing was changed" if letter == _UNDONE else "Its changes before the exception stay"
     error = CommandFailed(f"{what} has raised {name}: {text}. {effect}")
     known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow
-    with contextlib.suppress(_NoResult):  # the text names the exception
+    with contextlib.suppress(_NoResult):  # the cause is optional: the message already names the exception
         error.__cause__ = _exception(parts, codecs, [known])
     return error
 

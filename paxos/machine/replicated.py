@@ -58,13 +58,13 @@ T = TypeVar("T")
 
 _FORMAT: Final = 3  # of the snapshots
 _HEAD: Final = struct.Struct("<I")  # the format
-_SMALL_REST: Final = 1 << 19  # bytes; copying more would hold up writes
+_SMALL_REST: Final = 1 << 19  # bytes that an in-place move may copy; more would stall writes
 
 
 class Replicated(StateMachine):
     """The base class of state machines with typed methods.
 
-    The attributes of the object are its state, and checkpoints give them back exactly. Annotate them in the class body. Mark the
+    The attributes of the object are its state, and checkpoints restore them exactly. Annotate them in the class body. Mark the
     methods that change the state with :func:`command`, and those that read it with :func:`query`:
 
     >>> from paxos import Table, command
@@ -83,15 +83,15 @@ class Replicated(StateMachine):
     All nodes call the same commands in the same order. So a command takes the time, random numbers and ids from
     ``self.paxos``; see :class:`Context`.
 
-    In a class with a :class:`Table`, each command is all or nothing. A class without a table may set any containers in
-    ``__init__``. There, a command that raises keeps the changes that it has made.
+    In a class with a :class:`Table`, each command is atomic. A class without a table may set any containers in ``__init__``, but
+    a command of such a class keeps its partial changes if it raises.
 
     **Hooks.** To replace a method of this class, such as ``validate`` or ``after_restore``, mark yours with
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
 
     **State on disk.** With :meth:`open_files`, the attributes are not state, and may hold anything, such as a connection. The
-    class then writes its own snapshots. The live class always opens, commits and restores the files, and a frozen copy shares
-    its attributes. ``open_files`` makes the first tables. ``upgrade_from`` changes them, in the transaction of its instance.
+    class then writes its own snapshots. The live class always opens, commits and restores the files, and a frozen copy shares its
+    attributes. ``open_files`` creates the initial tables. ``upgrade_from`` migrates them, in its instance's transaction.
 
     **New code.** The cluster records a checksum of the code, and only the code in force applies values. For a rolling deployment,
     ``paxos freeze`` keeps a copy of that code. The upgrade converts the state by names and defaults. Only a rename, a removal or
@@ -101,14 +101,14 @@ class Replicated(StateMachine):
 
     emits: ClassVar[Any] = ()
     """The classes of the events that :meth:`emit` takes, as in ``emits = Booked | Cancelled``. They belong to the schema. A class
-    also has the events of its bases. In a pydantic model, write ``emits: ClassVar = Booked``."""
+    inherits the events of its bases. In a pydantic model, write ``emits: ClassVar = Booked``."""
 
     stop_on_error: ClassVar[bool] = False
-    """With True, an undeclared exception stops the node instead of just failing its call with :exc:`CommandFailed`. So nobody
-    sees a command that is half done. A group with a state on disk always stops."""
+    """If True, an undeclared exception stops the node instead of just failing its call with :exc:`CommandFailed`, so nobody sees
+    a half-applied command. A group with a state on disk always stops on such an exception."""
 
     if not TYPE_CHECKING:
-        # A subclass may also be a pydantic model. Pydantic would take its commands for fields without annotations.
+        # A subclass may also be a pydantic model. Keep pydantic from mistaking its commands for unannotated fields.
         model_config = MappingProxyType({"ignored_types": (Declaration,)})
 
         def __new__(cls, /, *args, **kwargs):
@@ -142,8 +142,8 @@ class Replicated(StateMachine):
         The subscribers get a copy of ``event``, after the instance has been applied. Without a node, the event goes to
         ``self.paxos.emitted``. In a class with a table, a command that raises emits nothing, and a bad event raises TypeError.
 
-        Without a table, events survive an exception, as changes do. There, a bad event does not raise, because the command would
-        be left half done. The caller gets :exc:`EventRefused`, and the subscribers of the topic get :exc:`EventsLost`.
+        Without a table, events survive an exception, as changes do, and a bad event does not raise, which would leave the command
+        half done. Instead, the caller gets :exc:`EventRefused`, and the topic's subscribers get :exc:`EventsLost`.
 
         :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers select topics by prefix.
         :param event: an object of a class in :attr:`emits`, of up to 256 KiB.
@@ -169,7 +169,7 @@ class Replicated(StateMachine):
             running.transaction.defer(partial(running.record, name, data))
 
     def _paxos_defer(self, action: Callable[[], object], effect: object = None) -> None:
-        """Calls a function when the present command can no longer be undone. The function may store ``effect``."""
+        """Calls ``action`` once the current command can no longer be undone. ``effect`` is a value that ``action`` may store."""
         if (transaction := TRANSACTIONS.get(id(self))) is None:
             action()
         else:
@@ -178,8 +178,8 @@ class Replicated(StateMachine):
     def after_restore(self) -> None:
         """Sets the :data:`Transient` attributes again, for example an index. Override it if you have such attributes.
 
-        The node calls it after a checkpoint or an upgrade has replaced the state. Transient attributes still have their old
-        values then. It must not change the state.
+        The node calls this method after a checkpoint or an upgrade has replaced the state. At that point, transient attributes
+        still have their old values. The method must not change the state.
         """
 
     def _paxos_check(self) -> None:
@@ -206,12 +206,12 @@ class Replicated(StateMachine):
         return results
 
     def _paxos_refuse(self, value: bytes) -> None:
-        """Raises an error if neither this class nor a frozen copy takes a value."""
+        """Raises an error if neither this class nor a frozen copy accepts ``value`` as a command."""
         if (error := _misfit(rules_of(type(self)), value)) is None:
             return
         if (in_force := serving(self).commands_of) is not None and _misfit(rules_of(in_force), value) is None:
             return
-        # A caller may repeat a key from before the upgrade, and must then get its outcome.
+        # Accept calls for older code too: a caller may retry a key from before the upgrade, and must get the stored outcome.
         with contextlib.suppress(InvalidValue, ConfigError):
             Command.decode(type(self), value)
             return
@@ -257,7 +257,7 @@ class Replicated(StateMachine):
 
 
 def checksum_of_tables(machine: StateMachine) -> int:
-    """Returns a checksum of 64 bits for all rows of a state machine, at once. It is 0 without rows."""
+    """Returns a 64-bit checksum of all rows of a state machine, without scanning them. Returns 0 if there are no rows."""
     return TRANSACTIONS[id(machine)].checksum() if id(machine) in TRANSACTIONS else 0
 
 
@@ -283,7 +283,7 @@ def _after_head(reader: SnapshotReader, kind: type) -> SnapshotReader:
 
 
 class _Running:
-    """The library's own data for one state machine. It is kept apart, because the attributes are the state."""
+    """The library's bookkeeping for one state machine. It is stored outside the object, whose attributes are the state."""
 
     __slots__ = (
         "answerer", "apply", "class_values", "emitting", "record", "replayed", "report", "server", "state", "transaction", "used",
@@ -294,7 +294,7 @@ class _Running:
         codec = state.rules.results
         raised = partial(outcomes.raised, codec=codec, undone=transaction is not None)
         unsendable = partial(outcomes.of_command if transaction is None else outcomes.of_transaction, codec=codec)
-        #: Takes an instance, and a checksum of writes to tables. None: this object has no node.
+        #: Called with an instance and the checksum of its table writes. None if this object has no node.
         self.report: Callable[[int, int], object] | None = None
         self.emitting = Emitting()
         #: Records the events. None: this object has no node.
@@ -314,7 +314,7 @@ class _Running:
         self.server: StateMachine | None = None
         #: Whether this object has held the state of a group, and so is not new any more.
         self.used = False
-        #: The number of instances that the log had at the start. 0: the replay is over.
+        #: The number of instances in the log when the node started, or 0 once they have been replayed.
         self.replayed = 0
 
     def report_writes(self, instance: int) -> None:
@@ -323,7 +323,7 @@ class _Running:
 
 
 _running: Final[dict[int, _Running]] = {}  # by the id of the object
-#: By the id of an object: the arguments of its ``__init__``, if it had any. An object of a frozen class gets them, too.
+#: Maps id(object) to the arguments of its ``__init__``, if any. They are reused to construct objects of frozen classes.
 _arguments: Final[dict[int, tuple[tuple[Any, ...], dict[str, Any]]]] = {}
 
 
@@ -351,7 +351,7 @@ def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
 
 def _running_of(machine: Replicated) -> _Running:
     running = _running.get(id(machine))
-    if running is None:  # no node has this object, and it may not be new any more
+    if running is None:  # not attached to a node, and possibly modified already, so check a fresh object if possible
         running = _start(machine, type(machine)() if _needs_no_arguments(type(machine)) else machine, newest=False)
     return running
 
@@ -387,7 +387,7 @@ def _needs_no_arguments(kind: type) -> bool:
 
 
 def expect_replay(root: StateMachine, end: int) -> None:
-    """Keeps the commands and timers of the instances below ``end`` from repeating their log messages."""
+    """Suppresses logging by commands and timers while the instances below ``end`` are replayed."""
     if end and isinstance(root, Replicated):
         _running_of(root).replayed = end
         replay_filter.install()
@@ -401,7 +401,7 @@ def _quiet_in_replay(root: StateMachine, call: Callable[..., T], *arguments: obj
 
 
 def report_writes_to(machine: StateMachine, report: Callable[[int, int], object] | None) -> None:
-    """Makes a state machine report the checksums of its writes to tables (rule 77). From now on only the log changes tables."""
+    """Makes a state machine report checksums of its table writes (rule 77). Afterwards, only chosen values may change tables."""
     if isinstance(machine, Replicated):
         running = _running_of(machine)
         running.report = report
@@ -447,7 +447,7 @@ def _call_without_caller(machine: Replicated, name: str, call: Callable[[], T]) 
     if emitting.refusal is not None:
         try:
             outcomes.decoded(emitting.refusal, f"{type(machine).__name__}.{name}", (), ())
-        except EventRefused as error:  # no caller can get it
+        except EventRefused as error:  # there is no caller to raise it to
             logger.error("%s", error)
     return result
 
@@ -572,13 +572,13 @@ def serve_with(root: StateMachine, kind: type | None, *, new: bool = False) -> N
 
 
 def serve_new(root: StateMachine) -> None:
-    """Lets the live object answer the reads of a group that has not begun."""
+    """Lets the object of the live class answer reads for a group that has not started yet."""
     assert isinstance(root, Replicated)
     _running_of(root).server = None
 
 
 def call_steps(machine: StateMachine, names: Sequence[str]) -> None:
-    """Calls conversions or reverses of a class that stores or writes its state itself. They get ``self`` as ``old``."""
+    """Calls conversions or their reverses on a class with its own storage or snapshots. Each gets ``self`` as ``old``."""
     for name in names:
         assert isinstance(machine, Replicated)
         _call_without_caller(machine, name, partial(getattr(machine, name), machine))
@@ -595,7 +595,7 @@ def moves_in_place(root: StateMachine, kind: type) -> bool:
         machine = new_object(root, kind)
         return _plan(root, machine, _SMALL_REST) is not None and _rebuilding(machine) == _rebuilding(serving(root))
     except Exception:
-        return False  # the trial reports the error of the user's code
+        return False  # the trial conversion will report this error in the user's code
 
 
 def _rebuilding(machine: StateMachine) -> set[str]:
@@ -662,7 +662,7 @@ def _not_in_force(root: StateMachine, error: Exception, outcome: str) -> str:
 
 
 def refusal(root: StateMachine, kind: type, value: bytes) -> Exception | None:
-    """Returns the error for a value that the class in force does not take, or None."""
+    """Returns the error for a value that the class in force does not accept, or None."""
     if (error := _misfit(rules_of(kind), value)) is None:
         return None
     own = _misfit(rules_of(type(root)), value)
@@ -676,7 +676,7 @@ def _no_command(name: str, value: bytes, error: Exception) -> InvalidValue:
 
 
 def misfits(kind: type, values: list[bytes]) -> set[int]:
-    """Returns the indexes of the commands that a class does not take."""
+    """Returns the indexes of the commands that a class does not accept."""
     rules = rules_of(kind)
     try:
         deque(map(rules.commands.decode, values), 0)  # usually all fit, and this needs no loop in Python

@@ -2,9 +2,9 @@
 
 One node chooses a sample. Each copy of the state then takes this sample between the same two instances.
 
-A sample of a ``Replicated`` is a tree of :class:`_Part`. It names attributes, keys and indexes, down to values hashed whole.
-Only choosing may depend on chance, or on the memory of one process. Taking either hashes the whole sample or gives up. So the
-work limit has no effect on a checksum. Each sample covers all rows of all tables, by their running sum (rule 77).
+A sample of a ``Replicated`` is a tree of :class:`_Part`: it selects attributes, keys and indexes. Leaves are hashed whole.
+Only ``choose`` may depend on randomness or on one process's memory. ``take`` either hashes the whole sample or gives up, so the
+work limit never affects a checksum. Every sample covers all table rows, through their running checksum (rule 77).
 """
 
 from __future__ import annotations
@@ -32,22 +32,22 @@ from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.machine.replicated import Replicated, checksum_of_tables, serving, state_in
 from paxos.machine.statemachine import StateMachine, has_marks
 
-#: The largest number of bytes that name a sample.
+#: The maximum size, in bytes, of the description of a sample.
 LARGEST: Final = 64 << 10
 
 # Work is counted in the steps of a ChecksumWalk.
-_SAMPLE: Final = 1 << 15  # the cost of a sample at the time when it is chosen
-_LIMIT: Final = 3 * _SAMPLE  # higher, because choosing makes failed attempts, and the state may grow before taking
-_PART, _NAME, _ITEM = 128, 48, 12  # the Python code for a _Part, for an attribute or a key, and for an index
-_SMALL: Final = 512  # a value that is hardly worth dividing
+_SAMPLE: Final = 1 << 15  # the budget for a sample when it is chosen
+_LIMIT: Final = 3 * _SAMPLE  # higher: choose() wastes steps on failed attempts, and the state may grow before take()
+_PART, _NAME, _ITEM = 128, 48, 12  # the Python overhead of a _Part, of an attribute or key, and of an index
+_SMALL: Final = 512  # a value that costs no more than this is hardly worth splitting
 _LARGEST_KEY: Final = 128  # a Checksum with more steps could exceed its depth limit
 _ROOM: Final = 16 << 10  # bytes of a sample, roughly; the state machines of a group share LARGEST
 _LONGEST_KEY: Final = 512  # bytes
 _DEEPEST: Final = 64  # levels of parts
 _LARGEST_INT: Final = 1 << 22  # bytes; Python reads all of an integer to return a piece of it
-#: Indexing these containers is slow. So an index is at most this far from the start of a dict, or from an end of the others.
+#: Indexing these containers is slow, so limit an index's distance from the start (dict) or from either end (the others).
 _REACH: Final = {dict: 1 << 20, OrderedDict: 1 << 12, deque: 1 << 19}
-_ORDER_REACH: Final = 1 << 17  # the reach in a dict that is sampled by index to check its order
+_ORDER_REACH: Final = 1 << 17  # replaces _REACH when a dict is sampled by index to check its order
 #: The items of these classes have no parts. Each number says how many items cost one step.
 _FLAT: Final = {str: 32, bytes: 128, bytearray: 32, array.array: 16, int: 16}
 _MISSING: Final = object()
@@ -71,10 +71,10 @@ _decode: Final = msgspec.msgpack.Decoder(_Part).decode
 
 
 def choose(machine: StateMachine, seed: int) -> bytes | None:
-    """Returns at most ``LARGEST`` bytes that name a sample, or None if this state machine has no comparable state.
+    """Returns at most ``LARGEST`` bytes that describe a sample, or None if this state machine has no comparable state.
 
-    Empty bytes name the whole state. Another ``seed`` should give another sample. Call this between two instances. Only one
-    node chooses, so the answer need not be deterministic.
+    Empty bytes mean the whole state. A different ``seed`` should give a different sample. Call this between two instances. Only
+    one node chooses, so the answer need not be deterministic.
     """
     root = serving(machine)
     if _has_own_digest(root):
@@ -86,11 +86,11 @@ def choose(machine: StateMachine, seed: int) -> bytes | None:
 
 
 def take(machine: StateMachine, chosen: bytes) -> int | None:
-    """Returns a checksum of 32 bits for the sample that ``chosen`` names. Equal states never give different checksums.
+    """Returns a 32-bit checksum of the sample that ``chosen`` describes. Equal states never give different checksums.
 
     The state may have changed since :func:`choose`. Returns None if the sample has grown too large, or has a key of a class that
-    this state lacks. Then the sample is not compared. Nor is it compared if this function raises an exception, as it does for
-    bytes that name no sample.
+    this state lacks. Then the sample is not compared. The comparison is also skipped if this function raises, as it does when
+    ``chosen`` is not a valid sample.
     """
     root = serving(machine)
     rows = checksum_of_tables(root) & 0xFFFFFFFF
@@ -129,7 +129,7 @@ def _is_in_attributes(root: StateMachine) -> bool:
 
 
 def _length(value: Any, base: Any) -> int:
-    """Returns the number of the items that an index can name."""
+    """Returns the number of indexable items in a value."""
     if base is int:
         return (int.bit_length(value) + 7) // 8
     return base.__len__(value) if base is not defaultdict and hasattr(base, "__len__") else 0
@@ -225,14 +225,14 @@ def _key_steps(codec: ClassCodec, key: object) -> int:
     """Returns the steps for making and hashing a key. Raises TooLarge or Unstorable if hashing might not end."""
     checksum = Checksum(_LARGEST_KEY)
     checksum.add(key)
-    if checksum.left <= 0:  # a few bytes can repeat a tuple a billion times
+    if checksum.left <= 0:  # with shared references, a few bytes can expand to a billion tuples
         raise TooLarge
     codec.encode_arguments(b"", (key,), None)  # refuses cycles
     return 8 * (_LARGEST_KEY - checksum.left)
 
 
 def _allowance(steps: int, share: int, items: int) -> int:
-    """Returns the steps for the first of some items: its ``share``, or more if there are few items."""
+    """Returns the budget for the next of ``items`` remaining items: ``share``, or more if few items remain."""
     return max(min(share, steps), steps // items, _PART)
 
 
@@ -244,7 +244,7 @@ class _Chooser:
         self._walk = ChecksumWalk(root, _LIMIT, exact=False)
         self._random = random.Random(seed)
         self._room = _ROOM
-        #: A divided budget runs out after a few levels. So some samples give all steps to the first large value at each level.
+        #: A divided budget runs out after a few levels. So some samples spend it all on the first large value at each level.
         self._dives = self._random.randrange(4) == 0
 
     @property
@@ -253,7 +253,7 @@ class _Chooser:
 
     def part(self, value: Any, steps: int, depth: int) -> tuple[_Part | None, int]:
         walk = self._walk
-        # An attempt that fails must leave steps for the levels below it.
+        # Try to hash the value whole, but cap the attempt: if it fails, the deeper levels still need steps.
         attempt = _SMALL if self._dives and depth else max(walk.left // 3, _SMALL // 8)
         if (cost := walk.cost(value, min(steps, attempt))) is not None:
             return None, cost
@@ -309,7 +309,7 @@ class _Chooser:
         found: list[Any] = []
         walk.left = _LIMIT
         if length > 1 << 16:
-            # Python does not tell where the entries end. An entry takes at least 20 bytes, and the first `length` slots exist.
+            # Python hides where a dict's entry array ends, so guess: it has at least `length` slots, of at least 20 bytes each.
             end = dict.__sizeof__(mapping) // 20
             for _ in range(3):
                 end = self._random.randrange(max(end, length))

@@ -55,7 +55,7 @@ _PLAIN: Final = (
 class StateSpec:
     """The state of the objects of one class. Raises TypeError if checkpoints would lose a part of it.
 
-    A new object may show more than the annotations do: the ``unannotated`` attributes, and the ``shown`` classes.
+    A new object may reveal more than the annotations do: its ``unannotated`` attributes, and the undeclared classes ``shown``.
     """
 
     def __init__(self, rules: ClassRules, unannotated: tuple[str, ...], shown: tuple[type, ...]) -> None:
@@ -83,7 +83,7 @@ class StateSpec:
         ]
 
     def class_values(self) -> tuple[object, ...]:
-        """Returns the values of the attributes that are in classes, and so in no checkpoint."""
+        """Returns the values of the class-level attributes, which checkpoints do not store."""
         return tuple([vars(base).get(name) for base, name in self._in_classes])
 
     def check_class_values(self, before: tuple[object, ...]) -> None:
@@ -110,7 +110,7 @@ class StateSpec:
             )
 
     def write(self, machine: object, writer: SnapshotWriter) -> None:
-        """Writes the state. Raises TypeError with the path to a value that could not be given back exactly."""
+        """Writes the state. Raises TypeError with the path to a value that could not be restored exactly."""
 
         def write(piece: bytes) -> None:
             writer.write(_SIZE.pack(len(piece)))
@@ -172,7 +172,7 @@ _state: Final = cached(StateSpec)
 
 
 def state_of(machine: object, *, newest: bool) -> StateSpec:
-    """Returns the state for a new object. Raises TypeError if the object or its class has a mistake.
+    """Returns the StateSpec for a new object. Raises TypeError if the object or its class has a mistake.
 
     ``newest`` is False for an object of an old class, which its author can no longer change.
     """
@@ -204,7 +204,7 @@ def state_of(machine: object, *, newest: bool) -> StateSpec:
         _check_nested(state)
     # None, () and mutable values do not show which types the attribute will hold later.
     open_ended = [name for name in unannotated if own[name] is None or not is_immutable(own[name]) or own[name] == ()]
-    # Pydantic adds these, and the author cannot annotate them. They stay None unless the model allows further attributes.
+    # Skip pydantic's own attributes, which the author cannot annotate. They stay None unless the model allows extra fields.
     open_ended = [
         name
         for name in open_ended
@@ -261,7 +261,7 @@ def _check_subclasses(rules: ClassRules) -> None:
     for kind, site in rules.logged.in_commands.items():
         # Skip the subclasses that a query names: they are probably not meant for commands.
         unnamed = unnamed_subclasses(kind, {**rules.logged.classes, **rules.asked.classes}, rules.owner)
-        # A function or pydantic makes some classes while the program runs. Skip those: they must not keep a node from opening.
+        # Skip classes that a function or pydantic creates at run time: they must not keep a node from opening.
         found = [each for each in _implementing(kind, unnamed) if each.__qualname__.replace(".", "").isidentifier()]
         if names := list(dict.fromkeys(each.__name__ for each in found)):
             raise TypeError(
@@ -273,7 +273,7 @@ def _check_subclasses(rules: ClassRules) -> None:
 
 @cached
 def _check_constructors(state: StateSpec) -> None:
-    """Raises TypeError if ``__init__`` of a class in the state annotates an attribute with what a checkpoint would refuse.
+    """Raises TypeError if ``__init__`` of a class in the state annotates an attribute with a type that a checkpoint would refuse.
 
     This reads the source: Python drops annotations inside methods, and a new state machine may hold no object of the class yet.
     """
@@ -309,7 +309,7 @@ def _names_table(text: str, owner: type) -> bool:
 
 
 def _dropped_annotations(kind: type) -> Iterator[tuple[str, str]]:
-    """Yields the name and the annotation of each ``self.name: annotation`` in ``__init__``, if its source is there."""
+    """Yields the name and the annotation of each ``self.name: annotation`` in ``__init__``, if its source is available."""
     try:
         source = inspect.getsource(vars(kind)["__init__"])
         tree = parsed(f"if True:\n{source}" if source[0].isspace() else source)
@@ -338,7 +338,7 @@ def _classes_beside(kind: type) -> list[type]:
 
 
 def _is_data(kind: type) -> bool:
-    """Whether a class counts as declared if a new object contains it. A logger does not: it would pull in half the process."""
+    """Whether a class is implicitly declared when a new object contains it. A logger is not: it references half the process."""
     return not is_foreign(kind) and not issubclass(kind, StateMachine)
 
 
@@ -348,7 +348,7 @@ def _first_refusal(machine: object, error: Unstorable) -> str:
             error.value,
             f"is a {error.kind.__name__}. If it is plain data, annotate the attribute with this class {IN_THE_BODY}",
         )
-    if path_to(error.value, machine).endswith(".default_factory"):  # a transient dict would lose its content
+    if path_to(error.value, machine).endswith(".default_factory"):  # do not suggest Transient: it would lose the dict
         return _refusal(machine, error)
     return (
         f"{_refusal(machine, error)}. {OR_TRANSIENT}{_or_replace(type(holder_of(error.value, machine)), type(machine))}"

@@ -54,7 +54,7 @@ class SnapshotReader(Protocol):
         """Returns the next ``size`` bytes. Returns fewer bytes, or none, only at the end of the state."""
 
 
-#: Methods of state machines, with arguments that they must take.
+#: Sample arguments for each state machine method. They are used to check the signature of an override.
 _CALLS: Final[dict[str, tuple[object, ...]]] = {
     "apply": (0, b""), "apply_batch": (0, ()), "validate": (b"",), "last_applied": (), "read": (None,),
     "read_batch": ((),), "snapshot": (None,), "restore": (None,), "local_status": (), "stored_bytes": (),
@@ -62,7 +62,7 @@ _CALLS: Final[dict[str, tuple[object, ...]]] = {
 }  # fmt: skip
 #: A state machine has all of these methods, or none.
 _OF_MARKS: Final = "open_files", "close_files", "commit_instance", "marks"
-#: For each of these methods: the functions that have passed the check.
+#: For each method in _CALLS: the overrides that have already passed the signature check.
 _CHECKED: Final[dict[str, WeakSet[object]]] = {method: WeakSet() for method in _CALLS}
 
 
@@ -98,14 +98,14 @@ class StateMachine:
     use clocks, random numbers, ``hash()`` of strings, or the order of a set. The nodes compare their results. If you define a
     method ``digest()`` that returns a checksum of the state, they compare this, too; see docs/how-to/repair.md.
 
-    **Time.** ``self.paxos.instance`` is the number of the present instance, and ``self.paxos.now`` is its date.
-    ``self.paxos.steady`` measures durations; see :class:`paxos.Context`. All three are the same on all nodes and in each
-    replay. See also :meth:`wake_at`.
+    **Time.** ``self.paxos.instance`` is the number of the present instance, and ``self.paxos.now`` is its timestamp.
+    ``self.paxos.steady`` measures durations; see :class:`paxos.Context`. All three are the same on all nodes and in each replay.
+    See also :meth:`wake_at`.
 
-    **Versions.** If new code gives a value another effect, it must keep the old rules, too. Write ``versions = (1, 2)`` into the
-    class body, and let ``self.paxos.version`` decide. This is the version in force at the present instance. In ``restore`` it is
-    the version of the snapshot. :meth:`paxos.Admin.upgrade` raises it on all nodes at the same instance. A
-    :class:`paxos.Replicated` needs no numbers.
+    **Versions.** If new code changes the effect of a value, it must keep the old behavior too. Write ``versions = (1, 2)`` in the
+    class body, and branch on ``self.paxos.version``. This is the version in force at the current instance. In ``restore`` it is
+    the version of the snapshot. :meth:`paxos.Admin.upgrade` increases the version on all nodes at the same instance. A
+    :class:`paxos.Replicated` needs no version numbers.
 
     **State on disk.** A state that is too large for memory lives in files. See :meth:`open_files`.
 
@@ -115,7 +115,7 @@ class StateMachine:
     earlier. In a :class:`Replicated`, an exception only fails its call; see :exc:`CommandFailed`.
     """
 
-    # Without ClassVar, pydantic would make fields of these settings in a subclass that is a model.
+    # Without ClassVar, pydantic would turn these settings into fields if a subclass is a pydantic model.
     own_thread: ClassVar[bool] = False
     """Set this to True in your class if ``apply`` or ``snapshot`` may take long, for example because it waits for a database.
 
@@ -140,7 +140,7 @@ class StateMachine:
     def paxos(self, value: Never) -> None:
         raise _name_taken(type(self))
 
-    #: The class whose commands and queries this state machine takes. None: it takes bytes.
+    #: The class whose commands and queries this state machine accepts, or None if it accepts raw bytes.
     commands_of: ClassVar[type | None] = None
 
     # Private methods have a prefix, so that no helper of a subclass replaces them by accident.
@@ -184,7 +184,7 @@ class StateMachine:
         if annotated or kind.paxos is not StateMachine.paxos:
             raise _name_taken(kind)
         if kind.apply is StateMachine.apply and kind.apply_batch is StateMachine.apply_batch:
-            import difflib  # only the definition of a wrong class needs it
+            import difflib  # imported lazily: only this error path needs it
 
             near = difflib.get_close_matches("apply", [each for each in vars(kind) if callable(vars(kind)[each])], 1)
             hint = f". Is {near[0]}() misspelt?" if near else ""
@@ -211,8 +211,8 @@ class StateMachine:
         """Checks a value before it is proposed. Returns None to keep the value, or ``bytes`` to propose in its place.
 
         If this method raises an exception or returns something else, nothing is proposed, and the caller gets
-        :exc:`InvalidValue`. The limit ``max_value`` applies before and after. A :class:`paxos.Replicated` may return a command
-        or its bytes, but only the same command with other arguments. :meth:`paxos.Command.decode` reads the bytes.
+        :exc:`InvalidValue`. Both values must fit within ``max_value``. A :class:`paxos.Replicated` may return a command or its
+        bytes, but only the same command with other arguments. :meth:`paxos.Command.decode` reads the bytes.
 
         This method is optional. It runs only on the node where the value is proposed, on the thread of the caller. So
         it must not use the state, but it may use clocks and random numbers. The key of ``execute`` is tied to the caller's
@@ -226,7 +226,7 @@ class StateMachine:
     def wake_at(self) -> float | None:
         """Returns the value of ``self.paxos.steady`` at which :meth:`wake` should be called next, or None. This is optional.
 
-        The node calls it around each instance, so it must be quick. The answer must depend only on the state.
+        The node calls this method before and after each instance, so it must be quick. The answer must depend only on the state.
         """
         return None
 
@@ -237,8 +237,8 @@ class StateMachine:
         proposes an empty instance. The rules for ``apply`` hold for this method, too. Its changes belong to the
         transaction of the instance, which :meth:`commit_instance` ends.
 
-        In a :class:`Replicated`, an exception here or in ``wake_at`` is handled as in a command. The next call then comes
-        after a pause that doubles, from 1 s to 5 minutes.
+        In a :class:`Replicated`, an exception here or in ``wake_at`` is handled as in a command. The node then retries with
+        exponential backoff, from 1 s to 5 minutes.
         """
 
     def local_status(self) -> tuple[Mapping[str, float], str | None]:
@@ -257,14 +257,14 @@ class StateMachine:
 
         If the size falls below half, the node replaces its large checkpoints, to free disk space.
 
-        Any thread may call this method at any time, so only return a number that you have at hand.
+        Any thread may call this method at any time, so return a cached number instead of computing it.
         """
         return 0
 
     def _paxos_start(
         self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
     ) -> None:
-        """Receives the node's timer, and a function to propose local observations. Use both on the applying thread."""
+        """Receives the node's timer, and a function for proposing values from this node. Use both on the applying thread."""
 
     def _paxos_limits(self) -> Sequence[tuple[str, int, int]]:
         """Returns the limits that only this state machine knows; see :mod:`paxos.node.status.limits`."""
@@ -279,7 +279,7 @@ class StateMachine:
         return None
 
     def _paxos_share(self, folder: Path) -> list[Path]:
-        """Returns the open files that the group of the option ``share`` may read. They get links in ``folder``."""
+        """Returns the open files that the Unix group in the ``share`` option may read. They get links in ``folder``."""
         return []
 
     def _paxos_refuse(self, value: bytes) -> None:
@@ -293,8 +293,8 @@ class StateMachine:
         instance that it has committed. If a crash has destroyed the latest commits, the node applies those instances
         again.
 
-        Prefer :meth:`open_files`. With this method, the node cannot tell whose state it is, and cannot repair it. A restart
-        also loses the results of keys.
+        Prefer :meth:`open_files`. With ``last_applied``, the node cannot check that the state belongs to its log, and cannot
+        repair the state. A restart also loses the stored results of calls with a key.
         """
         return -1
 
@@ -304,13 +304,13 @@ class StateMachine:
         """Opens the stored state. Define :meth:`close_files`, :meth:`commit_instance` and :meth:`marks` as well.
 
         ``directory`` is a folder in the data directory that belongs to this state machine alone. It exists, and it is empty at
-        first. The node deletes it with the group. The node calls this method before it asks for anything else. Open no file
-        in ``__init__``, because the node makes some objects only to look at them.
+        first. The node deletes it with the group. The node calls this method before it asks for anything else. Open no file in
+        ``__init__``, because the node creates some objects only to inspect them.
 
         After ``close_files``, the node may call this method again, and the folder may then be empty. So set all attributes here
         that depend on the state. A restore begins in an empty folder. The calls come from several threads, one after the other.
 
-        Raise :exc:`DamagedState` here, or in any other method, if the stored state is damaged. The node then builds it again.
+        Raise :exc:`DamagedState` here, or in any other method, if the stored state is damaged. The node then rebuilds the state.
         """
 
     def close_files(self) -> None:
@@ -327,13 +327,13 @@ class StateMachine:
         Store ``mark`` under the number ``instance``, replacing any mark with that number. Delete the marks below ``oldest``.
         Commit this in one transaction with all that the instance has changed. Callers get results and events only afterwards.
 
-        The commit need not wait for the disk. But a loss of power may only take away whole transactions, and only the newest
-        ones. The node then applies these instances again. Most marks have about 100 bytes, but some have many MB. A snapshot
-        may leave the marks out.
+        The commit need not wait for the disk. But a power failure must lose only whole transactions, and only the newest ones.
+        The node then applies those instances again. Most marks are about 100 bytes long, but some reach many MB. A snapshot may
+        leave the marks out.
         """
 
     def marks(self) -> Iterable[tuple[int, bytes]]:
-        """Returns the stored marks with their instances, in the order of the instances. No marks: the state is empty.
+        """Returns the stored (instance, mark) pairs, ordered by instance. An empty result means that the state is empty.
 
         The marks tell the node how recent the state is, and whether it belongs to this log. They also hold the results and events
         of their instances. So keys and subscriptions work across a restart, although the node does not replay this state.
@@ -343,9 +343,9 @@ class StateMachine:
     def read(self, query: Any) -> object:
         """Answers a query of :meth:`paxos.Group.read` from the present state. This method must not change the state.
 
-        The node that got the query calls this method between two instances. Other nodes do not call it. Do not return
-        an object that a later ``apply`` changes. Return a copy instead. The caller of ``paxos.Group.read`` gets the
-        exceptions of this method.
+        The node that got the query calls this method between two instances. Other nodes do not call it. Do not return an object
+        that a later ``apply`` changes. Return a copy instead. Exceptions from this method propagate to the caller of
+        ``paxos.Group.read``.
         """
         raise NotImplementedError(f"{type(self).__name__} has no read(): define it to read the state")
 
@@ -368,10 +368,10 @@ class StateMachine:
         possible only if another process can import the factory of the state machine. Otherwise the node calls this
         method on this object, and applies nothing until the method returns.
 
-        To avoid that pause, only pin the state here, for example with a read transaction, and return a function without
-        arguments that writes it. The node calls this function exactly once, on another thread, while it applies later
-        instances. The function must release its pin in a ``finally``, because ``writer.write`` raises if the node gives the
-        checkpoint up. The node neither restores this state machine nor closes its files while the function runs.
+        To avoid that pause, only pin the state here, for example with a read transaction, and return a function without arguments
+        that writes it. The node calls this function exactly once, on another thread, while it applies later instances. The
+        function must release its pin in a ``finally``, because ``writer.write`` raises if the node abandons the checkpoint. The
+        node neither restores this state machine nor closes its files while the function runs.
         """
         raise NotImplementedError(f"{type(self).__name__} has no snapshot()")
 
@@ -426,7 +426,7 @@ def scrub_hook(machine: StateMachine) -> Callable[[int], Callable[[], int] | Non
 
 
 def share_hook(machine: StateMachine) -> Callable[[Path], list[Path]]:
-    """Returns the function that a node calls after ``open_files``, if the group is in its option ``share``."""
+    """Returns the function that a node calls after ``open_files``, if the node's ``share`` option lists the group."""
     return machine._paxos_share
 
 
@@ -441,7 +441,7 @@ def has_marks(machine: StateMachine) -> bool:
 
 
 def stores_state(machine: StateMachine) -> bool:
-    """Whether the state outlives the object. The node must then make no second object that applies values."""
+    """Whether the state outlives the object. The node must then not create a second object that applies values."""
     return has_marks(machine) or type(machine).last_applied is not StateMachine.last_applied
 
 
@@ -481,15 +481,15 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
         machine._paxos_check()
     own = [type(machine) for machine in machines.values() if not (machine.commands_of or of_library(type(machine)))]
     if len(set(map(known_versions, own))) > 1:
-        # If a state machine got its versions later, its new rules would apply at once, even to old values.
+        # If one state machine declared a version after the group had reached it, the new rules would apply even to old values.
         names = " and ".join(kind.__name__ for kind in own)
         raise ConfigError(f"the state machines of a group share one version, so give {names} the same `versions`")
     return machines
 
 
 class NoMachine(StateMachine):
-    """Takes the place of a state machine: in the first group if the program uses only other groups, and in a group whose
-    kind has raised an exception."""
+    """A placeholder state machine. It is used in the first group if the program uses only other groups, and in a group whose kind
+    (its state machine factory) has raised an exception."""
 
     WHY: Final = (
         "the node was opened without state_machine=. Make the call in a group, as in node.group(name).execute(...)"
@@ -501,7 +501,7 @@ class NoMachine(StateMachine):
         raise ConfigError(self.WHY)
 
     def apply(self, instance: int, value: bytes) -> None:
-        """Ignores the value. Another node may have a state machine by mistake."""
+        """Ignores the value. Values can still arrive if another node was opened with a state machine by mistake."""
         self._has_ignored_data = True
 
     def read(self, query: Any) -> None:

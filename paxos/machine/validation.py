@@ -16,7 +16,7 @@ from paxos.machine.statemachine import StateMachine, command_check, unwrapped
 def validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
     """Calls ``validate`` once for each value, and returns the values to propose.
 
-    Raises InvalidValue for the first value that is refused, or whose replacement cannot take its place.
+    Raises InvalidValue for the first value that is refused, or whose replacement is not valid.
     """
     VALIDATING.add(thread := threading.get_ident())
     try:
@@ -31,7 +31,7 @@ def _validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
         value = value if type(value) is bytes else memoryview(value).tobytes()
         try:
             other = machine.validate(value)
-        except BaseException as error:  # a CancelledError would end the task or the connection of the caller
+        except BaseException as error:  # an escaping CancelledError would end the caller's task or connection
             if ends_process(error):
                 raise
             why = f"{type(error).__name__}: {error_text(error)}"
@@ -55,7 +55,7 @@ def _misfit(machine: StateMachine, value: bytes, other: bytes) -> str | None:
     if machine.commands_of is None:
         return None
     check = command_check(machine)
-    check(value)  # only a command has a name
+    check(value)  # name_in() below requires a valid command
     try:
         check(other)
     except (InvalidValue, VersionRefused) as error:

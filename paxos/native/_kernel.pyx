@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The system calls of native code that differ between Linux and macOS. See _kernel.pxd, and kernel.py for the switch.
+"""The system calls of native code that differ between Linux and macOS. See _kernel.pxd, and kernel.py for PORTABLE.
 
 The C below gives one name to calls that both systems have in some form. The functions after it choose between a call that
 only Linux has and its portable replacement.
@@ -153,7 +153,7 @@ cdef enum:
     STATX_NLINK = 4
     PARENT_EVERY = 10000            # microseconds between two checks of the parent process
 
-# These are structs of Linux. Older C libraries do not declare the first, and musl comes without the second.
+# Linux's struct statx, which older C libraries do not declare.
 cdef struct Statx:
     uint32_t stx_mask
     uint32_t unused[3]
@@ -296,7 +296,7 @@ cdef int poller_open(Poller *p, const Wake *wake) noexcept nogil:
     if portable:
         return poller_add(p, wake.readable, READABLE, NULL)
     p.epoll = px_epoll_open()
-    # With EPOLLET each write makes an event, so nobody needs to read the eventfd.
+    # Edge-triggered: each write produces an event, so the eventfd never needs to be read.
     return -1 if p.epoll < 0 else poller_add(p, wake.readable, READABLE | PX_EPOLLET, NULL)
 
 
@@ -420,8 +420,8 @@ cdef int allocate(int fd, uint64_t size) noexcept nogil:
 cdef int link_count(int fd) noexcept nogil:
     cdef struct_stat st
     cdef Statx links
-    # fstat also reads the times of the file. Since Linux 6.13, the next write must then give the file a new time, and this
-    # can cost a second write to the disk. Old kernels and some sandboxes have no statx.
+    # Prefer statx, because fstat also reads the file's timestamps. Since Linux 6.13, that forces the next write to update them,
+    # which can cost a second disk write. Old kernels and some sandboxes have no statx, so fall back to fstat.
     if not portable and px_statx(fd, STATX_NLINK, &links) == 0 and links.stx_mask & STATX_NLINK:
         return <int>links.stx_nlink
     return <int>st.st_nlink if fstat(fd, &st) == 0 else -1
@@ -468,7 +468,7 @@ cdef void *_follow(void *parent) noexcept nogil:
 def end_with_parent(ssize_t parent):
     cdef pthread_t thread
     cdef int error
-    if portable:                    # a thread of Python would need the GIL, which a state machine may hold for long
+    if portable:                    # use a native thread: a state machine may hold the GIL for a long time
         error = pthread_create(&thread, NULL, _follow, <void *>parent)
     else:
         error = errno if px_kill_with_parent() != 0 else 0

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The system calls for a map of a file that only Linux has. They belong to _kernel.pxd, but few modules need them."""
+"""Linux-only system calls for memory-mapped files. They are separate from _kernel.pxd because few modules need them."""
 
 cdef extern from * nogil:
     """
@@ -26,5 +26,5 @@ cdef extern from * nogil:
     """
     # Returns a descriptor of the same file that shares no locks with `fd`, or -1.
     int open_again "px_open_again"(int fd)
-    # Lets the kernel copy the bytes. Returns False where memcpy would get SIGBUS, and sets errno.
+    # Copies bytes into a mapping through the kernel. Where memcpy would get SIGBUS, returns False and sets errno.
     bint store_in_map "px_store_in_map"(void *map, void *data, size_t size)

@@ -3,8 +3,8 @@
 `open_node.py` opens a real node. `assemble.py` builds the parts of real and simulated nodes; `platform.py` has their differences.
 Each part exists once in a node. The parts that exist once in each group are in `paxos.group`.
 
-    cluster       follows what all nodes agree on: the table of groups, their members, and the versions of the code
-    calls         takes the calls of this process, and lets each write apply exactly once
+    cluster       acts on the cluster-wide state: the table of groups, their members, and the versions of the code
+    calls         handles the calls of this process, and ensures that each write is applied exactly once
     checkpoints   decides when each group makes a checkpoint, and how much of the disk it may take
     checks        decides when each group compares its checksums with other nodes
     backups       sends a backup or an excerpt to a tool
@@ -16,6 +16,6 @@ Each part exists once in a node. The parts that exist once in each group are in 
     the owner                                        NodeRuntime
     opens the node          |-- start ------------>| GroupRuntime.start restores the first group, whose table names the others
     the engine has events   |-- drain ------------>| GroupRuntime.handle, for each group that has events
-    a second has passed     |-- do_regular_work -->| ends late calls; `upkeep.py` limits the time for work that can wait
+    a second has passed     |-- do_regular_work -->| times out calls; `upkeep.py` limits the time for work that can wait
     closes the node         |-- close ------------>| GroupRuntime.close ends the calls that still wait
 """

@@ -181,7 +181,7 @@ class _GroupBuilder:
         engine = platform.engine
         self._own = engine.node_id, engine.incarnation
         self._start = f"{engine.incarnation} {engine.restart_count}"
-        # A group that returns to this node is built again. Its questions and values must not get the numbers of earlier ones.
+        # A group that returns to this node is built again. Its requests and values must not reuse earlier numbers.
         self._builds, self._read_tokens = itertools.count(), itertools.count(1)
 
     def first(self, table: GroupTable) -> GroupRuntime:
@@ -189,7 +189,7 @@ class _GroupBuilder:
         return self._build(0, "", FIRST, self._kinds.factory(FIRST), table)
 
     def named(self, row: GroupRow) -> GroupRuntime:
-        """Returns a group of the table. Raises each exception of the user's factory."""
+        """Returns a group of the table. Propagates any exception from the user's factory."""
         return self._build(row.id, row.name, row.kind, self._kinds.factory(row.kind), first_epoch=row.first_epoch)
 
     def stand_in(self, row: GroupRow) -> GroupRuntime:
@@ -220,7 +220,7 @@ class _GroupBuilder:
             shared = platform.shared.get(name)
             machines = MarkedMachines(*common, engine, self._folders, alarms, platform.whole_after, shared)
 
-        # Time limits must hold during a slow `apply`. So proposals and reads use the background of the node.
+        # Timeouts must fire even during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)
         start = f"{self._start} {next(self._builds)}"
         proposals = Proposals(
@@ -241,7 +241,7 @@ class _GroupBuilder:
 
         # Most other parts use the state machines. So their callbacks wait while a method of a state machine runs.
         tasks, peers = Tasks(Shared(platform.background, applier.when_idle), engine.now, guard.report), Peers(engine)
-        # The checkpoints free the log, and the last resort gives the group a leader. Both must work during a hang.
+        # Checkpoints free log space, and LastResort gives the group a leader. Both must work while a state machine hangs.
         upkeep = Tasks(Shared(platform.background, call), engine.now, guard.report) if applier.restores_apart else tasks
         members = KnownMembers(engine, peers, alarms, self._own)
         store = CheckpointStore(engine.files())
@@ -256,7 +256,7 @@ class _GroupBuilder:
         rate = platform.policy.fetch_rate
         fetcher = Fetcher(engine, peers, upkeep, tasks, applier, checkpoints, recovery, rate, alarms)
         diverged = applier.failures.diverge
-        # Each node has the first group, so only that group compares on a timer. An idle named group has no timer.
+        # Each node has the first group, so only that group compares checksums on a timer. An idle named group has no timer.
         divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.self_repair, timed=not id_)
         skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, checkpoints, diverged)
         leadership = Leadership(alarms)

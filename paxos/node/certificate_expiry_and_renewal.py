@@ -27,10 +27,10 @@ def expires_soon(expiry: CertificateExpiry, now: float) -> bool:
 
 
 class Renewal(ABC):
-    """The credentials that one port uses. Raises ConfigError if the first ones cannot be used.
+    """The credentials that one port uses. Raises ConfigError if the initial credentials cannot be used.
 
     :param node: the id of this node, or ``CLIENTS``.
-    :param who: the name of those who connect to the port, for messages.
+    :param who: what messages call the port's peers, such as "other nodes".
     """
 
     def __init__(self, used: Credentials, node: int, who: str) -> None:
@@ -57,13 +57,13 @@ class Renewal(ABC):
                 logger.info("this node now uses its new certificates or secrets for %s", self._who)
             self._refusal = None
         except ConfigError as error:
-            if str(error) == self._refusal:  # a single read may fall between the changes of two files
+            if str(error) == self._refusal:  # report only repeated errors: a read may race with a two-file update
                 troubles.append(
                     f"{error}. This node goes on with what it has read before. Correct the files before you restart it"
                 )
             self._refusal = str(error)
         if self.expiry is not None and self.expiry.expires <= time.time():
-            with suppress(ConfigError):  # the port may do without this authority; if it cannot, the alarm below stays
+            with suppress(ConfigError):  # the expired authority may be unneeded; otherwise the alarm below stays
                 self.expiry = self._used.judge(self._node)
         if self.expiry is not None and expires_soon(self.expiry, time.time()):
             troubles.append(
@@ -74,7 +74,7 @@ class Renewal(ABC):
 
 
 class CertificateAlarms:
-    """Raises the alarm ``certificate`` for all ports of a node, and ends it when no port has a trouble."""
+    """Raises the alarm ``certificate`` for all ports of a node, and ends it when no port has a problem."""
 
     def __init__(self, alarms: Alarms) -> None:
         self._alarms = alarms

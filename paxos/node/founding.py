@@ -23,7 +23,7 @@ from paxos.native.protocol.signatures import new_signature
 from paxos.node.joining import ANSWER_WITHIN, CONNECT_WITHIN, why_closed
 
 EMPTY, FORMING, FORMED, LOST = range(4)
-#: Seconds between two rounds of questions.
+#: Seconds between two polls of the nodes.
 AGAIN: Final = 0.2
 
 
@@ -49,9 +49,9 @@ def init(
     of :meth:`Node.open` at any node; only ``tls`` needs ``node_id``. After ``timeout`` seconds, no node is asked again.
 
     :raises ChangeRefused: a node has or had a cluster.
-    :raises ConfigError: a node has another ``cluster``, or does not accept the secret or the certificate.
+    :raises ConfigError: a node has a different ``cluster`` setting, or does not accept the secret or the certificate.
     :raises NotAvailable: a node has not answered. This call has no effect, now or later.
-    :raises OutcomeUnknown: the formation has not ended. You may repeat the call.
+    :raises OutcomeUnknown: the formation has not finished. You may retry the call.
     """
     own = min(cluster, default=1) if node_id is None else node_id
     book, credentials = parse_cluster(own, cluster), Sources(Options(tls=tls, secret=secret)).read()

@@ -26,7 +26,7 @@ AGAIN: Final = 0.5
 
 
 class Hangs:
-    """Raises the alarm ``stuck`` from another thread, once for each group that keeps the applying thread from its work."""
+    """Raises the alarm ``stuck`` from another thread, once for each group that blocks the applying thread."""
 
     def __init__(self, engine: NodeEngine, groups: Groups, background: Background, stuck_limit: float) -> None:
         self._engine = engine

@@ -30,24 +30,24 @@ from paxos.native.log._data_dir import DataDir, sync_directory
 from paxos.native.network._join_request import ask
 from paxos.native.network.credentials import Credentials, Sources
 
-#: Seconds for a connection, and then for the answer. A member closes the connection after 5 s.
+#: The connect timeout and the response timeout, in seconds. A member closes the connection after 5 s.
 CONNECT_WITHIN: Final = 2.0
 ANSWER_WITHIN: Final = 4.0
 #: Reasons in a REFUSE frame.
 NOT_FORMED, OTHER_CLUSTER = 1, 2
-#: All that a node keeps in its data directory. The log is last, because opening the directory makes a missing one.
+#: The entries of a data directory, in the order of moving. The log is last, because opening the directory recreates it.
 DATA: Final = ("state", "set-aside", "group-[0-9]*", "quarantine", "checkpoints", "log")
 
 
 class _Joined(msgspec.Struct):
-    """The file ``joined``. The table of members has no addresses of the nodes that have formed the cluster."""
+    """The file ``joined``. It is needed because the table of members lacks the addresses of the founding nodes."""
 
     signature: str = ""
     addresses: dict[int, str] = {}
 
 
 class Sockets:
-    """Makes the sockets of :func:`has_joined`, so that another thread can end its waits."""
+    """Makes the sockets of :func:`has_joined`, so that another thread can interrupt its blocking calls."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -63,7 +63,7 @@ class Sockets:
 
     @contextmanager
     def new(self, family: int) -> Iterator[socket.socket]:
-        """Yields a socket for one question."""
+        """Yields a socket for one request."""
         with socket.socket(family, socket.SOCK_STREAM) as sock:
             self._use(sock)
             try:
@@ -88,7 +88,7 @@ def refuse_half_moved(path: str | os.PathLike[str]) -> None:
 
 
 def joined_addresses(path: str | os.PathLike[str]) -> dict[int, tuple[str, int]]:
-    """Returns the addresses that a node has got when it joined."""
+    """Returns the addresses that a node received when it joined."""
     return {node: parse_address(address) for node, address in _read(Path(path)).addresses.items()}
 
 
@@ -103,7 +103,7 @@ def has_joined(
 ) -> bool:
     """Returns whether the node may open. Asks to join if it is not a member. ``own`` is its address in ``cluster=``.
 
-    False: no member has answered, and ``tell`` logs why. Raises ChangeRefused, ConfigError or StorageError.
+    False: no member has answered, and the reason is logged if ``tell`` is set. Raises ChangeRefused, ConfigError or StorageError.
     """
     assert options.join is not None
     folder, top = DataDir(os.fspath(path)), Path(path)
@@ -115,9 +115,8 @@ def has_joined(
         joined, copy = _read(top), copy_in(folder.files())
         table = MembershipTable.decode(copy) if copy else MembershipTable()
         if (row := table.find(node)) is None or not row.incarnation:
-            table = (
-                MembershipTable.decode(data) if (data := newest(folder)) else MembershipTable()
-            )  # this reads the whole log
+            # `newest` reads the whole log.
+            table = MembershipTable.decode(data) if (data := newest(folder)) else MembershipTable()
             row = table.find(node)
         # Only a node that has been a member copies the table. If the row has no incarnation now, the id was added again.
         if row is not None and (row.incarnation or copy is None):
@@ -125,7 +124,7 @@ def has_joined(
             if joined.addresses.keys() - present:
                 _write(top, _Joined(joined.signature, {n: at for n, at in joined.addresses.items() if n in present}))
             return True
-        if (owner := owner_of(folder)) not in (None, node):  # these may be the promises of a member
+        if (owner := owner_of(folder)) not in (None, node):  # the directory may hold the promises of a member
             raise WrongDirectory(
                 f"{top} belongs to node {owner}, not to node {node}: name this node's own data directory"
             )
@@ -146,7 +145,7 @@ def has_joined(
 
 
 def _check_port(address: tuple[str, int]) -> None:
-    """The cluster must not add a node that cannot start."""
+    """Checks that this node can listen on ``address``. The cluster must not add a node that cannot start."""
     problem = None
     try:
         for family, _, _, _, where in socket.getaddrinfo(*address, type=socket.SOCK_STREAM):
@@ -162,7 +161,7 @@ def _check_port(address: tuple[str, int]) -> None:
 def _ask_all(
     contacts: Iterable[str], node: int, address: str, signature: str, options: Options, tell: bool, sockets: Sockets
 ) -> JoinAnswer | None:
-    """Asks at each IP address of each contact, until a member decides. A name may also resolve to non-members."""
+    """Tries each IP address of each contact, until a member gives a final answer. A name may also resolve to non-members."""
     credentials, silent = Sources(options).read(), []
     refusals: list[Exception] = []
     hopeful = False  # whether a member may be at an address that has given no final answer
@@ -178,9 +177,8 @@ def _ask_all(
                 try:
                     answer = question(credentials)
                 except EOFError as error:
-                    if (
-                        credentials is None or not options.insecure or not error.args
-                    ):  # a silent member may only be flooded
+                    # Do not retry without TLS after a silent close: the member may just be overloaded.
+                    if credentials is None or not options.insecure or not error.args:
                         raise
                     answer = question(None)
             except (EOFError, ConnectionResetError) as error:

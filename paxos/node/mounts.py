@@ -11,13 +11,13 @@ from paxos.errors import ConfigError, StorageError
 from paxos.kernel import mounted
 from paxos.logger import logger
 
-#: File systems that lose their files, and the time when this happens.
+#: File systems that lose their files, each with a text that says when.
 _FLEETING: Final = {
     "overlay": "belongs to a container, and is deleted with it. Mount a volume",
     "ramfs": "is in memory, and is lost when this machine stops. Use a disk",
     "tmpfs": "is in memory, and is lost when this machine stops. Use a disk",
 }
-#: File systems whose files are on another machine, or in the hands of another program.
+#: File systems whose files are on another machine, or are managed by another program.
 _REMOTE: Final = re.compile(r"nfs\d?|cifs|smb3|ceph|lustre|9p|virtiofs|vboxsf|smbfs|afpfs|webdav|macfuse|fuse.*")
 
 
@@ -75,12 +75,12 @@ def file_system(path: str | os.PathLike[str]) -> FileSystem:
 
 
 def warn_of_volume(directory: str | os.PathLike[str]) -> None:
-    """Logs a warning if the file system does not keep the data directory."""
+    """Logs a warning if the file system of the data directory is not persistent."""
     if loss := file_system(directory).loss:
         logger.warning("the data directory %s %s for it", os.path.realpath(directory), loss)
 
 
 def _mount_points() -> dict[str, str]:
     """Returns the kinds of all mounted file systems by mount point. ``os.path.ismount`` would miss some bind mounts."""
-    # An entry of autofs is there before the volume is mounted.
+    # Skip autofs entries, which exist even before the volume is mounted.
     return {point: kind for point, kind in mounted() if kind != "autofs"}

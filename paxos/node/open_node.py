@@ -1,4 +1,4 @@
-"""Opens a node on this machine: checks the surroundings, recovers the data directory, and starts the threads."""
+"""Opens a node on this machine: checks the environment, recovers the data directory, and starts the threads."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def may_open(
 ) -> bool:
     """Returns whether the node's name resolves, and whether a node with ``join`` is a member. If not, ask again in a second.
 
-    This function blocks. ``attempts`` counts the earlier calls. With ``sockets``, another thread can cancel the question.
+    This function blocks. ``attempts`` counts the earlier calls. With ``sockets``, another thread can cancel the join request.
     """
     if not own_name_known(node_id, cluster, bind, attempts):
         return False
@@ -159,14 +159,14 @@ def open_node(
 
 
 def archive_beside(path: str | os.PathLike[str], url: str | os.PathLike[str]) -> Archive:
-    """Returns the archive of a node with this data directory, without a request. Raises ConfigError."""
+    """Returns the archive of a node with this data directory, without contacting the store. Raises ConfigError."""
     parsed = ArchiveUrl.parse(url)
     # Path.resolve raises RuntimeError for a loop of symbolic links.
     if parsed.is_folder and Path(os.path.realpath(parsed.location)).is_relative_to(os.path.realpath(path)):
         raise ConfigError(
             f"option archive: {parsed.location} would be lost with the data directory: name a folder outside it"
         )
-    return Archive.at(url, patient=False)  # a node repeats its requests itself, and raises an alarm
+    return Archive.at(url, patient=False)  # a node retries its requests itself, and raises an alarm
 
 
 def _check_surroundings(path: str | os.PathLike[str], options: Options) -> None:

@@ -55,7 +55,7 @@ class Platform:
     free_space: Callable[[], int] = lambda: 0
     """Returns the free bytes on the volume of the data directory."""
     obstacles: Callable[[], dict[int, int]] = dict
-    """Returns why nodes that answer have no connection; see :mod:`paxos.native.network.obstacles`."""
+    """Returns, by node, why a connection fails although the node answers; see :mod:`paxos.native.network.obstacles`."""
     shared: Mapping[str, SharedFolder] = field(default_factory=dict)
     """The folders of the option ``share``, by the name of the group."""
     salt: bytes = b""
@@ -72,8 +72,8 @@ class Platform:
     manager: type[CheckpointManager] = CheckpointManager
     scrub_pause: float = PAUSE
     restore_stride: int = STRIDE
-    """The judge needs memory for each instance below an initial checkpoint."""
+    """Smaller in simulations, whose judge needs memory for each instance below an initial checkpoint."""
     whole_after: int | None = None
-    """Fewer bytes between two marks with the system state; see :mod:`paxos.group.system.marks`."""
+    """Overrides the bytes between two marks that include the system state; see :mod:`paxos.group.system.marks`."""
     parts: tuple[int, int] | None = None
-    """Smaller sizes for large values; see :class:`paxos.group.calls.large_values.LargeValueBudget`."""
+    """Overrides the size limits for large values; see :class:`paxos.group.calls.large_values.LargeValueBudget`."""

@@ -41,14 +41,14 @@ from paxos.status import NodeStatus
 
 #: The largest number of values that a single group applies before the event loop can run other tasks.
 VALUES_OF_ONE: Final = 2048
-#: The same for several groups. With more values, the state of a group would have left the caches of the processor before
-#: its callers continue.
+#: The same limit on a node with several groups. With more values, a group's state would be evicted from the CPU caches before its
+#: callers resume.
 VALUES_OF_MANY: Final = 256
 #: The largest number of events of one group that are handled at once. Each event of the first group may make groups.
 PIECE: Final = 64
 #: ns between two checks for a group that should make a checkpoint.
 CHECK_EVERY: Final = 50_000_000
-#: A close says what it waits for after this many seconds.
+#: After this many seconds, a closing node logs what it is waiting for.
 LONG_CLOSE: Final = 1.0
 
 PINNING: Final = "the function that snapshot() has returned"
@@ -57,7 +57,7 @@ PINNING: Final = "the function that snapshot() has returned"
 class _Registry:
     """Finds the runtime of each ``Node`` and ``SyncNode`` that has an engine in this process. A simulated node is not listed.
 
-    The references to the runtimes are weak, too. Otherwise a callback that refers to its node would keep the node for ever.
+    The references to the runtimes are weak, too. Otherwise a callback that refers to its node would keep the node alive for ever.
     """
 
     def __init__(self) -> None:
@@ -126,7 +126,7 @@ class NodeRuntime:
         self._comparisons = comparisons
         self._limits = LimitWatcher(groups, survey.room, None if platform.simulated else platform.directory)
         self.reports = Reports(upkeep)
-        # The events that their groups have not handled yet. None: the group has no event, but must watch its time limits.
+        # The events that their groups have not handled yet. None: the group has no event, but must check its timeouts.
         self._unhandled: deque[tuple[int, list[EngineEvent] | None]] = deque()
         # These have the ids of groups as keys. An idle group is in neither of them, so the regular work costs nothing for it.
         self._active: dict[int, None] = {}  # groups with events in this second, except on the fast path
@@ -187,7 +187,7 @@ class NodeRuntime:
             self._check_at = now + CHECK_EVERY
             self.first.guard(self._scheduler.start_if_due)
             if self.survey.room.has_states and not self.first.applier.applying:
-                self.first.guard(self._limits.check, self.first)  # an import fills a small volume within seconds
+                self.first.guard(self._limits.check, self.first)  # a bulk import can fill a small volume within seconds
         return len(applied)
 
     def _in_burst(self, work: Callable[[], None]) -> None:
@@ -199,12 +199,12 @@ class NodeRuntime:
             self.engine.gather(False)
 
     def _queue(self, events: dict[int, list[EngineEvent]]) -> bool:
-        """Returns whether other work is due besides these events."""
+        """Queues the events for their groups. Returns whether other work is due as well."""
         poked, due = self.engine.poked, self.cluster.versions.starting
         while poked:
             events.setdefault(poked.pop(), [])
             due = True
-        # The first group comes first, because it may make the other groups. A starting node waits for a certain instance.
+        # Handle the first group first, because it may create the others. A starting node always polls it, to track its catch-up.
         if 0 in events or self.cluster.versions.starting:
             self._unhandled.append((0, events.pop(0, [])))
         self._unhandled += events.items()
@@ -259,7 +259,7 @@ class NodeRuntime:
         return self.groups.first.proposals.slow
 
     def do_regular_work(self) -> None:
-        """Does the regular work. Groups without events may have calls that are late, for example because the disk hangs."""
+        """Does the regular work. Even a group without events may have calls to time out, for example if the disk hangs."""
         self._hangs.note_progress()
         self.slow.end_quiet(self.first.peers.stretch(0))
         # This loop over all groups takes about 2 ms for 10,000 idle groups.
@@ -293,7 +293,7 @@ class NodeRuntime:
 
     def _tend_groups(self) -> None:
         """Adapts the members of the named groups. Then places the leaders of all groups."""
-        self._written = self.groups.take_changed()  # they get their upkeep in the next second
+        self._written = self.groups.take_changed()  # these groups get their upkeep in the next second
         active, self._active = self._active | self._written, {}
         active.pop(0, None)
         self.cluster.tend_members(active)
@@ -375,7 +375,7 @@ class NodeRuntime:
 
         Waits up to ``seconds`` for the state machines that run on their own threads. Then makes the last checkpoints.
         """
-        self.first.checkpoints.store.files.hurry()  # a leader hands over only after this method
+        self.first.checkpoints.store.files.hurry()  # hurry, because a leader hands over only after this method returns
         groups = self.groups.snapshot().values()
         for group in groups:
             group.stop()
@@ -404,7 +404,7 @@ class NodeRuntime:
     def close_files(self) -> None:
         """Closes the stored states of several groups at once, because each mostly waits for the disk.
 
-        May be called on any thread between ``stop`` and ``close``. The latter closes what is left.
+        May be called on any thread between ``stop`` and ``close``. ``close`` closes any remaining files.
         """
         stored = [group.applier.marked for group in self.groups.snapshot().values() if not group.checkpoints.pinned]
         self._platform.workers.run_all([marked.close for marked in stored if marked is not None], math.inf)

@@ -1,4 +1,4 @@
-"""The steps before a node closes: it is not ready, it serves for ``stop_delay``, and it answers the calls under way."""
+"""The steps before a node closes: it reports not ready, keeps serving for ``stop_delay``, and drains the calls in flight."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from weakref import WeakKeyDictionary
 
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 
-#: Longest time in seconds for the calls that are under way at the end of the delay.
+#: The timeout in seconds for draining the calls in flight after ``stop_delay``.
 GRACE: Final = 2.0
 #: Seconds between two calls of ``Stop.waits``.
 LOOK_EVERY: Final = 0.01
 
 
 class Stop:
-    """Knows how far the stop of a node has come. It has no lock, because signal handlers use it."""
+    """Tracks the progress of a node's graceful stop. It has no lock, because signal handlers use it."""
 
     def __init__(self, delay: float) -> None:
         self._delay = delay
@@ -25,7 +25,7 @@ class Stop:
         self.begun = False
 
     def begin(self) -> float:
-        """Makes the node not ready. Returns the rest of the delay in seconds."""
+        """Marks the node as not ready. Returns the rest of the delay in seconds."""
         if not self.begun:
             self._serves_until = time.monotonic() + self._delay
             self.begun = True
@@ -33,7 +33,7 @@ class Stop:
         return max(self._serves_until - time.monotonic(), 0.0)
 
     def cut_short(self) -> None:
-        """Ends the delay. The calls under way still get their time."""
+        """Ends the delay. The calls in flight still get their grace period."""
         self._serves_until = 0.0
 
     def waits(self, runtime: NodeRuntime) -> bool:
@@ -57,7 +57,7 @@ STOPS: Final[WeakKeyDictionary[NodeRuntime, Stop]] = WeakKeyDictionary()
 
 
 def announce_stop(node: object) -> float:
-    """Makes a ``Node`` or a ``SyncNode`` not ready, and begins its ``stop_delay``. The node serves as before.
+    """Marks a ``Node`` or a ``SyncNode`` as not ready, and begins its ``stop_delay``. The node serves as before.
 
     Returns the rest of the delay in seconds. After this time, stop your own server, and close the node. A second call ends the
     delay, and returns 0. So call this at each signal. It never waits, and may be called on any thread and in a signal handler.

@@ -1,4 +1,4 @@
-"""One budget of time for the work that no call waits for: checks, trial snapshots, balancing and figures."""
+"""A shared time budget for background work: checks, trial snapshots, balancing and figures."""
 
 from __future__ import annotations
 
@@ -47,16 +47,16 @@ class Upkeep:
         self._engine, self._running, self._background = engine, running, background
         self._queues: defaultdict[tuple[Work, bool], OrderedDict[int, None]] = defaultdict(OrderedDict)
         self._again: defaultdict[Work, list[int]] = defaultdict(list)
-        self._debts: defaultdict[Work, int] = defaultdict(int)  # the ns of steps that the budget has not paid yet
+        self._debts: defaultdict[Work, int] = defaultdict(int)  # ns spent beyond the budget granted so far
         self._charged = 0  # ns in the present step
         self._pauses = False
 
     def add(self, work: Work, groups: Iterable[int], *, urgent: bool = False) -> None:
-        """Queues a step for some groups. A waiting group keeps its place. An ``urgent`` step is outside the budget."""
+        """Queues a step for some groups. A waiting group keeps its place. An ``urgent`` step is exempt from the budget."""
         self._queues[work, urgent].update(dict.fromkeys(groups))
 
     def charge(self, ns: int) -> None:
-        """Adds later work to the cost of the present step, such as the answers to its messages."""
+        """Adds the estimated ns of follow-up work to the cost of the present step, such as the answers to its messages."""
         self._charged += ns
 
     def tick(self) -> None:

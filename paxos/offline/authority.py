@@ -1,4 +1,4 @@
-"""Makes an authority and the certificates of nodes, or a shared secret. It needs the extra ``cypaxos[cli]``."""
+"""Makes a certificate authority and the certificates of nodes, or a shared secret. It needs the extra ``cypaxos[cli]``."""
 
 from __future__ import annotations
 
@@ -117,8 +117,8 @@ class Authority:
         _write(self._folder / AUTHORITIES, certificate.public_bytes(_PEM))
 
     def issue(self, node: int, days: float, hosts: Sequence[x509.GeneralName] = ()) -> Path:
-        """Makes a new key and certificate for a node, and returns their folder. Without ``hosts``, the certificate has
-        the hosts of the one that it replaces."""
+        """Makes a new key and certificate for a node, and returns their folder. Without ``hosts``, the new certificate keeps the
+        host names of the old one."""
         folder = self._folder / f"node-{node}"
         names = [x509.UniformResourceIdentifier(f"paxos://{self.cluster}/node/{node}"), *(hosts or _hosts(folder))]
         key = ec.generate_private_key(ec.SECP256R1())

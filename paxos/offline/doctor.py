@@ -1,4 +1,4 @@
-"""Checks a machine before it gets a node. Each check yields findings, and leaves nothing behind."""
+"""Checks a machine before a node is deployed on it. Each check yields findings, and leaves nothing behind."""
 
 from __future__ import annotations
 
@@ -44,10 +44,10 @@ SECONDS = 1.0
 _SAMPLES: Final = 500
 #: Limits for a sync, in seconds. Only a cache is faster than _TOO_FAST. A good SSD is far faster than _SLOW.
 _TOO_FAST, _SLOW = 0.0001, 0.01
-#: Seconds to wait for a connection, and for a trial write.
+#: The timeouts of a connection attempt and of a trial write, in seconds.
 _CONNECT, _WRITE = 3.0, 60.0
 _FAR: Final = 0.7  # seconds; the default time limits suffice for round trips of about 600 ms
-#: With fewer free bytes, the measurements could take the last room from a running node.
+#: With fewer free bytes than this, the measurements could fill up the disk of a running node.
 _LEAST_ROOM: Final = 256 << 20
 _SEGMENT: Final = 4 << 20
 _RECORD_ACCEPT: Final = 6
@@ -81,21 +81,21 @@ class Doctor:
     def __init__(self, data: Path, options: Options) -> None:
         self._data = data.absolute()
         self._options = options
-        #: The directory itself, or the one in which a node would make it.
+        #: The data directory if it exists, otherwise its nearest existing ancestor.
         self._nearest_path = next(path for path in (self._data, *self._data.parents) if os.path.lexists(path))
         self._may_write = True  # False after a finding that forbids measurements
-        self._round_trip: float | None = None  # seconds to a majority
-        #: Seconds of a sync and of a write, as medians. None: not measured.
+        self._round_trip: float | None = None  # the round-trip time to a majority, in seconds
+        #: The median latencies of a sync and of a write, in seconds. None: not measured.
         self.sync: float | None = None
         self.write: float | None = None
 
     def volume(self) -> Iterator[DoctorFinding]:
-        """Checks the file system and its room. Call this before the measurements."""
+        """Checks the file system and its free space. Call this before the measurements."""
         try:
             if (mount := self._options.require_mount) is not None:
                 try:
                     check_mount(mount, self._data)
-                except StorageError:  # its text speaks of a node that has lost its data
+                except StorageError:  # replace the message, which is about a node that has lost its data
                     raise ConfigError(f"nothing is mounted at {mount}: mount the volume") from None
             if not (os.path.isdir(self._nearest_path) and os.access(self._nearest_path, os.W_OK | os.X_OK)):
                 raise ConfigError(
@@ -178,7 +178,7 @@ class Doctor:
         yield DoctorFinding("sync", "warning", f"{text}; {advice}")
 
     def archive(self) -> Iterator[DoctorFinding]:
-        """Checks the archive. A bucket gets no trial object, because its rules may forbid the deletion."""
+        """Checks the archive. Writes no trial object to a bucket, because the bucket's policy may forbid deleting it."""
         if self._options.archive is None:
             return
         try:
@@ -199,7 +199,7 @@ class Doctor:
             yield DoctorFinding("archive", "ok", f"{store.location} {able}")
 
     def clock(self) -> Iterator[DoctorFinding]:
-        """Asks the kernel whether a service keeps the clock right."""
+        """Asks the kernel whether a service synchronizes the clock."""
         right = clock_is_synchronized()
         shown = f"the clock shows {time.strftime('%Y-%m-%d %H:%M:%S UTC', time.gmtime())}"
         if right is None:
@@ -214,7 +214,7 @@ class Doctor:
             yield DoctorFinding("clock", "ok", f"{shown}, and is synchronized")
 
     def certificates(self, node: int, clients: Sequence[tuple[Path, Path | None]]) -> Iterator[DoctorFinding]:
-        """Judges the credentials for other nodes, and ``tls`` and ``client_ca`` of each port for clients, as a node does."""
+        """Validates the credentials as a node does: those for other nodes, and ``tls`` and ``client_ca`` of each client port."""
         ports = [("other nodes", node, Sources(self._options).read)]
         ports += [("clients", CLIENTS, partial(read_for_clients, *files)) for files in clients]
         folders = filter(None, [self._options.tls, *(folder for folder, _ in clients)])
@@ -377,7 +377,7 @@ class _Nothing(StateMachine):
 
 
 def _sampling(times: list[float]) -> Iterator[None]:
-    """Adds the seconds of each round of the caller's loop to ``times``."""
+    """Drives the caller's loop, and appends the duration of each iteration to ``times``, in seconds."""
     end = time.perf_counter() + SECONDS
     while not times or (len(times) < _SAMPLES and time.perf_counter() < end):
         began = time.perf_counter()
@@ -391,7 +391,7 @@ def _own_address(host: str, port: int) -> tuple[str, bool]:
     for family, kind, _, _, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
         try:
             with socket.socket(family, kind) as sock:
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # so a node that starts now gets its port
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # so that a starting node can still bind
                 sock.bind(address)
                 return str(address[0]), False
         except OSError as error:
@@ -402,7 +402,7 @@ def _own_address(host: str, port: int) -> tuple[str, bool]:
 
 
 def _knock(host: str, port: int) -> tuple[float, bool]:
-    """Returns the seconds of a round trip, and whether something listens. A refusal takes a round trip, too."""
+    """Returns the round-trip time in seconds, and whether something listens. A refused connection also takes one round trip."""
     answers, errors = [], []
     for family, kind, _, _, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
         try:

@@ -45,7 +45,7 @@ class HistoryEntry:
     index: int
     checksum: str
     time: float | None
-    """When the leader has proposed the instance, in seconds since 1970. None: the instance has no timestamp."""
+    """When the leader proposed the instance, in seconds since 1970. None: the instance has no timestamp."""
     machine: int
     command: str | None
     """None: the value could not be decoded as a command."""
@@ -66,7 +66,7 @@ def history(
 ) -> Iterator[HistoryEntry]:
     """Yields the commands from one moment up to another.
 
-    ``gap(first, last, wall)`` gets the instances that are gone, and the time of the next one in ns, or 0.
+    Calls ``gap(first, last, wall)`` for each range of missing instances. ``wall`` is the next instance's time in ns, or 0.
 
     :raises SchemaDiffers: the state machines of ``factory`` are not those of the group.
     """
@@ -100,11 +100,11 @@ def history(
 
 @dataclass(slots=True)
 class _Caller:
-    """Keeps only the batches from the watermark on, because a log may have millions."""
+    """The batches of one caller. Those below the watermark are dropped, because a log may have millions."""
 
     watermark: int
     batches: dict[int, tuple[int, int]]
-    """By number: the instance and the index of the first value."""
+    """Maps a batch number to the instance and the index of the batch's first value."""
 
 
 class _Values:
@@ -112,9 +112,8 @@ class _Values:
 
     def __init__(self) -> None:
         self._parts = PartTable()
-        self._keys: dict[
-            bytes, tuple[str, int, int]
-        ] = {}  # the beginning of the note for a later use, and the first index
+        # For each key: how the note for a duplicate begins, and the instance and index of the key's first use.
+        self._keys: dict[bytes, tuple[str, int, int]] = {}
         self._callers: dict[bytes, _Caller] = {}
 
     def of(self, instance: int, runs: Runs) -> Iterator[tuple[int, bytes, int, bytes, list[str]]]:
@@ -174,7 +173,7 @@ class _Values:
 
 
 class _Decoder:
-    """Decodes the values of a group. The state machines ``typed`` take commands."""
+    """Decodes the values of a group. ``typed`` holds the ids of the state machines whose values are commands."""
 
     def __init__(self, machines: Mapping[int, StateMachine], typed: set[int], describe: Describe) -> None:
         self._machines, self._typed, self._describe = machines, typed, describe

@@ -1,4 +1,4 @@
-"""Turns a state, or the arguments of a command, into data for JSON. The result is for people: it cannot be turned back."""
+"""Turns a state, or the arguments of a command, into data for JSON. The result is for people: it cannot be decoded."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ from paxos.machine.tables._transaction import store_of
 from paxos.machine.tables.stored import tables_in
 from paxos.machine.tables.table import Table
 
-#: Python's stack has room for this many levels.
+#: The maximum nesting depth, chosen to fit Python's stack.
 DEEPEST = 100
-#: An object that is in several places is repeated if it has at most this many parts, and these have no parts.
+#: An object that occurs in several places is printed each time if it has at most this many parts, and none is nested.
 _REPEATED = 16
 
 
@@ -39,14 +39,14 @@ def state_of(machine: StateMachine) -> object:
 
 
 def _level(value: object) -> object:
-    """Returns a dict or a list with the unchanged parts of a value, or a value without parts."""
+    """Converts one level: returns a dict or a list of the value's unconverted parts, or a scalar."""
     if isinstance(value, enum.Enum):
         return value.name or value.value
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value).decode("utf-8", "backslashreplace")
     if isinstance(value, float) and not math.isfinite(value):
         return str(value)
-    if isinstance(value, int) and value.bit_length() > 10_000:  # Python does not write so many decimal digits
+    if isinstance(value, int) and value.bit_length() > 10_000:  # Python refuses to print so many decimal digits
         return hex(value)
     if value is None or isinstance(value, int | float | str):
         return value
@@ -68,7 +68,7 @@ def _level(value: object) -> object:
 
 
 def _attributes(value: object) -> dict[str, object]:
-    """An attribute such as ``sold: int = 0`` is only in the class until a command assigns it, but it is a part of the state."""
+    """Returns the attributes, including defaults such as ``sold: int = 0``, which live in the class until they are assigned."""
     found: dict[str, Any] = {**attributes(value), **tables_in(value)}
     for name in "__pydantic_extra__", "__pydantic_private__":
         found |= found.get(name) or {}
@@ -92,7 +92,7 @@ _Path: TypeAlias = "tuple[_Path, object] | None"
 def to_json(value: object, depth: int = DEEPEST, rows: int | None = None) -> object:
     """Returns a value as dicts, lists, texts and numbers. Parts below ``depth`` levels are only counted.
 
-    An object that is in several places appears only at the highest one, and the others name that place. Otherwise objects that
+    A shared object appears only at its shallowest position, and the other positions refer to that one. Otherwise objects that
     refer to each other could give more paths than any machine can print. Of each table, only the first ``rows`` are decoded.
     """
     top = [value]
@@ -138,7 +138,7 @@ def _path_text(path: _Path) -> str:
 
 
 def part_of(value: object, path: Sequence[str]) -> object:
-    """Follows names of attributes, keys and indexes, as :func:`to_json` shows them. Raises ConfigError."""
+    """Returns the part of a value at a path of attribute names, keys and indexes, as in :func:`to_json`. Raises ConfigError."""
     for done, step in enumerate(path):
         problem = f"{' '.join(['the state', *path[:done]])} has no {step!r}"
         if isinstance(value, Table) and value:
@@ -157,7 +157,7 @@ def part_of(value: object, path: Sequence[str]) -> object:
 
 def _row(table: Table[Any, Any], step: str, problem: str) -> object:
     found = False
-    with suppress(TypeError, ValueError):  # the text is no key of this type
+    with suppress(TypeError, ValueError):  # the text is not a valid key of this type
         found = (key := _parsed_key(store_of(table).key_type, step)) in table
     if not found:
         raise ConfigError(f"{problem}. Its keys begin with {listed([repr(_key(each)) for each in islice(table, 3)])}")

@@ -88,7 +88,7 @@ class Value:
         return ((origin, machine, self.data[span]) for origin, machine, span in self._spans())
 
     def overwritten(self, change: Callable[[int, bytes], bytes]) -> Value:
-        """Returns a copy that has ``change(machine, value)`` in place of each proposed value. Both must have the same length."""
+        """Returns a copy that has ``change(machine, value)`` in place of each proposed value. The lengths must not change."""
         data = bytearray(self.data)
         for _, machine, span in self._spans():
             memoryview(data)[span] = change(machine, self.data[span])
@@ -171,7 +171,7 @@ class Record:
         return chosen, chain
 
     def dropped(self) -> list[tuple[int, int]]:
-        """Returns the series of ids in a DROPPED record, each as (first, last)."""
+        """Returns the ranges of group ids in a DROPPED record, each as (first, last)."""
         return list(_DROPPED.iter_unpack(self.body[: len(self.body) // _DROPPED.size * _DROPPED.size]))
 
     def fields(self) -> dict[str, Any]:

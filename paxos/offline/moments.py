@@ -13,7 +13,7 @@ from paxos.group.system.epochs import epoch_at
 from paxos.offline.replay import GroupSource
 
 #: An instance, or a time with a zone. A time stands for the first instance whose timestamp is at or after that time.
-#: That timestamp is ignored if a later one is below the time again: the clocks were ahead, and ``reset_time`` was called.
+#: That timestamp is ignored if a later instance falls below the time again: the clocks were ahead, and ``reset_time`` was called.
 Moment = int | datetime
 #: A timestamp within this many ns of the given time is never ignored: the user probably copied it from the history.
 SHOWN: Final = 10**6
@@ -31,12 +31,12 @@ def wall_at(time: datetime) -> int:
 
 
 def time_text(wall: int) -> str:
-    """Returns a time in ns for people. It is rounded down, so the state before the time of an instance lacks that instance."""
+    """Formats a time given in ns. Rounds down, so the state before an instance's printed time excludes that instance."""
     return (_1970 + timedelta(microseconds=wall // 1000)).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def position_text(end: int, wall: int) -> str:
-    """Names the state after the instances below ``end``, whose last timestamp has the time ``wall``."""
+    """Describes the state after the instances below ``end``. ``wall`` is the last timestamp in these instances."""
     return (f"as of {time_text(wall)}, " if wall else "") + (f"after instance {end - 1}" if end else "as it was made")
 
 
@@ -46,8 +46,8 @@ def has_reached(moment: Moment, instance: int, wall: int) -> bool:
 
 
 def require_past(moment: Moment | None, location: object = "") -> None:
-    """Raises ConfigError for a time in the future. The state before that time would still contain the mistake to undo."""
-    is_real = isinstance(location, str | PathLike)  # a simulated archive has another clock
+    """Raises ConfigError for a future time. The state before it would still contain the mistake that the user wants to undo."""
+    is_real = isinstance(location, str | PathLike)  # a simulated archive has its own clock
     if is_real and isinstance(moment, datetime) and wall_at(moment) > (now := wall_at(datetime.now(UTC))):
         raise ConfigError(
             f"{moment.isoformat()} is in the future: this machine has the time {time_text(now)}. Check the date and the zone, "
@@ -56,7 +56,7 @@ def require_past(moment: Moment | None, location: object = "") -> None:
 
 
 def require_group(source: GroupSource, time: datetime) -> None:
-    """Raises TooEarly if a group has got its name after a time. Another group may have had the name then."""
+    """Raises TooEarly if the group was created or restored after ``time``. Another group may have had its name at that time."""
     if source.row is not None and source.row.epoch > epoch_at(wall_at(time)):
         raise TooEarly(f"{group_title(source.name)} was made or restored after this moment")
 
@@ -68,10 +68,10 @@ def require_values(source: GroupSource, since: Moment) -> None:
 
 
 def cut(source: GroupSource, before: Moment) -> None:
-    """Makes a source end at a moment. It keeps all skips, because the record of a skip may come after the moment.
+    """Truncates a source at a moment. Keeps all skips, because the record of a skip may come after the moment.
 
     :raises TooEarly: the checkpoints and the log do not reach back so far.
-    :raises ConfigError: the group has not come to this instance.
+    :raises ConfigError: the group has not reached this instance.
     """
     start = wall = 0
     for each in source.checkpoints:
@@ -88,7 +88,7 @@ def cut(source: GroupSource, before: Moment) -> None:
 
 
 def _end_at(source: GroupSource, end: int, last: int, limit: int) -> int:
-    """Returns the instance from ``end`` on at which the time ``limit`` begins. ``last`` is the time before ``end``."""
+    """Returns the instance for the time ``limit``, searching from ``end`` on. ``last`` is the last timestamp before ``end``."""
     reached = None
     for instance, runs in source.instances(end):
         if instance != end:

@@ -1,4 +1,4 @@
-"""Tries new code on the checkpoints and the log of a group, before a cluster gets this code. It changes no directory.
+"""Tests new code against the checkpoints and the log of a group, before that code is deployed. Changes no directory.
 
 ``paxos inspect state`` uses the same replay, because other code would show a state that no node has had.
 """
@@ -26,7 +26,7 @@ __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "re
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """The first range of instances with another checksum. The log says nothing about single instances of a range."""
+    """The first range of instances whose checksum differs from the recorded one. The log has no checksum per instance."""
 
     what: str
     """``results``, or ``state`` for the sample of the state after the range."""
@@ -55,21 +55,21 @@ class Rehearsal:
     replayed: int = 0
     """The number of instances with values for the state machines."""
     compared: int = 0
-    """The number of instances whose results have the recorded checksum."""
+    """The number of instances whose results match the recorded checksum."""
     samples: int = 0
-    """The number of samples of the state that have the recorded checksum."""
+    """The number of samples of the state that match the recorded checksum."""
     other_revisions: list[int] = field(default_factory=list)
     """The other values of results_revision in the log. Their checksums were not compared."""
     difference: Difference | None = None
     upgrade: Upgrade | None = None
     lacks_code: bool = False
-    """Whether the code has no frozen copy of the version in force. It then cannot run beside the old code."""
+    """Whether the new code lacks a frozen copy of the version in force. If so, it cannot run alongside the old code."""
     problem: str | None = None
     """Why a node with this code would stop, or not start."""
 
 
 class _Replay:
-    """One replay from a checkpoint to the end of the log. It notes what it has compared."""
+    """One replay from a checkpoint to the end of the log. It records its comparisons in the report."""
 
     def __init__(self, copy: OfflineReplica, report: Rehearsal, start: Manifest | None) -> None:
         self._copy, self._report = copy, report
@@ -93,7 +93,7 @@ class _Replay:
                     self._replayed += 1
                     self._open.append(instance)
                 self._compare_tail(tail)
-        finally:  # a later replay of the same group covers a part of the same instances
+        finally:  # take the maximum, not the sum, because the replays of one group overlap
             report.replayed = max(report.replayed, self._replayed)
             report.compared = max(report.compared, self._compared)
             report.samples = max(report.samples, len(self._samples))
@@ -175,7 +175,7 @@ def _replay(
 def replayed(
     source: GroupSource, factory: StateMachineFactory, revision: int, end: int | None, report: Rehearsal
 ) -> AbstractContextManager[OfflineReplica]:
-    """Yields the state after the instances below ``end``, or after all. ``report`` gets what was compared.
+    """Yields the state after the instances below ``end`` (None: all instances). Records the comparisons in ``report``.
 
     ``revision`` is the option results_revision. Raises OtherResults, and the errors of :func:`replica`.
     """
@@ -191,7 +191,7 @@ def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 
         starts.append(None)
     try:
         _check_as_at_open(source, factory)
-        # The oldest start gives the most results to compare. But a node begins with the newest one.
+        # Replay from the oldest usable start, which gives the most results to compare. Then use the newest, as a node does.
         for start in starts[:0:-1]:
             try:
                 with _replay(source, factory, revision, start, None, report):
@@ -223,7 +223,7 @@ def _check_as_at_open(source: GroupSource, factory: StateMachineFactory) -> None
 def _go_on(
     source: GroupSource, factory: StateMachineFactory, revision: int, start: Manifest | None, report: Rehearsal
 ) -> None:
-    """Does what nodes do after the rollout: a replay, checkpoints, the conversion, and restarts."""
+    """Simulates a node's steps after the rollout: a replay, checkpoints, the conversion, and restarts."""
     with scratch_files() as files:
         store = CheckpointStore(files)
         saved: list[tuple[Manifest, _Sample]] = []  # before the conversion, and after it
@@ -241,9 +241,8 @@ def _go_on(
                 copy.upgrade()
                 report.upgrade = Upgrade(old, agreed.in_force, time.perf_counter() - begun)
                 save(copy)
-            schemas = (
-                source.schemas if source.row is None else agreed.typed.schemas()
-            )  # with the version of the conversion
+            # For a named group, use the schemas that include the version after the conversion.
+            schemas = source.schemas if source.row is None else agreed.typed.schemas()
         while saved:
             manifest, sample = saved.pop(0)
             with replica(factory, source.row, schemas, source.skips, revision) as again:

@@ -61,7 +61,7 @@ def scratch_files() -> Iterator[Files]:
 
 @contextmanager
 def _users_code(kind: type[PaxosError], failure: str, advice: str = "") -> Iterator[None]:
-    """Turns what the user's code raises into an error of this kind. Its ``sys.exit(0)`` must not look like a success."""
+    """Wraps exceptions of the user's code in ``kind``. A ``sys.exit(0)`` in that code must not look like a success."""
     try:
         yield
     except (PaxosError, KeyboardInterrupt):
@@ -73,7 +73,7 @@ def _users_code(kind: type[PaxosError], failure: str, advice: str = "") -> Itera
 
 
 def raised_at(error: BaseException) -> str:
-    """Returns an exception of the user's code, with its last location in that code. The tools print no traceback."""
+    """Formats an exception of the user's code, with its last location in that code. The tools print no traceback."""
     for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
         package = str(frame.f_globals.get("__name__")).partition(".")[0]
         if package != "paxos" and package not in sys.stdlib_module_names:
@@ -111,11 +111,11 @@ class OfflineReplica:
             raise agreed.typed.missing(agreed.in_force, "the state needs")
 
     def serving(self) -> list[StateMachine]:
-        """Returns the objects that have the state. Under an old version, these are frozen copies."""
+        """Returns the objects that hold the state. Under an old version, these are frozen copies."""
         return [serving(each) for each in self.machines.values()]
 
     def upgrade(self) -> None:
-        """Converts the state to the newest version of the code. No instance of the log fits afterwards. Raises PaxosError."""
+        """Converts the state to the code's newest version. The log cannot be applied afterwards. Raises PaxosError."""
         with self._blaming(f"convert the state of version {self.state.agreed.in_force}"):
             self.state.agreed.rehearse_upgrade(self.next)
             self._commit(self.next)
@@ -135,7 +135,7 @@ class OfflineReplica:
             writing.fill()
 
     def checkpoint(self, store: CheckpointStore) -> Manifest:
-        """Writes a checkpoint that fits no log. Raises PaxosError."""
+        """Writes a checkpoint that is not tied to any log. Raises PaxosError."""
         cut = Cut(self.next, 0, bytes(16), b"")
         with self._blaming("write a checkpoint"), Writing(store, cut) as writing:
             writing.take(self.state.machines)
@@ -185,7 +185,7 @@ def replica(
 def machines_of(factory: StateMachineFactory) -> Mapping[int, StateMachine]:
     """Returns new state machines that own no files. Raises ConfigError."""
     for make in factory.values() if isinstance(factory, Mapping) else [factory]:
-        _refuse_own_storage(make)  # even its __init__ may open the files of a node
+        _refuse_own_storage(make)  # check the class first, because even its __init__ may open a node's files
     with _users_code(
         ConfigError, "the state machine cannot be made", ". Name a function without arguments that makes it"
     ):
@@ -221,7 +221,7 @@ def rows_by_name(cluster: SystemMachine) -> dict[str, GroupRow]:
 
 
 def known_name(names: Collection[str], name: str) -> str:
-    """Returns the name of a group. Raises UnknownGroup if it is none of ``names``."""
+    """Returns ``name``. Raises UnknownGroup if it is not in ``names``."""
     if name not in names:
         near = difflib.get_close_matches(name, names, 1)
         raise UnknownGroup(f"there is no group {name!r}" + (f". Is {near[0]!r} meant?" if near else ""))
@@ -242,7 +242,7 @@ class GroupSource(ABC):
     checkpoints: list[Manifest]
     """The checkpoints from which a replay can begin, newest first."""
     first: int
-    """The oldest instance whose values are there."""
+    """The oldest instance whose values are still available."""
     end: int
     """One past the last instance that is known to be chosen."""
     tail: Check | None = None
@@ -250,7 +250,7 @@ class GroupSource(ABC):
     kinds: Mapping[str, str] = {}
     """Only for the first group: the kinds of all named groups, by name."""
     held: Container[str] = ()
-    """Those of these names whose groups may be at the same location."""
+    """The names in ``kinds`` whose groups may be stored at the same location as the first group."""
     progress: Progress
 
     @property

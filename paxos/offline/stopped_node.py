@@ -224,7 +224,7 @@ class StoppedNode:
         return "good" if recycled and self._written_for(number, cut) != number else "torn"
 
     def _written_for(self, number: int, offset: int) -> int | None:
-        """Returns the segment that the head of a write in this block names. None: no write begins in the block."""
+        """Returns the segment number in the header of the write that begins at ``offset``. None: no write begins there."""
         position, durable = _WRITE.unpack_from(self.bytes_of(number), offset)[8:10]
         segment, own = self.locate(position)
         return segment if position == durable and own == offset else None

@@ -24,7 +24,7 @@ from paxos.native.log._recovery import recover
 from paxos.offline.log_records import Record
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
 
-#: Rows of the table in native/log/_recovery.pyx that mean no damage if recovery gets a single segment. They only show that the
+#: Rows of the table in native/log/_recovery.pyx. When recovery runs on a single segment, they mean not damage, but only that the
 #: rest of the log is missing.
 ENDED, OLDEST_MISSING = 7, 5
 _OFFSET: Final = re.compile(r"^(?P<name>\S+?)(?:, offset (?P<offset>\d+))?: (?P<why>.*)", re.DOTALL)
@@ -208,8 +208,8 @@ class _LogCheck:
         self.find(name, offset, "damage", what, meaning, way_out)
 
     def _without_log(self, rejoins: str) -> tuple[str, str]:
-        """Returns what the next start does without this log, and the way out. ``rejoins`` describes the start of a node
-        that the other nodes can take in again."""
+        """Returns what the next start does without this log, and what to do. ``rejoins`` describes the start of a node
+        that the other nodes can readmit."""
         others = others_of(self.node.folder, self.report.node)
         if others is Others.MAJORITY:
             return rejoins, "Check the disk, then start the node while a majority of the others runs."

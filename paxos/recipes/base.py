@@ -1,4 +1,4 @@
-"""The base class of the state machines of recipes. Users derive classes from them, also from several at once."""
+"""The base class of the recipes' state machines. A user's class may derive from one recipe, or from several at once."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from typing_extensions import override
 from paxos import ConfigError, InvalidValue, Replicated, query
 from paxos.machine.codec.hints import annotated_names, choices_of
 
-#: Private names that several bases of a class may have.
+#: Private names that several bases of a class may define without a conflict.
 _SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_set_up", "_upgrade_items"})
 
 
 class Recipe(Replicated):
-    """Keeps each recipe among the bases of a class working, whatever that class overrides.
+    """Ensures that every recipe that a class inherits from keeps working, whichever methods the class overrides.
 
     So a subclass need not call ``__init__``, ``after_restore``, ``wake_at`` or ``wake`` of its bases. A forgotten call would
     show only much later: a lock would never expire, or a node would stop after a restart.
@@ -71,7 +71,7 @@ class Recipe(Replicated):
         """Does nothing. :meth:`_item_bytes` encodes a call of this query to measure a value."""
 
     def _paxos_check(self) -> None:
-        """Also raises ConfigError if a subclass replaces the data of a recipe."""
+        """Extends the base check: raises ConfigError if a subclass overwrites a private attribute of a recipe."""
         new = Recipe.__new__(type(self))
         for recipe in _recipes(type(self)):
             for name in inspect.get_annotations(recipe):
@@ -81,7 +81,7 @@ class Recipe(Replicated):
 
 
 def named_classes(owner: type, recipe: type) -> Iterator[type]:
-    """Yields the classes that a class names in the brackets of a ``recipe``, as in ``class Mails(Queue[Mail | Sms])``."""
+    """Yields the classes that ``owner`` passes as type arguments to ``recipe``, as in ``class Mails(Queue[Mail | Sms])``."""
     for each in owner.__mro__:
         for base in vars(each).get("__orig_bases__", ()):
             if isinstance(origin := typing.get_origin(base), type) and issubclass(origin, recipe):
@@ -93,12 +93,12 @@ def named_classes(owner: type, recipe: type) -> Iterator[type]:
 
 
 def _recipes(kind: type, method: str = "_set_up") -> list[Any]:
-    """Returns the recipes among a class and its bases that have a method."""
+    """Returns the recipes in the MRO of ``kind`` that define ``method``."""
     return [each for each in kind.__mro__ if Recipe in each.__bases__ and method in vars(each)]
 
 
 def _own(kind: type, method: str) -> Any:
-    """Returns the method that a class would have without its recipes, or None. A later base may have it."""
+    """Returns the method that a class would have without its recipes, or None. It may follow the recipes in the MRO."""
     others = [each for each in kind.__mro__ if Recipe not in each.__bases__ and each not in Recipe.__mro__]
     return next((vars(each)[method] for each in others if method in vars(each)), None)
 

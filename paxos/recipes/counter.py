@@ -1,4 +1,4 @@
-"""Counters with names, replicated on all nodes."""
+"""Named counters, replicated on all nodes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from paxos.recipes.base import Recipe
 from paxos.recipes.handle import AnyGroup, Handle
 from paxos.recipes.loop_or_thread import blocking
 
-_LARGEST: Final = (1 << 63) - 1  # larger numbers could not be in a checkpoint
+_LARGEST: Final = (1 << 63) - 1  # a checkpoint cannot store larger numbers
 
 
 class Counter(Recipe):
@@ -28,7 +28,7 @@ class Counter(Recipe):
         """Adds ``amount``, which may be negative, and returns the new total."""
         total = self._totals.get(name, 0) + amount
         if abs(total) > _LARGEST:
-            # Python refuses to write a number of more than 4,300 digits, and that error would stop the nodes.
+            # Python refuses to format a number of more than 4,300 digits, and that error would stop the nodes.
             shown = total if total.bit_length() <= 256 else f"a number of {total.bit_length():,} bits"
             raise OverflowError(f"the counter {name!r:.200} would be {shown}, but the limit is {_LARGEST}")
         self._totals[name] = total

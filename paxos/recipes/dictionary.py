@@ -31,12 +31,12 @@ from paxos.recipes.loop_or_thread import blocking, finish
 
 V = TypeVar("V", default=Any)
 
-#: The most bytes of a value in an event. Larger values would push the other events of the group out too soon.
+#: The maximum size of a value in an event, in bytes. Larger values would evict the group's other events too soon.
 LARGEST_IN_EVENT: Final = 16 << 10
 #: One query reads at most this many keys. It also stops once its values exceed this many bytes.
 PAGE_KEYS: Final = 100
 PAGE_BYTES: Final = 256 << 10
-#: The most keys that one call of ``wake`` removes.
+#: The maximum number of expired keys that one call of ``wake`` removes.
 EXPIRED_AT_ONCE: Final = 20
 _TOPIC: Final = "dict/"
 
@@ -45,7 +45,7 @@ Key: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
 
 @dataclass(frozen=True)
 class Change(Generic[V]):
-    """A change of one key, as a watch gives it."""
+    """A change of one key, as reported by a watch."""
 
     key: str
     value: V | None
@@ -58,12 +58,12 @@ class Change(Generic[V]):
 
 @dataclass(frozen=True)
 class KeyChanged:
-    """The event of a :class:`Dict`. Its topic is ``dict/`` and the key."""
+    """The event of a :class:`Dict`. Its topic is ``dict/`` followed by the key."""
 
     kind: Literal["set", "deleted", "expired"]
     number: int
     value: Any
-    """None with the kind ``"set"``: the value is too large for an event."""
+    """The new value. If it is None although ``kind`` is ``"set"``, the value is too large for an event."""
 
 
 @dataclass(frozen=True)
@@ -132,7 +132,7 @@ class Dict(Recipe, Generic[V]):
 
     @command
     def compare_and_set(self, key: Key, expected: Any, value: Any, ttl: Seconds | None = None) -> bool:
-        """Does :meth:`set` if the present value equals ``expected``, and returns whether it did. ``None`` means no value."""
+        """Calls :meth:`set` if the present value equals ``expected``, and returns whether it did. ``None`` means no value."""
         try:
             same: bool = self.get(key) == expected
         except ArithmeticError:  # Decimal("sNaN") refuses to be compared
@@ -143,7 +143,7 @@ class Dict(Recipe, Generic[V]):
 
     @command
     def touch(self, key: Key, ttl: Seconds | None) -> bool:
-        """Lets a key expire ``ttl`` seconds from now, or never. Returns whether it has a value."""
+        """Sets a key to expire ``ttl`` seconds from now, or never. Returns whether the key has a value."""
         if lives := self._lives(key):
             self._set_deadline(key, ttl)
         return lives
@@ -164,7 +164,7 @@ class Dict(Recipe, Generic[V]):
         return self._deadlines.get(key, math.inf) <= self.paxos.steady
 
     def _lives(self, key: str) -> bool:
-        """Returns whether a key has a value. It removes a key that is due, so that its event comes before later ones."""
+        """Returns whether a key has a value. Removes an expired key now, so that the expiry event precedes later events."""
         if self._is_due(key):
             self._remove(key, "expired")
         return key in self._entries
@@ -182,7 +182,7 @@ class Dict(Recipe, Generic[V]):
         if ttl is None:
             self._deadlines.pop(key, None)
         else:
-            # A command of a subclass may pass on any number. NaN would break the order of the deadlines.
+            # Clamp the ttl: a subclass's command may pass any number, and NaN would break the order of the deadlines.
             self._deadlines[key] = deadline = self.paxos.steady + (min(ttl, 1e9) if ttl > 0 else 0)
             self._by_deadline.add((deadline, key))
 
@@ -222,7 +222,7 @@ class Dict(Recipe, Generic[V]):
     def on(cls, group: AnyGroup, *, machine: int | None = None, timeout: float = 5.0) -> AsyncDict[V] | SyncDict[V]:
         """Returns the dict of a node, a client or a group, for asyncio or for threads.
 
-        Each call may take ``timeout`` seconds. For ``machine``, see :meth:`paxos.Group.execute`.
+        Each call times out after ``timeout`` seconds. For ``machine``, see :meth:`paxos.Group.execute`.
         """
         return (AsyncDict if isinstance(group, Group) else SyncDict)(cls, group, machine, timeout)
 
@@ -245,7 +245,7 @@ class AsyncDict(_DictHandle, Generic[V]):
         await self._execute(self._kind.set(key, value, ttl))
 
     async def get(self, key: str) -> V | None:
-        """Returns the value of a key, or None. All writes that have returned before, at any node, are visible."""
+        """Returns the value of a key, or None. Sees every write that returned before this call, at any node."""
         return cast("V | None", await self._read(self._kind.get(key, None)))
 
     async def delete(self, key: str) -> bool:
@@ -261,15 +261,15 @@ class AsyncDict(_DictHandle, Generic[V]):
         ttl: float | None = None,
         idempotency_key: str | None = None,
     ) -> bool:
-        """Does :meth:`set` if the present value equals ``expected``, and returns whether it did. ``None`` means no value.
+        """Calls :meth:`set` if the present value equals ``expected``, and returns whether it did. ``None`` means no value.
 
         ``idempotency_key`` is the ``key`` of :meth:`paxos.Group.execute`. After :exc:`paxos.OutcomeUnknown`, repeat this call
-        with the same one to learn what the first call has done.
+        with the same ``idempotency_key`` to learn the result of the first call.
         """
         return await self._execute(self._kind.compare_and_set(key, expected, value, ttl), idempotency_key)
 
     async def touch(self, key: str, ttl: float | None) -> bool:
-        """Lets a key expire ``ttl`` seconds from now, or never. Returns whether it has a value. Watches are not notified."""
+        """Sets a key to expire ``ttl`` seconds from now, or never. Returns whether the key exists. Watches are not notified."""
         return await self._execute(self._kind.touch(key, ttl))
 
     async def items(
@@ -293,7 +293,7 @@ class AsyncDict(_DictHandle, Generic[V]):
                 return found[:limit]
 
     def watch(self, prefix: str = "", *, after: str | None = None) -> AsyncWatch[V]:
-        """Returns a watch. It gives the present value of each key that begins with ``prefix``, and then each change.
+        """Returns a watch. It yields the present value of each key that begins with ``prefix``, and then each change.
 
         :param after: continue an earlier watch of this prefix, from any node. Give its ``cursor``, or that of its last change.
         """
@@ -325,10 +325,10 @@ class SyncDict(_DictHandle, Generic[V]):
 
 @dataclass(frozen=True)
 class _Listing:
-    """A position among the present values of a watch.
+    """A position in a watch's initial listing of the present values.
 
-    The first page fixes ``start`` and ``newest``. Later pages leave out what has changed since then, because the events after
-    ``start`` report those changes. So no change comes twice, and no key goes back to an older value.
+    The first page fixes ``start`` and ``newest``. Later pages leave out keys changed since then, because the events after
+    ``start`` report those changes. So no change is delivered twice, and no key goes back to an older value.
     """
 
     start: str
@@ -370,12 +370,13 @@ class _AnyWatch(_DictHandle, Generic[V]):
         super().__init__(kind, group, machine, timeout)
         kind.page(prefix)  # refuses a bad prefix
         self._prefix = prefix
-        self._cursor = after  # before the next change
-        self._listing = _Listing.of(after) if isinstance(after, str) and "." in after else None  # of the next page
+        self._cursor = after  # the position before the next change
+        # Where the next page of the initial listing begins.
+        self._listing = _Listing.of(after) if isinstance(after, str) and "." in after else None
         self._start = after if self._listing is None else self._listing.start
         self._present: deque[Change[V]] = deque()
         self._events: AnySubscription | None = None
-        self._event: Event | None = None  # taken, but not given yet
+        self._event: Event | None = None  # received, but not yet delivered to the caller
         self._closed = False
 
     @property
@@ -389,7 +390,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
         return self._events.cursor
 
     def close(self) -> None:
-        """Ends the watch and its iterations. It also ends when nothing refers to it any more."""
+        """Ends the watch and its iterations. A watch also ends when it is garbage-collected."""
         self._closed = True
         if self._events is not None:
             self._events.close()
@@ -428,7 +429,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
         self._listing = None if page.last is None else _Listing(start, newest, page.last)
 
     async def _change(self, event: Event) -> Change[V] | None:
-        """Returns the change of an event. None: its large value is gone, and a later event tells what has become of the key."""
+        """Converts an event to a change. None: the value was too large for the event and is gone, so a later event follows."""
         key, changed = event.topic.removeprefix(_TOPIC), event.value
         value = changed.value
         if changed.kind == "set" and value is None:
@@ -441,7 +442,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
 class AsyncWatch(_AnyWatch[V]):
     """The values of some keys, and then their changes in order: ``async for change in watch``. ``async with`` closes it.
 
-    It begins with the first wait. A cancelled wait loses no change. Neither does an error: the next wait tries again. Only one
+    The watch starts at the first wait. A cancelled wait loses no change. Neither does an error: the next wait retries. Only one
     task at a time may wait.
 
     A value of more than 16 KiB is not in its event, so the watch reads it. If the key has changed again by then, the watch
@@ -451,7 +452,7 @@ class AsyncWatch(_AnyWatch[V]):
     async def get(self, timeout: float | None = None) -> Change[V] | None:
         """Returns the next change. Returns None after ``timeout`` seconds without one, or if the watch is closed.
 
-        :raises EventsLost: the group no longer has the next change, or it was restored. Forget all values that you have got,
+        :raises EventsLost: the group no longer has the next change, or it was restored. Discard all values received so far,
             and begin a new watch without ``after``.
         :raises ConfigError: ``after`` is garbled, or belongs to another group.
         :raises NotAvailable: the node was cut off for the ``timeout`` of :meth:`Dict.on`. A client tries its other nodes first.

@@ -1,4 +1,4 @@
-"""The base class of recipes that call their state machine: at a node or at a client, with asyncio or with threads."""
+"""The base class of the handles that call a recipe's state machine: at a node or at a client, with asyncio or with threads."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ R = TypeVar("R")
 AnyGroup: TypeAlias = Group | SyncGroup
 AnySubscription: TypeAlias = Subscription | SyncSubscription
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
-#: The errors after which a recipe that waits tries again.
+#: The errors after which a waiting recipe retries.
 TEMPORARY_ERRORS: Final = DiskFull, NotAvailable, OutcomeUnknown, Overloaded
 
 
@@ -39,7 +39,7 @@ def is_number(value: object) -> bool:
 
 
 def check_options(machine: int | None, timeout: float) -> None:
-    """Raises ConfigError or TypeError for the options that each ``on`` has. They would otherwise fail only in a later call."""
+    """Validates the options common to all ``on`` methods now, rather than in a later call. Raises ConfigError or TypeError."""
     if not (is_number(timeout) and timeout > 0):
         raise ConfigError(f"timeout={timeout!r:.80} must be a number of seconds above 0")
     if not isinstance(machine, int | None):
@@ -54,7 +54,7 @@ def wait_limit(timeout: float | None) -> float:
 
 
 class Handle:
-    """Makes calls of the state machine ``machine`` in ``group``. Each call may take ``timeout`` seconds.
+    """Calls the state machine ``machine`` in ``group``. Each call times out after ``timeout`` seconds.
 
     Its coroutines also work on threads; see :mod:`paxos.recipes.loop_or_thread`.
     """
@@ -79,10 +79,10 @@ class Handle:
         return cast("tuple[R, str]", await self._runner.result(called))
 
     def _subscribe(self, kind: type[Replicated], prefix: str, after: str) -> AnySubscription:
-        """Subscribes to the events of the state machine, which is a ``kind``. With threads, this waits for a node."""
+        """Subscribes to the events of the state machine, whose class is ``kind``. With threads, this waits for a node."""
         machine = kind if self._machine is None else self._machine
         return self._group.events(prefix, after=after, timeout=self._timeout, machine=machine)
 
     async def _next_event(self, events: AnySubscription, seconds: float = math.inf) -> Event | None:
-        """Returns the next event. None: ``seconds`` are over, or another task or thread has closed the subscription."""
+        """Returns the next event. None: the wait timed out, or another task or thread has closed the subscription."""
         return cast("Event | None", await self._runner.result(events.get(seconds)))

@@ -1,6 +1,6 @@
 """The state of queues and outboxes: jobs that are delivered at least once (rule 53).
 
-A worker names each request for a job with a random *ticket*. The ticket gets a job, or it joins its queue's wait list. A new
+A worker labels each request for a job with a random *ticket*. The ticket gets a job, or it joins its queue's wait list. A new
 job *calls* one ticket with an event, and its worker asks again. Nothing is reserved for a called worker, because it may be dead.
 If nobody takes the job, more and more tickets are called.
 """
@@ -22,15 +22,15 @@ from paxos.recipes.base import Recipe
 
 T = TypeVar("T", default=Any)
 
-#: The prefix of the topic that calls a ticket. The rest of the topic is the ticket.
+#: The topic prefix of the event that wakes the worker of a waiting ticket. The rest of the topic is the ticket.
 CALLS: Final = "queues/"
-#: Called workers have this many seconds to take a job. After that, twice as many workers are called.
+#: Woken workers have this many seconds to take a job. After that, twice as many workers are woken.
 ANSWER: Final = 0.2
-#: The most timers that one ``wake`` handles, and the most tickets that it calls.
+#: The maximum number of timers that one ``wake`` handles, and of waiting workers that it notifies.
 AT_ONCE: Final = 32
-#: Seconds after which a ticket is forgotten. A living worker then asks again, so only dead ones stop waiting.
+#: Seconds after which a ticket expires. A live worker then asks again, so only dead workers drop off the wait list.
 TICKET_LIFETIME: Final = 3600.0
-#: The most characters of an error that a job keeps.
+#: The maximum length of the error text that a job stores, in characters.
 LONGEST_ERROR: Final = 1000
 #: A list of dead letters stops once its items exceed this many bytes.
 LETTER_BYTES: Final = 1 << 20
@@ -51,7 +51,7 @@ class Job(Generic[T]):
     """The number of the item. It is never used again, not even after a restore."""
     item: T
     attempt: int
-    """How often the item was taken, this time included."""
+    """The number of attempts at the item, including this one."""
     added: float
     """The agreed time at which the item was added, in seconds since 1970."""
     ticket: str = field(repr=False)
@@ -64,7 +64,7 @@ class DeadLetter(Generic[T]):
 
     id: int
     item: T
-    """Is None if this process cannot read the item, for example because it lacks its class."""
+    """None if this process cannot decode the item, for example because the item's class is missing."""
     attempts: int
     error: str
     """Why the last attempt has failed."""
@@ -75,9 +75,9 @@ class Counts:
     """The numbers of items in a queue or an outbox."""
 
     ready: int = 0
-    """A worker can take them now."""
+    """Items that a worker can take now."""
     delayed: int = 0
-    """They wait for their first or their next attempt."""
+    """Items that are waiting for their first or next attempt."""
     taken: int = 0
     dead: int = 0
 
@@ -93,24 +93,24 @@ class _StoredJob:
     item: Any
     added: float
     attempts: int = 0
-    ticket: str | None = None  # of the attempt that runs now
+    ticket: str | None = None  # the ticket of the running attempt
     last: bool = False  # whether that attempt is the last one
     error: str = ""
 
 
 @dataclass(slots=True)
 class _JobQueue:
-    # An OrderedDict finds its first key at once, however many keys were deleted.
+    # An OrderedDict finds its first key in constant time, however many keys were deleted.
     ready: OrderedDict[int, None] = field(default_factory=OrderedDict)
     dead: OrderedDict[int, None] = field(default_factory=OrderedDict)
     line: OrderedDict[str, None] = field(default_factory=OrderedDict)  # the wait list
     delayed: int = 0
     taken: int = 0
-    calls: int = 1  # how many tickets the last round has called
+    calls: int = 1  # how many waiting workers the last round has woken
 
 
 class _JobStore:
-    """All data of a :class:`JobMachine`. So a subclass gets only one attribute, and an upgrade carries it over."""
+    """All data of a :class:`JobMachine` in one object, so that a subclass inherits one attribute, which upgrades carry over."""
 
     jobs: dict[int, _StoredJob]
     queues: dict[str, _JobQueue]
@@ -172,7 +172,7 @@ class JobMachine(Recipe, Generic[T]):
         attempts: Annotated[int, msgspec.Meta(ge=1)] | None,
         wait: bool,
     ) -> Job[T] | None:
-        """Returns the next job of a queue, and hides it for ``visibility`` seconds. It has at most ``attempts`` attempts.
+        """Returns the next job of a queue, and hides it for ``visibility`` seconds. ``attempts`` limits its attempts.
 
         Returns None if there is no job, or if the group is paused. With ``wait``, the ticket then joins the wait list.
         """
@@ -183,7 +183,7 @@ class JobMachine(Recipe, Generic[T]):
         if self.paxos.paused:
             store.plan((_RESUME, name), now)  # this timer runs as soon as the pause ends
         else:
-            self._handle_timers(2)  # also handle timers here: an instance may add more than its `wake` handles
+            self._handle_timers(2)  # an instance may add more timers than its `wake` handles
         queue, found = store.queue(name), None
         if queue.ready and not self.paxos.paused:
             id_, _ = queue.ready.popitem(last=False)
@@ -204,7 +204,7 @@ class JobMachine(Recipe, Generic[T]):
     def void_ticket(self, name: Name, ticket: Ticket, unsure: bool) -> None:
         """Withdraws a request. Its job returns to the front of the queue, and the attempt does not count.
 
-        ``unsure`` says that a ``take_job`` with this ticket may still come. That command then does nothing.
+        ``unsure`` says that a ``take_job`` with this ticket may still be in flight. That command then does nothing.
         """
         store = self._jobs
         waited = self._stop_waiting(ticket)
@@ -213,7 +213,7 @@ class JobMachine(Recipe, Generic[T]):
             self._offer(id_, 0)
             store.queues[store.jobs[id_].queue].ready.move_to_end(id_, last=False)
         elif not waited and name in store.queues and store.queues[name].ready:
-            self._call(name, 1)  # the ticket may have been called for this job
+            self._call(name, 1)  # wake another worker: this one may have been woken for the ready job
         if unsure:
             store.plan((_TICKET, ticket), self.paxos.steady + TICKET_LIFETIME)
 
@@ -232,9 +232,9 @@ class JobMachine(Recipe, Generic[T]):
         error: Annotated[str, msgspec.Meta(max_length=LONGEST_ERROR)],
         spare: bool = False,
     ) -> bool:
-        """Ends an attempt as failed. The job comes back after ``delay`` seconds. Returns False if the attempt was over.
+        """Ends an attempt as failed. The job is retried after ``delay`` seconds. Returns False if the attempt was already over.
 
-        With ``spare``, the job also comes back after its last attempt.
+        With ``spare``, the job is retried even after its last attempt.
         """
         if (id_ := self._jobs.holders.get(ticket)) is not None:
             self._jobs.jobs[id_].last &= not spare
@@ -243,7 +243,7 @@ class JobMachine(Recipe, Generic[T]):
 
     @command
     def delete_job(self, name: Name, job: int) -> bool:
-        """Deletes a job of a queue, wherever it is. Returns whether it was there."""
+        """Deletes a job from a queue, whatever its state. Returns whether the job existed."""
         found = job in self._jobs.jobs and self._jobs.jobs[job].queue == name
         if found:
             self._detach(job)
@@ -253,7 +253,7 @@ class JobMachine(Recipe, Generic[T]):
 
     @command
     def retry_job(self, name: Name, job: int) -> bool:
-        """Gives a dead letter all its attempts again. Returns False if the job is not a dead letter of this queue."""
+        """Requeues a dead letter, and resets its attempt count. Returns False if the job is not a dead letter of this queue."""
         found = name in self._jobs.queues and job in self._jobs.queues[name].dead
         if found:
             self._detach(job).attempts = 0
@@ -289,20 +289,20 @@ class JobMachine(Recipe, Generic[T]):
 
     @query
     def ticket_holds(self, ticket: Ticket) -> tuple[int, int] | None:
-        """Returns the id of the job that a ticket has, and the number of the attempt. None: it has no job."""
+        """Returns the id of the job that a ticket holds, and the number of the attempt. None: the ticket holds no job."""
         id_ = self._jobs.holders.get(ticket)
         return None if id_ is None else (id_, self._jobs.jobs[id_].attempts)
 
     @query
     def ticket_waits(self, ticket: Ticket) -> bool:
-        """Returns whether a ticket is on a wait list, and so has not been called."""
+        """Returns whether a ticket is on a wait list, which means that its worker has not been woken."""
         return ticket in self._jobs.waiters
 
-    # -- the moves of a job
+    # -- state transitions of a job
 
     def _add_job(self, name: str, item: T, delay: float) -> int:
         id_ = self._jobs.add(name, item, self.paxos.now, self.paxos.next_number)
-        self._offer(id_, min(delay, 1e9))  # a command of a subclass may pass on any number
+        self._offer(id_, min(delay, 1e9))  # clamp the delay: a subclass's command may pass any number
         return id_
 
     def _offer(self, id_: int, delay: float) -> None:
@@ -320,7 +320,7 @@ class JobMachine(Recipe, Generic[T]):
             self._call(name, 1)
 
     def _became_ready(self) -> None:
-        """Is called when a queue without ready jobs gets one."""
+        """A hook that runs when a queue goes from no ready jobs to one."""
 
     def _detach(self, id_: int) -> _StoredJob:
         """Takes a job out of its present state: taken, delayed, ready or dead."""

@@ -31,14 +31,14 @@ def run_on_leader(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0
 
     A new leader waits for ``lease`` before it begins. So the jobs of two nodes never overlap, on these conditions: all nodes
     use the same ``lease``, the job ends within half of ``lease`` after it was stopped, and neither the process nor its
-    event loop stands still in between. If you cannot be sure of that, let the job send its fencing token with each request.
+    event loop stalls in the meantime. If you cannot be sure of that, let the job send its fencing token with each request.
 
     Returns the job's result if the job ends by itself, or None after the node was closed. If the job raises an exception, so
     does this function. Then the job does not run on any other node until there is another leader.
 
     :param job: with asyncio, ``async def job(token)``, which is stopped by cancelling it. With threads, ``def job(token, stop)``,
         which runs on the calling thread. It must return when the ``threading.Event`` ``stop`` is set. ``token`` is a fencing
-        token: a number that is higher for each new leader, also after a restore, and in a new group with the same name.
+        token: a number that is higher for each new leader, even after a restore, and in a new group with the same name.
     :param lease: a time in seconds, which must be the same on all nodes, and at least three times as long as a read takes.
     """
     if not isinstance(node, Group | SyncGroup) or not node.in_process:
@@ -120,7 +120,7 @@ class _Term:
             if not (await self._confirm() and await self._confirm()):
                 await runner.sleep(self._lease / 8)
                 return None
-            # After the confirmation, this node knows the epoch. Versions of the leadership begin again in a new group.
+            # After the confirmation, this node knows the epoch. The token needs it: leadership versions restart in a new group.
             epoch = (await runner.result(node.status())).epoch
             token = Context(epoch=epoch).next_number(0) + self._leader.version - 1
             stop = threading.Event()
@@ -175,11 +175,11 @@ class _Term:
     async def _confirm_or_stop(self) -> None:
         try:
             await self._confirm()
-        except PaxosError:  # the next term meets this error, too
+        except PaxosError:  # not re-raised: the next term will hit the same error
             self._stop()
 
     async def _watch(self) -> None:
-        """Stops the job in time, also if a confirmation hangs."""
+        """Stops the job in time, even if a confirmation hangs."""
         while (left := self._until - self._runner.now()) > 0:
             if await self._over.wait_for(left):
                 return

@@ -1,8 +1,8 @@
-"""Locks with names. A lock is a lease on the steady time, so it becomes free when its holder dies.
+"""Named locks. A lock is a lease on the steady time, so it becomes free when its holder dies.
 
-Each attempt to get a lock is a *claim*, with a random id. A release hands the lock to the first claim that waits, and tells only
-this claim. Waiters write nothing, so the lock cannot know whether they live. A claim that has waited for long must therefore
-confirm its grant quickly. If a holder is silent, the lock asks all its waiters at once. So a thousand dead waiters cost
+Each attempt to get a lock is a *claim*, with a random id. A release hands the lock to the first waiting claim, and wakes only
+this claim. Waiters write nothing, so the lock cannot know whether they are alive. A claim that has waited long must therefore
+confirm its grant quickly. If a holder times out, the lock asks all its waiters to confirm at once. So 1,000 dead waiters cost
 no more time than two.
 """
 
@@ -45,9 +45,9 @@ from paxos.recipes.loop_or_thread import finish, runner_for
 Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
 ClaimId: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=32)]
 
-#: The holder of a lock relies on this share of the lease. The rest is for the clean-up of the holder, and for clocks that differ.
+#: The holder relies on only this fraction of the lease. The rest is a margin for the holder's clean-up and for clock drift.
 SURE: Final = 0.75
-#: A waiter that is asked must answer within this many seconds, or within its lease if that is shorter.
+#: A waiter that is asked to confirm its claim must do so within this many seconds, or within its lease if that is shorter.
 ANSWER: Final = 2.0
 #: A waiter need not confirm its grant if it has sent a command within this many seconds, and within a quarter of its lease.
 RECENT: Final = 5.0
@@ -57,9 +57,9 @@ BRIEF: Final = 0.1
 WITHDRAWAL: Final = 600.0
 #: A caller that is cancelled waits at most this many seconds for its withdrawal. The withdrawal then continues in the background.
 FAREWELL: Final = 0.25
-#: A command gets at least this many seconds, even if ``wait`` is over earlier. A first one may need six round trips.
+#: The minimum timeout of a command in seconds, even if ``wait`` ends earlier. The first command may need six round trips.
 ROUND_TRIP: Final = 4.0
-#: ``wake`` ends or asks at most this many claims.
+#: One ``wake`` expires, or requests confirmation from, at most this many claims.
 PIECE: Final = 50
 
 
@@ -117,7 +117,7 @@ class Lock(Recipe):
 
     _lines: dict[str, _Line]
     _entries: dict[tuple[str, bytes], _Entry]
-    _roll_calls: OrderedDict[str, int]  # how many waiters of a lock are still to be asked
+    _roll_calls: OrderedDict[str, int]  # for each lock: how many waiters must still be asked to confirm
     _withdrawn: OrderedDict[bytes, float]
     _token: int
     _ends: Transient[SortedList[tuple[float, str, bytes]]]
@@ -159,7 +159,7 @@ class Lock(Recipe):
 
     @command
     def renew(self, name: Name, token: int) -> bool:
-        """Begins the lease of a holder again. Returns False if the token no longer holds the lock."""
+        """Restarts the holder's lease. Returns False if the token no longer holds the lock."""
         if self.holder(name) != token:
             return False
         claim = self._lines[name].holder
@@ -170,7 +170,7 @@ class Lock(Recipe):
     def release(self, name: Name, claim: ClaimId, for_good: bool = False) -> int | None:
         """Ends a claim that holds a lock or waits for it. Returns the token that it has held until now, or None.
 
-        With ``for_good``, an ``acquire`` of this claim that is still on its way does nothing.
+        With ``for_good``, an ``acquire`` of this claim that is still in flight does nothing.
         """
         if for_good:
             for _ in range(2):  # each new withdrawal removes old ones, so they need no timer
@@ -249,7 +249,7 @@ class Lock(Recipe):
         claim, _ = lock.waiters.popitem(last=False)
         del lock.roll[claim]
         if lock.waiters and self.paxos.steady - lock.since < BRIEF:
-            # The waiter after this one confirms now. So its command shares an instance with the next release.
+            # Ask the following waiter to confirm now, so that its command shares an instance with the next release.
             after = next(iter(lock.waiters))
             if not (self._entries[name, after].asked or self._is_recent(self._entries[name, after])):
                 self.emit(_topic(after), Grant(None))
@@ -272,7 +272,7 @@ class Lock(Recipe):
             self.emit(_topic(claim), Grant(None))
 
     def _call_next(self) -> None:
-        """Asks one waiter of a roll call. The locks take turns, so that a long queue delays no other one."""
+        """Asks the next waiter of a roll call to confirm. The locks take turns, so that a long queue delays no other lock."""
         name, left = self._roll_calls.popitem(last=False)
         if self.waiting(name):
             roll = self._lines[name].roll
@@ -322,8 +322,8 @@ class Lock(Recipe):
 
         :param name: text of up to 1,000 characters.
         :param lease: seconds after the death of a holder until the lock is free; at least 0.1.
-        :param wait: seconds after which a waiter gives up with :exc:`LockBusy`. 0: it takes the lock only if that is free.
-        :param timeout: seconds without a node that has a leader, after which a waiter gives up with ``NotAvailable``.
+        :param wait: seconds after which a waiter gives up with :exc:`LockBusy`. 0: give up at once unless the lock is free.
+        :param timeout: a waiter gives up with ``NotAvailable`` after this many seconds without reaching a node that has a leader.
         :raises InvalidValue: ``name`` or ``lease`` is not valid.
         :raises ConfigError: ``wait`` or ``timeout`` is not valid.
         """
@@ -356,7 +356,7 @@ class _Claim(Handle):
         self._terms = terms
         self._id = self._runner.new_id()
         self._number, self._asked = 0, 0.0  # the number of the last `acquire`, and a time before it was sent
-        self._unsure = False  # whether an `acquire` may still be on its way
+        self._unsure = False  # whether an `acquire` may still be in flight
         self._ended = self._runner.flag()
         self._lost = False
         self._process = os.getpid()
@@ -371,13 +371,13 @@ class _Claim(Handle):
         self._trouble: PaxosError | None = None
 
     def holds(self) -> bool:
-        """Any thread may call this. After False it never returns True."""
+        """Returns whether this claim still holds the lock. Thread-safe. Once it has returned False, it never returns True."""
         if self._now() >= self.sure or self._process != os.getpid():
             self._lost = True
         return not (self._lost or self._ended.is_set())
 
     def on_loss(self, call: Callable[[], None] | None) -> None:
-        """Calls ``call`` if a renewal shows that the lock was lost before the time ``sure``. None: calls nothing."""
+        """Sets the callback that runs if a renewal shows that the lock was lost before the time ``sure``. None clears it."""
         self._on_loss = call
 
     def has_ended(self) -> bool:
@@ -390,7 +390,7 @@ class _Claim(Handle):
         return same and user is not None and user is self.user and self.holds()
 
     async def take(self, lock: object) -> int:
-        """Waits for the lock. It is then renewed until ``leave`` is called, or until nothing refers to ``lock``."""
+        """Waits for the lock. The lease is then renewed until ``leave`` is called, or until nothing refers to ``lock``."""
         try:
             await self._wait()
             self._runner.spawn(self._renew(weakref.ref(lock)), "paxos-lock")
@@ -425,11 +425,11 @@ class _Claim(Handle):
                     if events is not None:
                         event = await self._next_event(events, max(until - now(), 0))
                         grant = None if event is None else event.value
-                except EventsLost:  # `acquire` tells the present state, and joins the queue again after a restore
+                except EventsLost:  # retry `acquire`: it returns the present state, and requeues after a restore
                     events, grant = None, Grant(None)
                 if grant is None:
                     raise self._busy()
-                # The event may be old. The claim may even have lost that grant, and joined the queue again.
+                # The event may be stale. The claim may even have lost that grant, and rejoined the queue.
                 if grant.token is not None and grant.number == self._number and self._is_fresh():
                     token = grant.token
                     break
@@ -474,7 +474,7 @@ class _Claim(Handle):
         lease, now = self._terms.lease, self._now
         asked = self.sure - SURE * lease
         while not await self._ended.wait_for(max(asked + lease / 8 - now(), 0)) and self.holds():
-            if lock() is None:  # nobody can leave the block any more
+            if lock() is None:  # the lock object was garbage-collected, so nobody can leave the block
                 self.user, self._lost = None, True
                 await self._release(lease / 4)
                 return
@@ -542,13 +542,13 @@ class _Claim(Handle):
 
 #: The blocks that this task or thread has entered. A new task inherits them, and so does ``asyncio.to_thread``.
 _entered: Final[ContextVar[tuple[weakref.ref[_Claim], ...]]] = ContextVar("paxos-lock", default=())
-#: These functions enter a block for their caller.
+#: Functions with these names enter a ``with`` block on behalf of their caller.
 _ENTERING: Final = frozenset({"__enter__", "__aenter__", "enter_context", "enter_async_context"})
 _ASYNC: Final = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 
 def _frame_key(frame: FrameType) -> object:
-    """Names a frame without a reference to it, which would keep an abandoned lock alive."""
+    """Identifies a stack frame without referencing it. A reference would keep an abandoned lock alive."""
     return id(frame), frame.f_code
 
 
@@ -572,7 +572,7 @@ class _AnyLock:
         while frame is not None and frame.f_code.co_name in _ENTERING:
             frame = frame.f_back
         if frame is not None and (isinstance(terms.group, SyncGroup) or frame.f_code.co_flags & _ASYNC):
-            claim.frame_key = _frame_key(frame)  # otherwise a task does nothing but enter the block
+            claim.frame_key = _frame_key(frame)  # skipped for a task that only enters the block
         del frame
         await claim.take(self)
         self._claims.append(claim)
@@ -582,7 +582,7 @@ class _AnyLock:
     def _own(self, *, leaves: bool = False) -> _Claim | None:
         """Returns the claim of the innermost block around the caller.
 
-        The task or thread cannot identify a block: generators share them, and a block may have helpers. A caller in no block
+        The task or thread cannot identify a block: generators share one, and a block may start helpers. A caller in no block
         gets the oldest claim, so it never relies on a later holder. With ``leaves``, a claim with no known frame is preferred.
         """
         claims = self._claims[:]
@@ -617,7 +617,7 @@ class SyncLock(_AnyLock):
     """A lock for threads: ``with lock as token:``. It works as :class:`AsyncLock` does. Several threads may use the same object.
 
     A thread of the library renews the lease. Nothing can cancel the block, so call :meth:`is_held` between its steps.
-    :exc:`LockLost` comes at the end of the block.
+    :exc:`LockLost` is raised at the end of the block.
     """
 
     def __enter__(self) -> int:
@@ -636,10 +636,10 @@ class AsyncLock(_AnyLock):
 
     Waiters get the lock in the order of their arrival. You may cancel a waiter at any time. While the block runs, the lease is
     renewed. If this fails, the block is cancelled before the lease ends, and the statement raises :exc:`LockLost`. A block in an
-    asynchronous generator is not cancelled, because its task may be in other code. It gets ``LockLost`` at its end.
+    asynchronous generator is not cancelled, because its task may be in other code. That block raises ``LockLost`` on exit.
 
-    A process that stands still cannot cancel anything. So send the token with each request, and let the receiver refuse
-    tokens that are lower than one that it has seen.
+    A stalled process cannot cancel anything. So send the token with each request, and let the receiver refuse
+    any token that is lower than the highest token it has seen.
     """
 
     def __init__(self, terms: _Terms) -> None:
@@ -661,7 +661,7 @@ class AsyncLock(_AnyLock):
         cancelled_by_lock = guard is not None and guard.end()
         lost = await claim.leave()
         if isinstance(error, asyncio.CancelledError) and not cancelled_by_lock:
-            return  # whoever has cancelled the task expects this error
+            return  # other code cancelled the task, and expects the CancelledError
         if lost is not None and not isinstance(error, KeyboardInterrupt | SystemExit):
             raise lost
 
@@ -693,7 +693,7 @@ class _Guard:
             self._cancelled = self._task.cancel()
 
     def end(self) -> bool:
-        """Returns whether only this guard has cancelled the task."""
+        """Disarms the guard. Returns True if this guard, and nobody else, has cancelled the task."""
         self._timer.cancel()
         self._claim.on_loss(None)
         return self._cancelled and self._task.uncancel() <= self._earlier

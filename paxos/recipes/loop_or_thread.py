@@ -1,6 +1,6 @@
 """How a recipe waits: in an event loop, or on a thread. This is the only difference between its async and sync classes.
 
-A recipe is written once, as coroutines that await only a :class:`Runner`. The runner for threads blocks in place of
+A recipe is written once, as coroutines that await only a :class:`Runner`. The runner for threads blocks instead of
 suspending. So :func:`finish` can run such a coroutine to its end on the thread of the caller, without an event loop.
 """
 
@@ -26,7 +26,7 @@ _tasks: Final[set[asyncio.Task[None]]] = set()  # an event loop refers to its ta
 
 
 class Flag(Protocol):
-    """Is an ``asyncio.Event`` or a ``threading.Event``, with one way to wait."""
+    """An ``asyncio.Event`` or a ``threading.Event``, with a common method for waiting."""
 
     def set(self) -> None: ...
     def clear(self) -> None: ...
@@ -39,10 +39,10 @@ class Runner(Protocol):
     """The event loop or the threads of a caller."""
 
     def now(self) -> float:
-        """Returns the time of a clock that never goes back, in seconds."""
+        """Returns the time of a monotonic clock, in seconds."""
 
     async def result(self, called: Any) -> Any:
-        """Takes what a method of a group or of a subscription has returned, and returns the result of that call."""
+        """Resolves the return value of a group's or subscription's method: awaits it with asyncio, or else returns it as is."""
 
     async def sleep(self, seconds: float) -> None: ...
     def new_id(self) -> bytes:
@@ -50,7 +50,7 @@ class Runner(Protocol):
 
     def flag(self) -> Flag: ...
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        """Runs a coroutine beside the caller, in a task or on a daemon thread. It must end by itself, for example on a flag."""
+        """Runs a coroutine concurrently, in a task or on a daemon thread. It must end by itself, such as when a flag is set."""
 
 
 class _LoopFlag(asyncio.Event):
@@ -85,7 +85,7 @@ class _InLoop:
 
 class _ThreadFlag:
     def __init__(self) -> None:
-        self._event = threading.Event()  # no subclass, because gevent may replace the class later
+        self._event = threading.Event()  # wrapped, not subclassed: gevent may replace the class later
 
     def set(self) -> None:
         self._event.set()
@@ -130,7 +130,7 @@ def runner_for(group: Group | SyncGroup) -> Runner:
 
 
 def finish(work: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine to its end on this thread. It may await only the runner for threads."""
+    """Runs a coroutine to completion on this thread. The coroutine may await only the thread-based :class:`Runner`."""
     try:
         awaited = work.send(None)
     except StopIteration as end:

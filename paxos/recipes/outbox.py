@@ -43,19 +43,19 @@ if TYPE_CHECKING:  # a client must not load the engine
 T = TypeVar("T", default=Any)
 
 _TOPIC: Final = "outbox/"
-_NAME: Final = "\0outbox"  # of its queue; the class may also be a Queue
+_NAME: Final = "\0outbox"  # the name of the outbox's queue; the class may also be a Queue with other queues
 _IDS: Final = uuid.UUID("5c0b1f0e-7d0a-4c55-9a43-6f7574626f78")
-#: Seconds that a call of a group may take.
+#: The timeout of each call to a group, in seconds.
 _TIMEOUT: Final = 5.0
-#: No search for effects begins while this many visits run. Visits that are older than ``_SLOW`` seconds do not count, so slow
-#: groups hold up nobody for long.
+#: No search for effects begins while this many visits (see _Delivery) are running. Visits older than ``_SLOW`` seconds are not
+#: counted, so slow groups cannot block the others for long.
 _VISITS: Final = 32
 _SLOW: Final = 0.1
 #: Finished effects are deleted together: after _GATHER seconds, or once _SHARE of the group's running effects have finished.
 _GATHER, _SHARE = 0.05, 1 / 4
-#: The most effects that one search takes.
+#: The maximum number of effects that one search takes.
 _MOST_TAKEN: Final = 256
-#: The first and the longest pause after an error of a group, in seconds.
+#: The initial and the maximum backoff after an error in a group, in seconds.
 _PAUSES: Final = 0.1, 5.0
 
 
@@ -99,7 +99,7 @@ class Outbox(JobMachine[T]):
     def _add_effect(self, item: Any, delay: float) -> None:
         """This is a command so that a query cannot call it: an effect added by a query would exist on one node only."""
         if any(type(item) in choices_of(vars(base).get("emits", ())) for base in type(self).__mro__):
-            # Nothing may fail after a commit. So a delay that is not a number must fail here.
+            # The deferred call runs after the commit and must not fail. So a non-numeric delay must fail here.
             self._paxos_defer(partial(self._add_job, _NAME, copy.deepcopy(item), max(min(delay, 1e9), 0) + 0.0), item)
         else:
             # `emit` refuses the item. Raising would leave half a change; storing would break checkpoints.
@@ -121,7 +121,7 @@ class Outbox(JobMachine[T]):
 
 
 def effect_id(group: str, job: Job[Any]) -> str:
-    """Returns the id of an effect. It includes the time, because two clusters use the same numbers. A restore keeps the id."""
+    """Returns the id of an effect. It includes the time, because two clusters use the same job ids. A restore keeps the id."""
     return str(uuid.uuid5(_IDS, f"{job.id} {round(job.added * 1e6)} {group}"))
 
 
@@ -151,9 +151,9 @@ def run_outbox(
     :param handler: gets an :class:`Effect`. With asyncio it is an ``async def`` function. Otherwise it runs on threads.
     :param attempts: an effect becomes a dead letter when the attempt with this number fails. None: never.
     :param pause: seconds after the first failed attempt. The pause doubles with each attempt, up to 10 minutes.
-    :param time_limit: seconds after which an attempt has failed. With asyncio the handler is cancelled. A thread goes on.
+    :param time_limit: the timeout of an attempt, in seconds. With asyncio the handler is cancelled. A thread keeps running.
     :param visibility: seconds after the death of this process until another one can take its effects.
-    :param concurrency: the most effects of one group that this call handles at the same time.
+    :param concurrency: the maximum number of effects of one group that this call handles at the same time.
     :raises TypeError, ConfigError, InvalidValue: an argument is not valid.
     """
     if not (isinstance(node, Group | SyncGroup) and hasattr(node, "groups")):
@@ -181,7 +181,7 @@ def _check_handler(handler: object, with_asyncio: bool) -> None:
 
 @dataclass(eq=False)
 class _Tenant:
-    """A group. One visit at a time searches it for effects. Only that visit sets the attributes above ``gone``."""
+    """A group's delivery state. One visit at a time searches for effects, and only it sets the attributes above ``gone``."""
 
     name: str
     group: AnyGroup
@@ -193,14 +193,14 @@ class _Tenant:
     wanted: bool = False
     """Whether the group needs another search for effects."""
     running: set[str] = field(default_factory=set)
-    """The tickets of its effects."""
+    """The tickets of the group's running effects."""
 
 
 class _Delivery:
     """One call of :func:`run_outbox`. An idle group has only a subscription.
 
     A *visit* is a task or a thread that takes effects, carries one out, or deletes finished ones.
-    Only the dispatcher decides about visits. Everybody else posts a function for it, so threads need no lock.
+    Only the dispatcher schedules visits. Other code posts functions for the dispatcher to run, so threads need no lock.
     """
 
     def __init__(
@@ -230,7 +230,7 @@ class _Delivery:
         finally:
             self._stopped = True
             self._news.set()
-            await self._idle.wait_for(_TIMEOUT)  # the visits give their effects back meanwhile
+            await self._idle.wait_for(_TIMEOUT)  # meanwhile, the visits return their effects to the queues
 
     async def _follow_groups(self) -> bool:
         """Returns True when the node or the client is closed, and False after an error."""
@@ -247,7 +247,7 @@ class _Delivery:
                 self._post(partial(self._follow, {0: ""} | {each.id: each.name for each in held}))
                 if not confirmed:
                     return False
-                await self._runner.sleep(_PAUSES[0])  # many new groups share one list
+                await self._runner.sleep(_PAUSES[0])  # debounce, so that one listing covers many new groups
         except (NodeClosed, *TEMPORARY_ERRORS) as error:
             logger.debug("the outbox cannot list the groups, and tries again: %s", error)
             return False
@@ -321,9 +321,8 @@ class _Delivery:
     def _took(self, tenant: _Tenant, worker: Worker, jobs: list[Job[Any]]) -> None:
         for job in jobs:
             tenant.running.add(job.ticket)
-            if isinstance(
-                self._node, SyncGroup
-            ):  # nothing can end a thread that hangs, but it must not hold up its group
+            # A hung thread cannot be stopped. Free its slot after the time limit, so that it does not block its group.
+            if isinstance(self._node, SyncGroup):
                 self._later(self._time_limit, partial(self._release, tenant, [job.ticket]))
             self._begin_visit(partial(self._carry_out, tenant, worker, job))
         self._looked(tenant, True)
@@ -389,7 +388,7 @@ class _Delivery:
                 events.close()
 
     async def _take(self, tenant: _Tenant, worker: Worker, ready: int) -> list[Job[Any]] | None:
-        """Returns None if the group is paused. The group has then noted the request, and sends an event when it is resumed."""
+        """Takes ready effects. Returns None if the group is paused, in which case the group emits an event when it resumes."""
         jobs = await worker.take_many(min(ready, self._concurrency - len(tenant.running), _MOST_TAKEN))
         return None if not jobs and (await self._runner.result(tenant.group.status())).paused else jobs
 

@@ -1,4 +1,4 @@
-"""Queues with names. Each item is delivered at least once: it comes back unless its worker acknowledges it in time."""
+"""Named queues. Each item is delivered at least once: it is redelivered unless its worker acknowledges it in time."""
 
 from __future__ import annotations
 
@@ -90,8 +90,8 @@ class AsyncQueue(_QueueHandle, AsyncJobs[T]):
     def job(self) -> AsyncJobBlock[T]:
         """Waits for a job, and keeps it while a block runs: ``async with queue.job() as job:``.
 
-        The end of the block calls :meth:`ack`. An exception calls :meth:`nack`, and goes on to the caller. If the block has
-        called one of the two itself, its end does nothing. The block is not interrupted if the worker loses the job, for example
+        Leaving the block calls :meth:`ack`. An exception calls :meth:`nack`, and propagates to the caller. If the block has
+        called either method itself, the exit does nothing. The block is not interrupted if the worker loses the job, for example
         because it is cut off. So a job may run twice at the same time.
         """
         return AsyncJobBlock(self._worker)
@@ -109,18 +109,18 @@ class AsyncQueue(_QueueHandle, AsyncJobs[T]):
         return await self._worker.take(wait_limit(timeout))
 
     async def ack(self, job: Job[T]) -> bool:
-        """Deletes an item, because its work is done. A late ack works, too. Returns False if the item was gone."""
+        """Deletes an item, because its work is done. A late ack works, too. Returns False if the item was already gone."""
         return await self._worker.ack(job)
 
     async def nack(self, job: Job[T], *, delay: float = 0.0, error: str = "") -> bool:
-        """Ends an attempt as failed. The item comes back after ``delay`` seconds, or it becomes a dead letter with ``error``.
+        """Ends an attempt as failed. The item is retried after ``delay`` seconds, or it becomes a dead letter with ``error``.
 
-        Returns False, and changes nothing, if the attempt was over.
+        Returns False, and changes nothing, if the attempt was already over.
         """
         return await self._worker.nack(job, delay, error)
 
     async def extend(self, job: Job[T], seconds: float | None = None) -> bool:
-        """Hides a job for ``seconds`` from now, or for ``visibility``. Returns False if the attempt was over."""
+        """Hides a job for ``seconds`` from now, or for ``visibility``. Returns False if the attempt was already over."""
         return await self._worker.extend(job, seconds)
 
     def __aiter__(self) -> Self:

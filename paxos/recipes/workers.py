@@ -1,4 +1,4 @@
-"""The calls of a worker at a queue or an outbox, and those of an operator. They work with asyncio and with threads."""
+"""The calls that workers and operators make to a queue or an outbox. They work with asyncio and with threads."""
 
 from __future__ import annotations
 
@@ -34,12 +34,13 @@ T = TypeVar("T", default=Any)
 logger: Final = logging.getLogger("paxos")
 #: The longest pause between two attempts in seconds, unless the first pause is longer.
 LONGEST_PAUSE: Final = 600.0
-#: Seconds for which a clean-up may hold up a cancellation or an error. It then goes on in the background.
+#: Seconds for which a clean-up may delay a cancellation or an error. The clean-up then continues in the background.
 CLEAN_UP: Final = 1.0
 #: The minimum retry delay of an unreadable job, in seconds. Without it, the same worker would take the job again at once.
 UNREADABLE_PAUSE: Final = 0.1
 
-_renewed: Final[dict[str, Flag]] = {}  # by ticket: the jobs in the blocks of this process. The flag ends the renewals
+# The jobs that ``with`` blocks of this process hold, by ticket. Setting a job's flag stops its renewals.
+_renewed: Final[dict[str, Flag]] = {}
 
 
 @dataclass(frozen=True)
@@ -71,7 +72,7 @@ class Jobs(Handle):
 
 
 class AsyncJobs(Jobs, Generic[T]):
-    """The calls of an operator at a queue or an outbox, for asyncio."""
+    """An operator's interface to a queue or an outbox, for asyncio."""
 
     async def counts(self) -> Counts:
         """Returns the numbers of items that are ready, delayed, taken and dead."""
@@ -88,11 +89,11 @@ class AsyncJobs(Jobs, Generic[T]):
         return letters
 
     async def retry(self, id: int) -> bool:
-        """Gives a dead letter all its attempts again. Returns False if there is no dead letter with this id."""
+        """Requeues a dead letter, and resets its attempt count. Returns False if there is no dead letter with this id."""
         return await self._execute(self._kind.retry_job(self._name, id))
 
     async def delete(self, id: int) -> bool:
-        """Deletes a dead letter or any other item. Returns whether it was there. A worker that has it is not interrupted."""
+        """Deletes a dead letter or any other item. Returns whether it existed. A worker that is processing it keeps running."""
         return await self._execute(self._kind.delete_job(self._name, id))
 
 
@@ -109,7 +110,7 @@ class SyncJobs(Jobs, Generic[T]):
 
 
 class Worker(Jobs):
-    """Takes jobs, and ends their attempts. Each of its clean-up commands may be applied twice without harm."""
+    """Takes jobs, and ends their attempts. Each of its clean-up commands is idempotent."""
 
     def __init__(
         self, kind: type[JobMachine[Any]], group: AnyGroup, name: str, machine: int | None, timeout: float, rules: Rules
@@ -121,7 +122,7 @@ class Worker(Jobs):
         """Returns the next job, or None if there is none for ``seconds``."""
         until, unreadable = self._runner.now() + seconds, set()
         while True:
-            with contextlib.suppress(ResultNotKept):  # the job has been given back, and is the next one
+            with contextlib.suppress(ResultNotKept):  # retry: the job is back at the front of the queue
                 job = await self._take(self._runner.new_id().hex(), until, seconds > 0)
                 if not isinstance(job, int):
                     return job
@@ -157,14 +158,14 @@ class Worker(Jobs):
         return jobs
 
     async def give_back(self, tickets: Sequence[str], *, unsure: bool) -> None:
-        """Takes requests back; see :meth:`JobMachine.void_ticket`."""
+        """Withdraws requests for jobs; see :meth:`JobMachine.void_ticket`."""
         await self._clean_up(*[self._kind.void_ticket(self._name, each, unsure) for each in reversed(tickets)])
 
     def _request(self, ticket: str, wait: bool) -> Command[Job[Any] | None]:
         return self._kind.take_job(self._name, ticket, self.rules.visibility, self.rules.attempts, wait)
 
     async def _execute_all(self, calls: Sequence[Command[Any]], timeout: float) -> list[Any]:
-        if len(calls) == 1:  # it shares a batch with the calls of other workers
+        if len(calls) == 1:  # with `execute`, a single call can share a batch with other workers' calls
             return [await self._runner.result(self._group.execute(calls[0], timeout=timeout, machine=self._machine))]
         return list(await self._runner.result(self._group.execute_many(calls, timeout=timeout, machine=self._machine)))
 
@@ -178,7 +179,7 @@ class Worker(Jobs):
             return await self._fail_unreadable(ticket, error)
 
     async def _fail_unreadable(self, ticket: str, error: Applied) -> int:
-        """Ends an attempt as failed, so that the job blocks no other. Returns its id, or 0 if the attempt was over."""
+        """Fails the attempt at an unreadable job, so that it blocks no other. Returns its id, or 0 if the attempt was over."""
         if (held := await self._read(self._kind.ticket_holds(ticket))) is None:
             return 0
         id_, attempt = held
@@ -209,7 +210,7 @@ class Worker(Jobs):
         return None
 
     async def _wait_for_call(self, ticket: str, until: float) -> bool:
-        """Returns whether the ticket was called before the time ``until``."""
+        """Waits until the queue wakes this ticket's worker. Returns False if the time ``until`` passes first."""
         while True:
             waits, cursor = await self._read_with_cursor(self._kind.ticket_waits(ticket))
             if not waits:
@@ -221,12 +222,12 @@ class Worker(Jobs):
                 return await self._next_event(calls, max(until - self._runner.now(), 0)) is not None
 
     async def _clean_up(self, *calls: Command[Any]) -> None:
-        """Executes commands, although the caller may be cancelled again, and although the node may be cut off."""
+        """Executes clean-up commands. Retries them in the background if the caller is cancelled again or the node is cut off."""
         try:
             await self._execute_all(calls, CLEAN_UP)
         except (PartialOutcome, *TEMPORARY_ERRORS):
             self._runner.spawn(self._insist(*calls), "paxos-queue")
-        except (PaxosError, TypeError) as error:  # the same error has usually ended the call before
+        except (PaxosError, TypeError) as error:  # the original call has usually raised the same error
             logger.debug("%r has failed: %s", calls[0], error)
         except GeneratorExit:
             raise
@@ -274,7 +275,7 @@ class Worker(Jobs):
     # -- blocks
 
     def begin(self, job: Job[Any], block: object, limit: float = math.inf) -> None:
-        """Gives a job more time until :meth:`end`, but for no more than ``limit`` seconds, and only while ``block`` exists."""
+        """Keeps extending a job until :meth:`end`, but for no more than ``limit`` seconds, and only while ``block`` exists."""
         ended = _renewed[job.ticket] = self._runner.flag()
         self._runner.spawn(self._renew(job, weakref.ref(block), ended, self._runner.now() + limit), "paxos-queue")
 
@@ -289,7 +290,7 @@ class Worker(Jobs):
             except TEMPORARY_ERRORS:
                 continue
             except PaxosError:
-                return  # the end of the block meets the same error
+                return  # leaving the block will hit the same error
             if not holds:
                 if not ended.is_set():
                     logger.warning("job %d was deleted, or its time ran out. Another worker may have it now", job.id)

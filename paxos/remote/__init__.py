@@ -1,7 +1,7 @@
 """Other processes: the clients of a node, and the ports that serve them. Nodes talk through ``native/network`` instead.
 
     rpc/       what both sides share: addresses, calls, replies and rights
-    client/    connects to one of several nodes, reconnects, and repeats writes. It loads no engine
+    client/    connects to one of several nodes, reconnects, and retries writes. It loads no engine
     server/    the port ``serve=``: logins, budgets, and the handlers of calls
     metrics/   the HTTP port: metrics, health checks and the status page
 

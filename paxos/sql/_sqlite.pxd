@@ -1,4 +1,4 @@
-# The parts of sqlite3.h that the layer needs. SQLite never changes them, so the build needs no header of SQLite.
+# The parts of sqlite3.h that the VFS needs. SQLite never changes them, so the build needs no SQLite header.
 from libc.stdint cimport int64_t
 
 cdef enum:

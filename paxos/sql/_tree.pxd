@@ -5,7 +5,7 @@ cdef enum:
     PAGE = 4096
     BASE = 24
     FAN = 256               # entries in an inner block
-    # The results besides 0.
+    # The error codes; 0 means success.
     DAMAGED = 1
     FAILED = 2              # errno has the reason
 
@@ -38,7 +38,7 @@ cdef class Trees:
     cdef bint direct
     cdef uint64_t name
     cdef Cached *cache
-    cdef int64_t wrong      # the first page below the last damage, or -1 for the head
+    cdef int64_t wrong      # the first page in the subtree last found damaged, or -1 if the head was damaged
     cdef int64_t searched   # the microseconds that the last call of `pins` has taken
 
     cdef int check(self, int code) except -1

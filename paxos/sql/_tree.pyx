@@ -1,6 +1,6 @@
-"""Trees of hashes in a file of slots. The stub describes the calls, and docs/internals/sql-format.md the bytes.
+"""Hash trees in a file of slots. See the .pyi stub for the API, and docs/internals/sql-format.md for the file format.
 
-Level 0 has the pages. A change copies the path to the root, so no slot of an earlier state is overwritten.
+The pages are the leaves, at level 0. A change copies the path to the root, so no slot of an earlier state is overwritten.
 """
 
 import os
@@ -55,11 +55,11 @@ cdef extern from *:
     void xor_page(char *into, const char *other) nogil
 
 cdef enum:
-    HEADS = 3               # the first slots
-    CACHED = 61             # inner blocks
+    HEADS = 3               # the number of slots at the start of the file that hold heads
+    CACHED = 61             # the number of inner blocks in the cache
     FEW = 32                # fewer dropped slots than this are not worth a search for pins
     MISFIT = 3
-    # The bounds for the pins of other processes (rule 59).
+    # Limits on the pins that readers in other processes may hold (rule 59).
     MOST_PINS = 1000
     RESERVE = 8192          # slots that pins may hold in addition to one copy of the store
     SEARCH = 20_000         # microseconds for one search for pins
@@ -74,8 +74,8 @@ cdef struct Batch:
     int64_t size            # of the new tree
 
 cdef struct Lifetime:
-    int64_t born            # the first generation that may have the slot
-    uint32_t holders        # the roots and the blocks that link to it
+    int64_t born            # the first generation that may use the slot
+    uint32_t holders        # reference count: the roots and blocks that link to the slot
 
 cdef struct Dropped:
     int64_t slot, died      # `died` is the first generation without the slot
@@ -108,7 +108,7 @@ def differences(changes):
 
 
 cdef inline int64_t span(int level) noexcept nogil:
-    """The pages below a full block."""
+    """Returns the number of pages under a full block at this level."""
     return <int64_t>1 << 8 * level
 
 
@@ -317,7 +317,7 @@ cdef class Trees:
         self.searched = 0
         while ranges and len(found) < MOST_PINS and self.searched < SEARCH:
             first, end, locked = ranges.pop()
-            if locked:          # the kernel joins adjacent locks, and a long one hides the others
+            if locked:          # the kernel merges adjacent locks, and a long lock hides others: treat each byte as a pin
                 found += range(end - 1, first - 1, -1)[:MOST_PINS - len(found)]
             elif first < end and (lock := self.any_lock(first, end)) is not None:
                 start, stop = max(lock[0], first), min(sum(lock), end) if lock[1] else end
@@ -328,13 +328,13 @@ cdef class Trees:
         """Finds a lock, and times the search: the kernel walks all locks on the file, and a reader can create many."""
         begun = thread_time()
         lock = find_lock(self.descriptor, first, end - first)
-        if self.direct:         # a simulation must not depend on a clock. The cap keeps one pause from evicting a reader
+        if self.direct:         # no timing in a simulation. Cap each sample, so that one stall cannot evict a reader
             self.searched += min(int((thread_time() - begun) * 1e6), SEARCH // 4)
         return lock
 
 
 cdef int holder(const int64_t *generations, int count, int64_t born, int64_t died) noexcept nogil:
-    """Returns the index of the newest generation from `born` on and before `died`, or -1. `generations` is sorted."""
+    """Returns the index of the newest generation in the range [born, died), or -1. `generations` is sorted."""
     cdef int middle, below = 0
     while below < count:
         middle = (below + count) // 2
@@ -348,13 +348,13 @@ cdef int holder(const int64_t *generations, int count, int64_t born, int64_t die
 cdef class Slots(Trees):
     cdef readonly int64_t generation, used, end
     cdef readonly dict own_pins
-    cdef int64_t largest    # no generation that a reader still holds has more slots
+    cdef int64_t largest    # an upper bound on the slots of any generation that a reader still pins
     # These three have `room` entries.
     cdef char *taken        # by slot: whether it is held or dropped
     cdef Lifetime *lifetimes
     cdef Dropped *dropped
     cdef int64_t room, dropped_count, collect_at
-    cdef int64_t lowest     # no slot below it is free
+    cdef int64_t lowest     # all slots below this index are taken
 
     def __dealloc__(self):
         free(self.taken)
@@ -394,10 +394,10 @@ cdef class Slots(Trees):
 
     cdef void drop(self, int64_t slot) noexcept nogil:
         self.dropped[self.dropped_count].slot, self.dropped[self.dropped_count].died = slot, self.generation + 1
-        self.dropped_count = self.dropped_count + 1  # with checks of overflow, Cython needs the GIL for += here
+        self.dropped_count = self.dropped_count + 1  # with overflow checks, Cython needs the GIL for += here
 
     cdef int count(self, TreeLink link, int level, int64_t first, int step) noexcept nogil:
-        """Adds or removes a holder. A block holds its children as long as it has a holder itself."""
+        """Adds `step` (1 or -1) to a slot's reference count. A block references its children while its own count is above 0."""
         cdef uint32_t slot = <uint32_t>link.location
         if not slot:
             return 0
@@ -426,7 +426,7 @@ cdef class Slots(Trees):
 
     cdef int count_tree(self, Root root, int step) except -1:
         cdef int code
-        if height(root.size) <= 2:  # for a small tree, getting the GIL back may take longer than the work
+        if height(root.size) <= 2:  # for a small tree, keep the GIL: reacquiring it may take longer than the work
             return self.check(self.count(root.link, height(root.size), 0, step))
         with nogil:
             code = self.count(root.link, height(root.size), 0, step)
@@ -451,7 +451,7 @@ cdef class Slots(Trees):
         return self.transfer(True, <uint32_t>slot, <void *>data, PAGE)
 
     cdef int rewrite(self, Root old, Batch *batch, int level, int64_t first, TreeLink *link) noexcept nogil:
-        """Points `link` to a copy of its block. The copy has the pages and the size of the batch."""
+        """Copies the subtree at `link` on write, applying the batch's pages and size. Points `link` to the copy."""
         cdef Block block
         cdef Block *cached
         cdef TreeLink below

@@ -1,4 +1,4 @@
-"""The file system layer (VFS) below SQLite: all that runs without the GIL. ``file.py`` talks to the node.
+"""The file system layer (VFS) below SQLite: the part that runs without the GIL. ``file.py`` talks to the node.
 
 A connection sees one state of the node's store, overlaid with the connection's own changes.
 """
@@ -55,7 +55,7 @@ cdef extern from *:
     """
     void **routines "paxos_routines"
     int depth "paxos_depth"     # the nesting depth of the calls from SQLite into Python on this thread
-    bint joint "paxos_joint"    # this thread has made a super-journal after its last lock
+    bint joint "paxos_joint"    # this thread has created a super-journal since its last call of `lock`
     void *acquire "paxos_acquire"(void **address) nogil
     void release "paxos_release"(void **address, void *value) nogil
     int sqlite3_extension_init(void *db, char **error, void **routines)
@@ -69,10 +69,10 @@ cdef extern from "<dlfcn.h>":
     int dladdr(const void *address, Dl_info *found)
 
 cdef enum:
-    EPOCH = 8               # the first bytes of a base
-    IN_MEMORY = 4194304     # bytes of changes, and bytes of the journal, that need no temporary file
+    EPOCH = 8               # the length of the epoch at the start of a base, in bytes
+    IN_MEMORY = 4194304     # bytes of changes, or of journal, kept in memory before spilling to a temporary file
     BLOCK = 256             # entries in a block of the table of changed pages
-    REMEMBERED = 1024       # statements for each connection; sqlite3 caches 128 by default
+    REMEMBERED = 1024       # statements whose writes a connection remembers; sqlite3 caches 128 by default
 
 #: The indexes of the members of ``Api`` in ``sqlite3_api_routines``.
 ROUTINES = {
@@ -86,8 +86,8 @@ cdef Vfs layer
 cdef Vfs *usual = NULL
 cdef int forks = 0          # rises in each forked child
 cdef object hooks = None    # see `register`
-# The name of a replicated database is "paxos:GROUP". No file has its full name. But if a transaction also covers an
-# attached file, SQLite makes a real "super-journal" of a similar name, which a recovery of that file must find.
+# The name of a replicated database is "paxos:GROUP". Its full path names no real file. But if a transaction also covers an
+# attached file, SQLite makes a real "super-journal" of a similar name, which must be found when the attached file is recovered.
 cdef const char *FOLDER = b"/var/tmp/"
 cdef const char *SCHEME = b"paxos:"
 cdef const char *JOURNAL_MODES[6]
@@ -212,7 +212,7 @@ cdef int spool_size(void *file, int64_t *size) noexcept nogil:
 
 
 cdef int spool_close(void *file) noexcept nogil:
-    """Leaves an empty spool."""
+    """Frees the spool's memory and file. The spool is then empty and can be reused."""
     cdef Spool *spool = <Spool *>file
     if spool.file != NULL:
         spool.file.methods.close(spool.file)
@@ -229,7 +229,7 @@ spool_methods.size, spool_methods.close = spool_size, spool_close
 
 # -- the summary of a transaction, for the history
 
-#: By action of the authorizer: the kind of statement, and the indexes of the table and the database among the arguments.
+#: Maps an authorizer action to the kind of statement and the argument indexes of the table and the database.
 cdef dict ACTIONS = {
     1: ("CREATE INDEX ON", 1, 2), 2: ("CREATE", 0, 2), 7: ("CREATE TRIGGER ON", 1, 2), 8: ("CREATE", 0, 2), 9: ("DELETE", 0, 2),
     10: ("DROP INDEX ON", 1, 2), 11: ("DROP", 0, 2), 16: ("DROP TRIGGER ON", 1, 2), 17: ("DROP", 0, 2), 18: ("INSERT", 0, 2),
@@ -243,11 +243,11 @@ cdef object names_no_write = re.compile(r"\s*(s|begin|commit|end|release|rollbac
 
 cdef class Summary:
     cdef readonly dict noted    # an ordered set, like `running`
-    cdef dict running           # the writes of the statement that runs, or None
-    cdef dict remembered        # the same for earlier statements, by the hash of their text; the oldest comes first
-    cdef bint compiled          # the authorizer has named a write of the statement that runs
+    cdef dict running           # the writes of the running statement, or None
+    cdef dict remembered        # the writes of earlier statements, keyed by the hash of their SQL, oldest first
+    cdef bint compiled          # the authorizer has reported a write for the running statement
     cdef bint expected          # a row may change now without making the summary incomplete
-    cdef bint incomplete        # this connection has made writes that are not noted
+    cdef bint incomplete        # this connection has made writes that are missing from `noted`
 
     def __cinit__(self):
         self.noted, self.remembered = {}, {}
@@ -315,8 +315,8 @@ cdef void on_row(void *summary, int action, char *database, char *table, int64_t
 # -- a replicated database, as one connection sees it
 
 cdef struct Entry:
-    # Slots in the spool, from 1. SQLite keeps its read lock over a commit while a SELECT is open. The store may have
-    # later commits of others by then. So the connection goes on with its old state of the store, and with `committed`.
+    # Slot numbers in the spool, starting at 1. While a SELECT is open, SQLite keeps its read lock across a commit. Others may
+    # have committed since, so the connection keeps reading its old state of the store, overlaid with `committed`.
     uint32_t committed, written
     bint changed            # the open transaction has written the page
 
@@ -343,7 +343,7 @@ cdef class Pages:
     cdef readonly int64_t position, size, old_size
     cdef public double trusted_until
     cdef public bint linearizable, stale, ahead, invited
-    cdef bint in_gate, gave_up  # after a failed CREATE, SQLite checks its schema. That must not wait for the node again
+    cdef bint in_gate, gave_up  # keep SQLite's schema check after a failed CREATE from waiting for the node again
     cdef public object reached
     cdef public int lease_file
     cdef public int64_t watermark
@@ -354,12 +354,12 @@ cdef class Pages:
     cdef int64_t block_count
     cdef readonly int64_t changed   # the number of pages that the open transaction has written
     cdef int early          # the result code if the commit was made in phase one, else NOTFOUND
-    # Python runs during a commit. If it resets a statement of this connection, SQLite commits once more (rule 60).
+    # Python code runs during a commit. If that code resets a statement of this connection, SQLite commits again (rule 60).
     cdef bint committing, repeated, broken
-    # What SQLite has cached.
+    # The state of SQLite's page cache.
     cdef bint cache_is_old, has_read
-    cdef char version[16]   # the part of the header by which SQLite decides whether it keeps its cache
-    cdef int journal_mode   # what the program has asked for. At first WAL, because each database behaves as in WAL mode
+    cdef char version[16]   # the header bytes that SQLite compares to validate its cache
+    cdef int journal_mode   # the mode that the program asked for. Starts as WAL, which is how each database behaves
 
     @property
     def base(self):
@@ -434,7 +434,7 @@ cdef class Pages:
         return code
 
     cdef int load(self, uint32_t number, char *into, bint changed) noexcept nogil:
-        """Reads a page. Without `changed`, it is the page as it was before the open transaction."""
+        """Reads a page. If `changed` is false, ignores the writes of the open transaction."""
         cdef Entry *entry = self.entry(number)
         cdef uint32_t slot = 0 if entry == NULL else entry.written if changed and entry.changed else entry.committed
         if self.forks != forks or self.store is None:
@@ -525,7 +525,7 @@ cdef class Pages:
         memcpy(self.state, <const char *>base, BASE)
         self.settle(True)
 
-    # -- what SQLite calls
+    # -- callbacks from SQLite
 
     cdef int call(self, const char *method) noexcept with gil:
         return call(self, method, ())
@@ -569,8 +569,8 @@ cdef class Pages:
             return self.call(b"refuse_page_size")
         if offset:
             return self.keep(offset // PAGE, data)
-        # Each commit would increment the change counter and its copy. `base` replaces them: they stay 0, so most commits need
-        # not send this page. `data` is the page in the cache of SQLite, which must have the same bytes as the store.
+        # SQLite increments the change counter and its copy at each commit. `base` does their job, so zero both: most commits then
+        # need not send this page. Modify `data` in place, because it is SQLite's cached page and must match the store.
         memset(<char *>data + 24, 0, 4)
         memset(<char *>data + 92, 0, 4)
         memcpy(self.version, data + 24, 16)
@@ -589,7 +589,7 @@ cdef class Pages:
         memset(&lock, 0, sizeof(lock))
         lock.l_type = F_RDLCK
         if fcntl(self.lease_file, F_GETLK, &lock) != 0 or lock.l_type == F_UNLCK:
-            return 0            # no node keeps the bytes up to date
+            return 0            # the file is unlocked, so no node is keeping it up to date
         if pread(self.lease_file, words, 24, 0) != 24 or crc32c(0, words, 16) != words[2]:
             return 0
         return words[0] if boottime() < words[1] else 0
@@ -656,13 +656,13 @@ cdef class Pages:
         cdef int64_t number
         cdef int code
         memset(zeros, 0, PAGE)
-        for number in range(self.old_size, self.size):  # SQLite does not write pages that it does not use
+        for number in range(self.old_size, self.size):  # fill the holes: SQLite does not write unused pages
             if self.entry(number) == NULL or not self.entry(number).changed:
                 if self.keep(number, zeros) != OK:
                     return IOERR    # after any other code, SQLite would keep the changes in its cache
         self.committing, self.repeated = True, False
         code = self.call(b"commit")
-        # SQLite believes that the inner commit has succeeded. So it can neither restore its schema nor go on with phase one.
+        # SQLite believes that a re-entrant commit succeeded. It can then neither restore its schema nor continue phase one.
         self.committing, self.broken = False, self.repeated and (code != OK or early)
         if code != OK and not self.ahead:
             self.call(b"commit_failed")
@@ -683,7 +683,7 @@ cdef class Pages:
             self.early = self.store_changes(True)
             return self.early
         if operation == FCNTL_SYNC and self.early == OK:
-            # A rollback after that commit leaves a wrong cache. An error makes SQLite drop it.
+            # A rollback after an early commit leaves SQLite's cache wrong. Return an error, so that SQLite drops the cache.
             return self.call(b"rolled_back_late")
         if operation == FCNTL_PRAGMA:
             return self.pragma(<char **>argument)
@@ -803,7 +803,7 @@ cdef bint has_scheme(const char *name) noexcept nogil:
 
 
 cdef bint is_replicated(const char *name, const char *end=b"") noexcept nogil:
-    """Whether the name is that of a replicated database, followed by `end`."""
+    """Whether `name` consists of a replicated database's name and the suffix `end`."""
     if name == NULL or strlen(name) < strlen(end) or strcmp(name + strlen(name) - strlen(end), end) != 0:
         return False
     return has_scheme(name) or is_redirected(name, end)
@@ -876,7 +876,7 @@ cdef int layer_sleep(Vfs *vfs, int microseconds) noexcept nogil:
     return usual.sleep(usual, microseconds) if code == BUSY else microseconds
 
 
-# -- Calls into Python. SQLite can only pass on a code, so an exception waits until SQLite has returned.
+# -- Calls into Python. SQLite can only pass on an error code, so an exception is stored and raised after SQLite returns.
 
 cdef int64_t failures = 0   # counted over all threads. If the count is unchanged after a call, the layer has not failed
 cdef object interruption = None     # KeyboardInterrupt or SystemExit on the main thread
@@ -891,7 +891,7 @@ cdef int call(object target, const char *method, tuple arguments) noexcept:
     cdef int code = IOERR
     if not Py_IsInitialized():          # the process ends: modules are gone, and other threads have stopped
         return IOERR
-    PyErr_Fetch(&kind, &value, &trace)  # sqlite3 resets statements while an exception is under way
+    PyErr_Fetch(&kind, &value, &trace)  # sqlite3 may reset statements while an exception is pending
     depth += 1
     try:
         code = BUSY if getattr(target, method.decode())(*arguments) is False else OK
@@ -899,7 +899,7 @@ cdef int call(object target, const char *method, tuple arguments) noexcept:
         failures += 1
         try:
             if strcmp(method, b"commit") == 0 and getattr(error, "sqlite_errorcode", 0) == FULL:
-                code = FULL     # SQLite drops its cache after this code, too
+                code = FULL     # as after IOERR, SQLite drops its cache
             if hooks.failed(target, error, failures):
                 interruption, interrupted_thread = error, PyThread_get_thread_ident()
         except Exception:   # such as RecursionError. If it escaped, SQLite would get 0, which means success.
@@ -915,7 +915,7 @@ cdef int call(object target, const char *method, tuple arguments) noexcept:
 
 
 cdef int interrupt(void *unused) except -1:
-    """Runs like a signal handler. So Ctrl-C also reaches the user of a plain ``sqlite3.Connection``."""
+    """Raises the stored interruption as a signal handler would, so Ctrl-C also works with a plain ``sqlite3.Connection``."""
     global interruption
     if interruption is not None and not depth:
         error, interruption = interruption, None
@@ -936,7 +936,7 @@ cdef object reason_since(int64_t before):
 cdef class ConnectionGate:
     cdef object lock
     cdef int calls, forks
-    cdef int64_t failures   # at the last `recover`
+    cdef int64_t failures   # the global failure count at the last `recover`
     cdef list orphans
     cdef object outdated    # the cursors that had rows left at a failed commit, or None
     cdef object missed      # the error of a commit in a finalizer
@@ -950,7 +950,7 @@ cdef class ConnectionGate:
             self.orphans.append(blob)
 
     cdef bint adopt(self) except -1:
-        """Takes the gate over in a forked child. If a call was under way, the mutex of SQLite stays locked for ever."""
+        """Resets the gate in a forked child. Returns False if the fork happened mid-call: SQLite's mutex then stays locked."""
         lock = threading.RLock()
         if self.forks != forks and not self.calls:
             self.lock, self.forks = lock, forks
@@ -973,7 +973,7 @@ cdef class ConnectionGate:
                     refuse_outdated(self, arguments[0], method.__name__)
                 if self.main is None:
                     return method(*arguments, **keywords)
-                file = self.main    # a second __init__ replaces it during the call
+                file = self.main    # keep a reference: a second __init__ replaces self.main during the call
                 file.in_gate = True
                 return file.summary.run(file, method, arguments, keywords)
             finally:
@@ -1008,17 +1008,17 @@ def finalize(cursor):
 
 
 cdef recover(ConnectionGate gate, user):
-    """Cleans up after an error of the layer, before another thread passes the gate."""
+    """Cleans up after a VFS error, before another thread can use the connection."""
     if gate.main is None or gate.main.committing:
         return
     gate.failures = failures
     db = user if isinstance(user, sqlite3.Connection) else user.connection
     cdef Pages file = hooks.failed_commits.pop(gate.main.owner, None)
     try:
-        # sqlite3 relies on an open transaction. Without one, each later statement would commit alone.
+        # With autocommit=False, sqlite3 assumes an open transaction. Without one, each later statement would autocommit.
         if getattr(db, "autocommit", None) is False and not db.in_transaction:
             sqlite3.Cursor(db).execute("BEGIN")
-    except sqlite3.ProgrammingError:    # it is not open
+    except sqlite3.ProgrammingError:    # the connection is not open
         return
     if file is not None and file.level:
         end_readers(db, gate)
@@ -1028,13 +1028,13 @@ cdef end_readers(db, ConnectionGate gate):
     """Ends all open cursors and blobs, because SQLite keeps the pages of a failed commit until the last one has ended."""
     for blob in list(db._paxos_blobs):
         blob._blob.close()
-    sqlite3.Connection.interrupt(db)    # no open statement returns another row, not even that of a plain cursor
+    sqlite3.Connection.interrupt(db)    # stops all open statements, including those of plain cursors
     gate.outdated = gate.outdated or weakref.WeakSet()
-    for cursor in gc.get_referrers(db):     # a list of the cursors would slow each query down
+    for cursor in gc.get_referrers(db):     # tracking the cursors in a list would slow down every query
         if isinstance(cursor, sqlite3.Cursor) and hasattr(type(cursor), "_paxos_guarded") and cursor.connection is db:
             try:
                 sqlite3.Cursor.fetchone(cursor)
-            except sqlite3.ProgrammingError:    # it is closed, or its own statement has called the program
+            except sqlite3.ProgrammingError:    # the cursor is closed, or we are in a callback of its statement
                 pass
             except Exception:
                 gate.outdated.add(cursor)
@@ -1056,7 +1056,7 @@ def guarded(method, gate_of):
             reason, gate.missed = gate.missed, None
             if method.__name__ == "close":
                 gate.through(method, arguments, keywords)
-            # After a NotCommitted, the program would repeat only this call, and lose the earlier write.
+            # Do not raise NotCommitted: the program would retry only this call, and lose the earlier write.
             raise sqlite3.ProgrammingError(
                 f"an earlier statement has failed when its cursor died: {reason}. Fetch all rows of a statement with RETURNING"
             ) from reason
@@ -1099,7 +1099,7 @@ cdef void before_fork() noexcept nogil:
     while kind <= MUTEX_STATIC_VFS1:
         if api.mutex_try(api.mutex_alloc(kind)) == OK:
             kind = MUTEX_STATIC_VFS1 if kind == 7 else kind + 1     # 8 to 10 belong to the application
-        else:   # the thread that holds this mutex may need a mutex that we hold
+        else:   # back off to avoid a deadlock: the holder of this mutex may need one of ours
             leave_mutexes(kind)
             kind = MUTEX_STATIC_MAIN
             usleep(50)
@@ -1137,7 +1137,7 @@ cdef void find_by_symbols():
     if add != NULL and cancel != NULL:
         (<int (*)(void *) noexcept>add)(<void *>sqlite3_extension_init)
         try:
-            sqlite3.connect(":memory:").close()     # only the SQLite that sqlite3 really uses can answer
+            sqlite3.connect(":memory:").close()     # runs the extension only if sqlite3 really uses this SQLite
         finally:
             (<int (*)(void *) noexcept>cancel)(<void *>sqlite3_extension_init)
 

@@ -1,4 +1,4 @@
-"""Lone writes of one process that build on each other, and are sent as one commit (rule 70)."""
+"""Group commit: autocommit writes of one process that build on each other, and are sent as one commit (rule 70)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class CommitChain:
 
     def __init__(self, base: bytes, size: int, changes: Sequence[Change], names: set[str]) -> None:
         self.base, self.size, self.pages = base, size, {change[0]: change for change in changes}
-        #: The summary of all its writes.
+        #: The combined summary of all writes in the chain.
         self.names = names
         #: The connection that may add its changes now.
         self.guest: object = None

@@ -50,25 +50,25 @@ _ARGUMENTS = (
 def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: Any) -> str:
     """The name of a replicated database for ``sqlite3.connect(name, uri=True)``, or for an ORM.
 
-    Call it in each process that uses the name, because it also registers the layer below SQLite. It does not connect.
-    :func:`last_error` explains a plain connection's errors. That connection is refused with ``check_same_thread=False`` or under
-    gevent, and cannot write with ``autocommit=False``. Close each cursor that has rows left, or the garbage collector may make
-    a call hang. Its ``timeout`` does not extend the wait for a node. ``factory=paxos.sql.Connection`` lifts these limits.
+    Call this function in each process that uses the name, because it also registers the VFS with SQLite. It does not connect.
+    :func:`last_error` explains a plain connection's errors. A plain connection is refused with ``check_same_thread=False`` or
+    under gevent, and cannot write with ``autocommit=False``. Close each cursor that has rows left, or the garbage collector may
+    make a call hang. Its ``timeout`` does not extend the wait for a node. ``factory=paxos.sql.Connection`` lifts these limits.
     ``ATTACH`` also accepts the name if the main database is replicated. For a library that expects a path, use ``redirect``.
 
     :param address: the option ``serve`` of a node on this machine: ``unix:PATH`` or ``HOST:PORT``.
     :param group: the name of a group whose state machine is a :class:`Database`.
     :param reads: with ``"linearizable"``, a transaction sees all commits that have returned before its start, at any node.
         ``"lease"`` promises the same if the clocks keep their rate. A leader with a lease then asks no other node.
-        ``"request"`` asks only once in a block of :func:`request`, and is linearizable outside.
-        With ``"stale"``, a transaction sees this node's state; the node is only checked once a second. It still sees
+        ``"request"`` asks the leader only once per :func:`request` block, and is linearizable outside such blocks.
+        With ``"stale"``, a transaction sees this node's state; the node is only checked once a second. The transaction still sees
         the commits of its own connection, and never an older state than before. Writes are always serializable.
         After a failed commit or "database is locked", the next read is linearizable.
     :param options: ``lock_timeout`` is the time in seconds for which a transaction may keep other processes waiting. It
         then loses the write lock. The default is 60.
         ``user``, ``password``, ``tls_ca``, ``tls_cert`` and ``tls_key`` are those of
         :func:`paxos.connect`. The name then contains the password.
-    :raises sqlite3.NotSupportedError: the SQLite of this Python cannot be reached.
+    :raises sqlite3.NotSupportedError: paxos.sql cannot hook into this Python's SQLite library.
     """
     if reads not in READS:
         raise ValueError(f"reads must be 'linearizable', 'lease', 'request' or 'stale', not {reads!r}")
@@ -78,7 +78,7 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
         raise TypeError(f"uri() got an unexpected keyword argument {min(unknown)!r}")
     if (limit := options.get("lock_timeout")) is not None:
         try:
-            valid = LEASES[0] <= float(limit) <= LEASES[1]  # a URL of SQLAlchemy gives text
+            valid = LEASES[0] <= float(limit) <= LEASES[1]  # options from a SQLAlchemy URL are strings
         except (TypeError, ValueError):
             valid = False
         if not valid:
@@ -106,7 +106,7 @@ def connect(address: str, group: str, *, reads: Reads = "linearizable", **argume
 
     :raises Unavailable: no node answers at the address, or the group is unknown or not a database.
     :raises sqlite3.DatabaseError: with the code ``SQLITE_AUTH``: the login is wrong, or has no right to the database.
-    :raises sqlite3.NotSupportedError: the SQLite of this Python cannot be reached.
+    :raises sqlite3.NotSupportedError: paxos.sql cannot hook into this Python's SQLite library.
     """
     name = uri(address, group, reads=reads, **{key: arguments.pop(key) for key in OPTIONS if key in arguments})
     factory = mixed(arguments.pop("factory", Connection), Connection)
@@ -131,11 +131,11 @@ def _subclass(factory: type, ours: type) -> type:
 
 
 def _guard(gate: str, names: str) -> Callable[[type[T]], type[T]]:
-    """Guards the methods that enter SQLite."""
+    """Returns a class decorator that routes the named methods, which call into SQLite, through the connection's gate."""
 
     def decorate(cls: type[T]) -> type[T]:
         for name in names.split():
-            if hasattr(cls, name):  # an old SQLite lacks some
+            if hasattr(cls, name):  # some methods are missing with an old SQLite
                 setattr(cls, name, guarded(getattr(cls, name), attrgetter(gate)))
         return cls
 
@@ -189,7 +189,7 @@ class _Blob:
         connection._paxos_blobs.add(self)
 
     def __enter__(self) -> _Blob:
-        self._blob.__enter__()  # it refuses a closed blob
+        self._blob.__enter__()  # raises if the blob is closed
         return self
 
     def __del__(self) -> None:
@@ -214,22 +214,22 @@ class Connection(sqlite3.Connection):
     """A ``sqlite3.Connection`` to a replicated database. :func:`connect` returns it.
 
     In place of "disk I/O error", its methods and cursors raise :exc:`NotCommitted`, :exc:`MayBeCommitted` or
-    :exc:`Unavailable`. After a drop of the group or a restore from a backup, make a new connection. It refuses a plain file.
+    :exc:`Unavailable`. Reconnect after the group is dropped or restored from a backup. This class cannot open a plain file.
 
-    Its methods block, so do not call them on the event loop of the node. Threads and greenlets may share it as with a
-    plain file; their calls run one after the other. A signal handler cannot use it during its commit. In a forked child,
-    it connects again by itself, but a transaction of the parent can only be rolled back. If one of its calls was under way
-    during the fork, it raises ``sqlite3.ProgrammingError`` in the child.
+    Its methods block, so do not call them on the event loop of the node. Threads and greenlets may share the connection as with a
+    plain file; their calls run one after the other. A signal handler cannot use it during its commit. In a forked child, the
+    connection reconnects automatically, but a transaction of the parent can only be rolled back. If one of its calls was under
+    way during the fork, it raises ``sqlite3.ProgrammingError`` in the child.
 
     A failed commit closes the open blobs. A cursor that had rows left raises ``sqlite3.OperationalError`` until its next
     ``execute``, because these rows may be from the lost transaction.
 
-    Changes beyond 4 MiB wait for the commit in a temporary file, in the folder that ``SQLITE_TMPDIR`` names. A transaction may
-    also write to an attached plain file, but a failure can commit only one of the two.
+    Changes beyond 4 MiB are buffered in a temporary file, in the folder that ``SQLITE_TMPDIR`` names. A transaction may also
+    write to an attached plain file, but after a failure only one of the two may be committed.
 
     Outside a transaction, a statement with ``RETURNING`` commits when its last row is fetched or its cursor is closed. If the
-    program does neither, it commits when its cursor dies. If that commit fails, the next call raises ``sqlite3.ProgrammingError``
-    with the reason as its cause. That call does nothing else, unless it is ``close``.
+    program does neither, the statement commits when its cursor is garbage-collected. If that commit fails, the next call raises
+    ``sqlite3.ProgrammingError`` with the reason as its cause. That call does nothing else, unless it is ``close``.
     """
 
     # A class of the program may be mixed in, so private names have a prefix.
@@ -256,7 +256,7 @@ class Connection(sqlite3.Connection):
             super().__init__(*arguments, **keywords)
         finally:
             opening.reset(token)
-            vars(self).update(attributes)  # sqlite3 clears them if __init__ runs again
+            vars(self).update(attributes)  # sqlite3 clears the attributes if __init__ runs again
         if self._paxos_gate.main is None and (path := _cursor(self).execute("PRAGMA database_list").fetchall()[0][2]):
             self._paxos_close()
             raise sqlite3.NotSupportedError(  # the parameters of a URI may have a password
@@ -272,7 +272,7 @@ class Connection(sqlite3.Connection):
             if factory is Cursor:
                 return super().cursor(Cursor)
             cursor = super().cursor(mixed(factory, Cursor))
-            if not isinstance(cursor, Cursor) and type(cursor) is not sqlite3.Cursor:  # a function has made it
+            if not isinstance(cursor, Cursor) and type(cursor) is not sqlite3.Cursor:  # the factory is a function
                 cursor.__class__ = mixed(type(cursor), Cursor)
             return cursor
 
@@ -314,16 +314,15 @@ class Connection(sqlite3.Connection):
     async def run(self, function: Callable[..., T], /, *arguments: object) -> T:
         """Calls ``function(db, *arguments)`` on another thread, and returns its result after its changes are committed.
 
-        All functions that wait at this connection share one transaction, so many small writes need only one commit. Each
-        has a savepoint: if it raises an exception, only its own changes are undone, and ``run`` raises that exception.
+        All functions queued on this connection share one transaction, so many small writes need only one commit. Each has a
+        savepoint: if it raises an exception, only its own changes are undone, and ``run`` raises that exception.
 
-        ``db`` is a second connection. It has the arguments, functions, collations and authorizer of this one. It also has
-        the factories for rows and text and the pragmas ``foreign_keys`` and ``recursive_triggers``, as they were at the
-        first call.
+        ``db`` is a second connection. It copies the arguments, functions, collations and authorizer of this one. It also copies
+        the row and text factories and the pragmas ``foreign_keys`` and ``recursive_triggers``, as they were at the first call.
 
-        The function must not commit or roll back. If it does, it fails, and commits nothing. Then each of the others is
-        run again alone. A violated deferred foreign key has the same effect. So a function may be called twice, and should
-        change only the database. A call that is cancelled before its transaction begins has no effect. Later it may commit.
+        The function must not commit or roll back. If it does, it fails, and commits nothing. The others are then rerun
+        separately. A violated deferred foreign key has the same effect. So a function may be called twice, and should change only
+        the database. A call that is cancelled before its transaction begins has no effect. If cancelled later, it may commit.
 
         :raises NotCommitted: the commit has failed, or the function has ended the transaction.
         :raises MayBeCommitted: the outcome of the commit is not known.
@@ -332,12 +331,12 @@ class Connection(sqlite3.Connection):
         return await asyncio.wrap_future(self.submit(function, *arguments))
 
     def submit(self, function: Callable[..., T], /, *arguments: object) -> Future[T]:
-        """:meth:`run` for threads. It returns a future.
+        """Like :meth:`run`, but for threads: returns a future.
 
         Call it from several threads only with ``check_same_thread=False``.
         """
         if (runner := self._paxos_runners.get(os.getpid())) is None:
-            cursor = Cursor(self)  # it has no row factory
+            cursor = Cursor(self)  # this cursor has no row factory
             pragmas = [f"PRAGMA {name}={cursor.execute(f'PRAGMA {name}').fetchone()[0]}" for name in _PRAGMAS]
             settings = {"row_factory": self.row_factory, "text_factory": self.text_factory}
             runner = WriteThread(
@@ -362,7 +361,7 @@ def _second(
 
 @functools.wraps(sqlite3.Connection.set_authorizer)
 def _set_authorizer(db: Any, /, *arguments: Any, **keywords: Any) -> None:
-    sqlite3.Connection.set_authorizer(db, *arguments, **keywords)  # it checks the call
+    sqlite3.Connection.set_authorizer(db, *arguments, **keywords)  # validates the arguments
     (callback,) = *arguments, *keywords.values()
     if (file := db._paxos_gate.main) is None or not file.owner:
         return

@@ -36,9 +36,9 @@ from paxos.sql.store_file import StoreFile
 _FORMAT: Final = 1  # of the store and of snapshots
 _LENGTH: Final = struct.Struct("<I")
 _LONGEST_STATE: Final = 1 << 16  # bytes
-#: The pages that one instance may touch. A small value can stand for many pages, and an instance has thousands of values.
+#: The pages that one instance may touch. A small value can expand to many pages, and an instance has thousands of values.
 _BUDGET: Final = 4 * MOST_PAGES
-_ALARM_AFTER: Final = 3.0  # seconds for which a transaction keeps others waiting; SQLite gives up after 5 by default
+_ALARM_AFTER: Final = 3.0  # alarm when others have waited this many seconds; SQLite's default timeout is 5
 
 
 class _Lease(msgspec.Struct, array_like=True):
@@ -81,7 +81,7 @@ class _State(msgspec.Struct, array_like=True):
     base: bytes = bytes(24)
     serial: int = 0
     line: list[_Lease] = []
-    """The holder of the write lock, and then those who wait."""
+    """The holder of the write lock, and then the waiters."""
     busy: bool = False
     upload: _Upload | None = None
     root: int = 0
@@ -110,9 +110,9 @@ def _read(reader: paxos.SnapshotReader, size: int) -> bytes:
 class Database(paxos.Replicated):
     """A replicated SQLite database. Give the class to a node, as in ``kinds={"sql": paxos.sql.Database}``.
 
-    Programs use a group of this kind with :func:`paxos.sql.connect`. The commands and queries are the protocol of that
-    function, and are not meant for other callers. The pages are on disk, so a database may be larger than the memory.
-    It must be the only state machine of its group.
+    Programs use a group of this kind with :func:`paxos.sql.connect`. The commands and queries are the protocol of that function,
+    and are not meant for other callers. The pages are on disk, so a database may be larger than the memory. This class must be
+    the only state machine of its group.
     """
 
     emits = WriteLock
@@ -123,7 +123,7 @@ class Database(paxos.Replicated):
     _seat: Seat
 
     def __init__(self) -> None:
-        self._opener: Opener = StoreFile  # the simulator has its own
+        self._opener: Opener = StoreFile  # the simulator replaces this
         self._closed_at = Path(), 0  # the last store, and its durable generation
         self._watcher: Watcher | None = None
         self._folders: list[str] = []  # the folders in which processes show their presence
@@ -142,7 +142,7 @@ class Database(paxos.Replicated):
         self._store.resume()
         return self._store
 
-    # -- the write lock. It only saves writers from repeating their work.
+    # -- the write lock. Safety does not depend on it; it only saves writers from retries.
 
     @paxos.command
     def take(self, owner: int, seconds: float, limit: float = LEASES[1], name: str = "", site: str = "") -> WriteLock:
@@ -167,7 +167,7 @@ class Database(paxos.Replicated):
 
     @paxos.command
     def renew(self, owner: int, busy: bool) -> WriteLock:
-        """Says that ``owner`` is alive. With ``busy``, it is in a long transaction, so those who cannot wait should give up."""
+        """Renews the lease of ``owner``. ``busy`` signals a long transaction, so that writers who cannot wait give up."""
         with self._changing() as state:
             self._renew(owner, busy)
             if len(state.line) > 1:
@@ -206,7 +206,7 @@ class Database(paxos.Replicated):
         if state.line and goes(state.line[0]):
             state.busy = False
             self._abandon()
-        # The next holder keeps its deadline. So several dead processes cost no more time than one.
+        # The next holder keeps its old deadline, so the leases of several dead processes expire in parallel.
         state.line = [lease for lease in state.line if not goes(lease)]
 
     @contextlib.contextmanager
@@ -223,7 +223,7 @@ class Database(paxos.Replicated):
             state.line[0].wanted_at = min(state.line[0].wanted_at, self.paxos.steady)
             # The holder's lease begins only now. A lone writer does not announce its transactions, so it may be in one.
             state.line[0].until = min(state.line[0].until, self.paxos.steady + state.line[0].seconds)
-        # Each event wakes two threads of its process. Notifying all owners would make a hand-over slower with each process.
+        # Notify only affected owners: each event wakes two threads, so a broadcast would slow hand-overs as the queue grows.
         if before and (after := self._views()) != before:
             write_lock = self._write_lock()
             for owner, view in before.items():
@@ -231,7 +231,7 @@ class Database(paxos.Replicated):
                     self.emit(topic(owner), write_lock)
 
     def _views(self) -> dict[int, tuple[bool, ...]]:
-        """Returns what each owner in the queue must know."""
+        """Returns each owner's view of the lock. An owner is notified when its view changes."""
         line, busy = self._state.line, self._state.busy
         views: dict[int, tuple[bool, ...]] = {lease.owner: (busy, lease.overtaken) for lease in line}
         if line:
@@ -262,7 +262,7 @@ class Database(paxos.Replicated):
         if not late and (proposing or any(owners.values())):
             return True
         for owner, present in owners.items() if self._watcher else ():
-            # A long transaction may outlast the restart.
+            # Leave the lock with a holder that is still in the same long transaction, which may outlast the restart.
             if not (present and owner == self._write_lock().holder and self._state.position == self._stops_at):
                 self._propose(Database.leave(owner).data)
         return False
@@ -319,8 +319,8 @@ class Database(paxos.Replicated):
     def write(self, owner: int, onto: bytes, packed: bytes, size: int | None, keep: bool) -> tuple[int, WriteLock]:
         """Changes pages, and returns a :class:`WriteOutcome`.
 
-        :param onto: the base that the writer has read. For the later parts of a large transaction: the name that
-            :func:`following` gives to the parts so far.
+        :param onto: the base that the writer has read. For the later parts of a large transaction: the result of
+        :func:`following` for the parts so far.
         :param size: the new number of pages. None: more parts follow, and readers see nothing yet.
         :param keep: whether the owner keeps the write lock although others wait.
         """
@@ -372,7 +372,7 @@ class Database(paxos.Replicated):
 
     @paxos.query
     def locate(self) -> bytes:
-        """Returns the path of this node's store, and the :class:`WriteLock`. Each transaction asks this, so it is cached."""
+        """Returns the path of this node's store, and the :class:`WriteLock`. Cached, because each transaction calls it."""
         if self._stops_at is not None:  # a transaction that began now could not commit
             raise NotAvailable("the node is stopping")
         if not self._located:
@@ -386,7 +386,7 @@ class Database(paxos.Replicated):
 
     @paxos.query
     def machine(self) -> str:
-        """Names the machine of this node."""
+        """Returns an identifier of the host that this node runs on."""
         return boot_name()
 
     @paxos.query
@@ -426,7 +426,7 @@ class Database(paxos.Replicated):
         self._seat = Seat(lambda: self._store.release())
         self._seat.use()
         self._store = store = PageStore(paths[0], self._opener)
-        # After a restore, the node opens the files again, and reads no marks.
+        # Check for lost commits here: after a restore, the node reopens the files without reading the marks.
         if store.path == self._closed_at[0] and store.durable[0] < self._closed_at[1]:
             raise store.damaged("it has lost commits while it was closed")
         if store.state:

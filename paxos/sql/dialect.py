@@ -1,4 +1,4 @@
-"""The driver ``sqlite+paxos`` of SQLAlchemy: its dialect for SQLite, with replicated connections and whole transactions."""
+"""The SQLAlchemy driver ``sqlite+paxos``: the SQLite dialect, with replicated connections and transactions that cover reads."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Dialect(SQLiteDialect_pysqlite):
 
     @classmethod
     def _is_url_file_db(cls, url: URL) -> bool:
-        return True  # the first group has an empty name, but needs the same pool
+        return True  # use the pool for files even for the first group, whose name is empty
 
     def create_connect_args(self, url: URL) -> tuple[list[str], dict[str, Any]]:
         options = dict(url.query)
@@ -47,7 +47,7 @@ class Dialect(SQLiteDialect_pysqlite):
         return [name], {**given, "uri": True, "check_same_thread": False, "isolation_level": _LEVELS[level]}
 
     def connect(self, *arguments: Any, **keywords: Any) -> Any:
-        """``connect_args`` may name a factory, which must not switch the early transactions off."""
+        """Mixes ``EarlyConnection`` into any factory from ``connect_args``, so that transactions still begin early."""
         factory = mixed(keywords.get("factory", EarlyConnection), EarlyConnection)
         if not isinstance(factory, type):
             raise ArgumentError(f"the factory must be a subclass of sqlite3.Connection, not {factory!r}")
@@ -68,7 +68,7 @@ class Dialect(SQLiteDialect_pysqlite):
 
     def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
         dbapi_connection.isolation_level = _LEVELS[level]
-        # As with a plain file without a shared cache, this level has no effect, but a program reads it back.
+        # READ UNCOMMITTED has no effect, as in plain SQLite without a shared cache. Store it, because a program reads it back.
         self.get_driver_connection(dbapi_connection).paxos_read_uncommitted = level == "READ UNCOMMITTED"
 
     def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:

@@ -1,4 +1,4 @@
-"""A replicated database as a file of SQLite: the part of the layer that talks to the node. ``_vfs.pyx`` calls it."""
+"""Presents a replicated database to SQLite as a file. This part of the VFS talks to the node; ``_vfs.pyx`` calls it."""
 
 from __future__ import annotations
 
@@ -55,10 +55,10 @@ opening: Final[ContextVar[tuple[ConnectionGate | None, float]]] = ContextVar("pa
 def last_error() -> BaseException | None:
     """The reason for the last "disk I/O error" or "unable to open database file" of a replicated database.
 
-    A connection of :func:`connect` raises this exception itself. Other connections get only a code from SQLite, so call
-    this function in the ``except`` clause. Each thread, task and greenlet has its own last error. A success does not clear
-    it. A new task begins with that of its parent, and so does a thread of free-threaded Python. None means that there was
-    no such error yet.
+    A connection of :func:`connect` raises this exception itself. Other connections get only a code from SQLite, so call this
+    function in the ``except`` clause. Each thread, task and greenlet has its own last error. A success does not clear it. A new
+    task inherits its parent's last error, and so does a thread of free-threaded Python. None means that there was no such error
+    yet.
     """
     failure = _failure.get()
     return None if failure is None else failure.error
@@ -70,10 +70,10 @@ def last_writer() -> DatabaseFile:
 
 
 def _sql_error(what: str, error: Exception, address: str = "") -> sqlite3.DatabaseError:
-    """Adds the advice for a user of SQL to an error of the library."""
+    """Converts a library error into a ``sqlite3`` error, with advice for SQL users."""
     message = f"{what}: {reason(error)}".replace("consistency='stale'", "reads='stale'")
     message = message.replace("make a new client", "call paxos.sql.disconnect() and connect again")
-    if isinstance(error, AccessDenied):  # as from SQLite's authorizer: programs retry after an OperationalError
+    if isinstance(error, AccessDenied):  # mimic SQLite's authorizer: programs would retry an OperationalError
         denied = sqlite3.DatabaseError(message)
         denied.sqlite_errorcode, denied.sqlite_errorname = sqlite3.SQLITE_AUTH, "SQLITE_AUTH"
         return denied
@@ -107,13 +107,13 @@ def _close_inherited() -> None:
 
 os.register_at_fork(after_in_child=_close_inherited)
 
-#: By plain connection: its main file.
+#: Maps each plain connection to its main file.
 _plain: Final[dict[int, DatabaseFile]] = {}
 
 
 @functools.cache
 def _watch_plain_connections() -> None:
-    """Installs an audit hook, the only way to get a connection from ``sqlite3``. Hooks are slow, so this is done on demand."""
+    """Installs an audit hook, the only way to see new ``sqlite3`` connections. Done on demand, since hooks are slow."""
     sys.addaudithook(_audit)
 
 
@@ -128,9 +128,9 @@ class DatabaseFile(Pages):
     """One replicated database in one connection."""
 
     parameters: Final = ("address", "reads", "nolock", "immutable", "cache", *OPTIONS)
-    #: By connection: the file that it is writing.
+    #: Maps each connection to the file that it is writing.
     writing: ClassVar[dict[int, DatabaseFile]] = {}
-    #: By connection: the file whose commit has failed, until the gate has ended the open cursors.
+    #: Maps a connection to the file whose commit has failed. The gate removes the entry when it ends the open cursors.
     failed_commits: ClassVar[dict[int, DatabaseFile]] = {}
 
     def __init__(self, group: str, parameters: dict[str, str]) -> None:
@@ -142,10 +142,10 @@ class DatabaseFile(Pages):
         self._group, self._address = group, parameters["address"]
         self._reads = parameters.get("reads")
         self.stale, self.lease_file = self._reads == "stale", -1
-        self._behind = False  # a stale reader knows that there may be a later state
+        self._behind = False  # a newer state may exist, so the next read must not be stale
         self._refused = False
-        self._waited = False  # whether the next lock is a new attempt of the busy handler
-        self._interruption: BaseException | None = None  # caught in the busy handler; the next lock raises it
+        self._waited = False  # whether the next lock request is a retry by the busy handler
+        self._interruption: BaseException | None = None  # caught in the busy handler; raised by `start_reading`
         self._commits = True
         self._checked = self._asked = self._due = 0.0
         self._progress: Callable[[int, int], None] | None = None
@@ -163,7 +163,7 @@ class DatabaseFile(Pages):
         self._session.interrupt()
 
     def admit_plain(self, db: sqlite3.Connection) -> None:
-        def try_it() -> None:  # no attribute shows check_same_thread. With gevent, this runs in a greenlet.
+        def try_it() -> None:  # probes check_same_thread, which no attribute shows. Under gevent, runs in a greenlet
             try:
                 sqlite3.Connection.cursor(db)
             except sqlite3.ProgrammingError as error:
@@ -233,14 +233,14 @@ class DatabaseFile(Pages):
         now = time.monotonic()
         # Skip the read: the busy handler tries about ten times in 0.2 s, so many waiting writers would slow the holder down.
         if waited and now < self._asked + _TRUSTED and self._session.is_refused():
-            self._refused, self.ahead = True, False  # a second run would wait once more
+            self._refused, self.ahead = True, False  # a rerun by `run_ahead` would wait a second time
             return False
         states = reached() if self._reads == "request" else None
         least = states.get((self._address, self._group)) if states else None
         stale, code = (self.stale or self.ahead or least is not None) and not self._behind, sqlite3.SQLITE_BUSY
         lease = self._reads == "lease" and not (stale or self._behind)
         self.trusted_until = 0  # in case the rest of this method fails
-        self.watermark = self._watermark(now) if lease else 0  # taken first, so the read is at least as new
+        self.watermark = self._watermark(now) if lease else 0  # read first, so the state is at least this new
         while code != sqlite3.SQLITE_OK:
             try:
                 path, position = self._session.locate(stale, lease)
@@ -260,10 +260,10 @@ class DatabaseFile(Pages):
                 if not self._session.pause(now, error):
                     raise _sql_error(f"cannot read the database {self._group!r}", error, self._address) from error
                 continue
-            # A node that has lost its disk catches up from an older state.
+            # Never go back before self.position: a node that has lost its disk catches up from an older state.
             code = code or self.begin(max(position, self.position))
             if code == sqlite3.SQLITE_MISMATCH and stale:
-                stale = False  # that older state may be from an earlier epoch
+                stale = False  # a node that is catching up may still be in an earlier epoch
             elif code == sqlite3.SQLITE_MISMATCH:
                 raise Unavailable(f"the database {self._group!r} was restored or made anew. {_AGAIN}")
             elif code != sqlite3.SQLITE_OK:
@@ -279,7 +279,7 @@ class DatabaseFile(Pages):
         return reached() is self.reached
 
     def _watermark(self, now: float) -> int:
-        if self._path and (self.lease_file < 0 or now >= self._checked + _TRUSTED):  # each start makes a new file
+        if self._path and (self.lease_file < 0 or now >= self._checked + _TRUSTED):  # a restart replaces the file
             self._close_lease()
             with contextlib.suppress(OSError), open(f"{os.path.dirname(self._path)}.lease", "rb", 0) as file:
                 if file.read()[24:] == clock_name() != b"":
@@ -346,9 +346,8 @@ class DatabaseFile(Pages):
             return statement()
         except sqlite3.Error as error:
             interrupted = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_INTERRUPT
-            has_waited = (
-                isinstance(error.__cause__, PaxosError) and time.monotonic() > until
-            )  # the wait for the node timed out
+            # Whether the wait for the node timed out.
+            has_waited = isinstance(error.__cause__, PaxosError) and time.monotonic() > until
             if not self.ahead or interrupted or has_waited or isinstance(error, Unavailable):
                 raise
             self.last_rowid = rowid
@@ -356,13 +355,13 @@ class DatabaseFile(Pages):
             self.ahead = False
             try:
                 self._end_first_run()
-            except BaseException:  # from a signal handler; no later statement may be in a chain
+            except BaseException:  # a signal handler raised; retry, so that no later statement joins a chain
                 self._end_first_run()
                 raise
         return statement()
 
     def _end_first_run(self) -> None:
-        self.end_invitation()  # the next read lock may only load the schema, and its end would drop the pending pages
+        self.end_invitation()  # the next read lock may be just for the schema; unlocking would drop the pending pages
         self._session.allow_chains(False)
         self._leave_chain()
 
@@ -372,7 +371,7 @@ class DatabaseFile(Pages):
             self._session.build_on(None)
 
     def read_pending(self) -> None:
-        """Lets a lone write build on the chain that has invited it (rule 70)."""
+        """Overlays the pending pages of the commit chain that this autocommit write was invited to join (rule 70)."""
         if (chain := self._session.invitation()) is not None and chain.base == self.base:
             self.ahead = True
             self._session.build_on(chain)
@@ -400,7 +399,7 @@ class DatabaseFile(Pages):
             raise NotCommitted(f"not committed: no write lock of {self._group!r}: {reason(error)}") from error
         if taken:
             self.writing[self.owner] = self
-        elif self._waited or not self.ahead:  # most waits are short, and a commit confirms the next state as well
+        elif self._waited or not self.ahead:  # not at once: most waits are short, and the commit checks its base
             self._behind, self.trusted_until, self.ahead = True, 0, False
         self._refused, self._waited = not taken, False
         _writer.set(self)
@@ -431,7 +430,7 @@ class DatabaseFile(Pages):
             if self._session.chain is not None:
                 base = self._session.commit_as_guest(self._session.chain, self.size, self._changes(), names)
             elif self.size >= self.old_size and self._session.has_guests(self.changed):
-                ahead = True  # a guest may cause a refusal
+                ahead = True  # allow a rerun: the commit may be refused because of a guest's write
                 self.drop_cache()
                 base = self._session.commit_chain(CommitChain(self.base, self.size, list(self._changes()), names))
             else:
@@ -455,7 +454,7 @@ class DatabaseFile(Pages):
             self.failed_commits[self.owner] = self
 
     def void_block_reads(self) -> None:
-        """Makes the open :func:`request` blocks read again, because they may have committed without knowing it."""
+        """Invalidates the reads of the open :func:`request` blocks, because a commit that seemed to fail may have succeeded."""
         note_commit(self._address, self._group, None)
 
     def _changes(self) -> Iterator[tuple[int, bytes, bytes]]:
@@ -505,7 +504,7 @@ class DatabaseFile(Pages):
                 file.invited = file.ahead = True
                 file._waited = file._behind = False  # the chain supplies the base, so no read is needed
         except BaseException as error:
-            file._interruption, file.trusted_until = error, 0  # a lone write would lock without `start_reading`
+            file._interruption, file.trusted_until = error, 0  # else an autocommit write would skip `start_reading`
         return True
 
     @staticmethod
@@ -516,7 +515,7 @@ class DatabaseFile(Pages):
         file._refused = False
         if (holder := file._session.holder()) and file._due:  # its busy handler has waited
             error.args = (f"{error}: {holder}",)
-        elif holder:  # a program with timeout=0 waits by itself, and may compare the whole text
+        elif holder:  # keep the message: a program with timeout=0 retries by itself, and may compare the text
             error.add_note(holder)
 
     @staticmethod
@@ -534,10 +533,10 @@ class DatabaseFile(Pages):
 
     @staticmethod
     def reason(since: int) -> BaseException | None:
-        """The exception of a call that began when there had been ``since`` failures."""
+        """Returns the exception recorded after the failure counter stood at ``since``, or None."""
         failure = _failure.get()
         if failure is None or failure.number <= since:
             return None
-        # Nobody raises the copy, so it gets no traceback. The number 0 hides the copy from a call that encloses this one.
+        # Store a copy, which is never raised and so gets no traceback. The number 0 hides it from any enclosing call.
         _failure.set(_Failure(copy.copy(failure.error), 0) if isinstance(failure.error, sqlite3.Error) else None)
         return failure.error

@@ -15,7 +15,7 @@ from typing import Final
 #: The process may open one store per this many descriptors. A store takes one descriptor, and so does each of its readers.
 _SHARE: Final = 32
 _MOST: Final = 2048  # each open store also has a cache
-_IDLE: Final = 3  # calls of `Seat.age` without a use
+_IDLE: Final = 3  # a store is released after more than this many calls of `Seat.age` without a use
 
 _lock = threading.Lock()
 _open: Final[dict[Seat, None]] = {}  # the least recently used comes first
@@ -68,7 +68,7 @@ class Seat:
             del _open[self]
 
     def leave(self) -> None:
-        """Says that the store is closed for good."""
+        """Frees the seat when the store is closed for good."""
         with _lock:
             _open.pop(self, None)
 
@@ -76,7 +76,7 @@ class Seat:
 def _after_fork() -> None:
     global _lock
     _lock = threading.Lock()
-    _open.clear()  # they belong to the parent
+    _open.clear()  # the open stores belong to the parent
 
 
 os.register_at_fork(after_in_child=_after_fork)

@@ -48,7 +48,7 @@ def sqlalchemy_url(
     """
     from sqlalchemy import URL
 
-    _checked_uri(address, group, **options)  # it refuses wrong options
+    _checked_uri(address, group, **options)  # validates the options
     given = {"address": address, "timeout": timeout, **options}
     query = {name: str(value) for name, value in given.items() if value is not None}
     return URL.create(

@@ -37,17 +37,17 @@ _DUE: Final = 4000  # a sync begins after this many pages and instances
 #: store (at least _LARGE slots) much earlier: after _DUE_IF_LARGE pages and instances.
 _LARGE, _DUE_IF_LARGE = 32768, 250
 _CUT: Final = 8192  # the most slots to truncate in one step, because truncating gigabytes is slow
-_SPARE: Final = 8  # slots that are not worth a move
+_SPARE: Final = 8  # this many wasted slots do not justify moving pages
 _ROUNDS: Final = 3  # rounds of shrinking. One may not be enough: readers and commits may hold the last slots
-_TRIES: Final = 100  # steps for which a move waits for the end of an instance
-_AT_A_TIME: Final = 16  # idle stores, of maybe thousands, that shrink at once. Each needs a thread and a descriptor
+_TRIES: Final = 100  # attempts to move pages while an instance is being applied
+_AT_A_TIME: Final = 16  # the most idle stores (of maybe thousands) to shrink at once; each needs a thread and an fd
 
 _shrinking: Final[WeakSet[Iterator[None]]] = WeakSet()
 logger = logging.getLogger("paxos.sql")
 
 
 def _sealed(path: Path, head: bytes) -> bytes:
-    """Returns the slot of a durable head. Its hash covers the store's name, so another store's head counts as damaged."""
+    """Pads a durable head and appends its hash. The hash covers the store's name, so another store's head fails the check."""
     head = head.ljust(PAGE - 8, b"\0")
     return head + hash64(head, hash64(os.fsencode(path.stem), 0)).to_bytes(8, "little")
 
@@ -62,7 +62,7 @@ def create(directory: Path, opener: Opener) -> None:
 
 
 class PageReader(Trees):
-    """A reader with its own descriptor and cache. So it sees what is in the file, and may outlast the :class:`PageStore`."""
+    """A reader with its own descriptor and cache. It sees the file's real contents, and may outlast the :class:`PageStore`."""
 
     pages = upload = notes = EMPTY
 
@@ -72,14 +72,14 @@ class PageReader(Trees):
         super().__init__(self.source)
 
     def hold(self, slots: Slots, pages: Root, upload: Root, notes: Root) -> None:
-        """Pins the present generation for the node itself. Any reader could forge a lock, so this pin is in memory."""
+        """Pins the current generation for the node itself. The pin is in memory, because any reader could forge a file lock."""
         self.pages, self.upload, self.notes = pages, upload, notes
         self._pins = slots.own_pins
         self._pins[self] = slots.generation
 
     def close(self) -> None:
         self._pins.pop(self, None)
-        self.release()  # a forked child may share the descriptor
+        self.release()  # unpin explicitly, because a forked child may share the descriptor
         self.use(None)
         self.source.close()
 
@@ -89,12 +89,12 @@ class PageStore:
 
     def __init__(self, path: Path, opener: Opener = StoreFile) -> None:
         self.path, self._opener = path, opener
-        self._lock = threading.Lock()  # nobody holds it during a sync
+        self._lock = threading.Lock()  # never held during a sync
         self._shown = False, 0, bytes(24)  # whether readers are served, the position, and the base
         self._replaced: list[Root] = []  # the trees that the next commit drops
-        self._marks: list[tuple[int, bytes]] = []  # those that are not in the file yet
+        self._marks: list[tuple[int, bytes]] = []  # the marks that are not in the file yet
         self._oldest = self._stored_oldest = -1
-        self._unsynced = 0  # pages and instances
+        self._unsynced = 0  # pages plus instances since the last sync
         self._rounds = 0  # the rounds of shrinking that are due even if the store is busy
         self._tended = 0  # the generation at the last call of `tend`
         self._work: Iterator[None] | None = None
@@ -121,7 +121,7 @@ class PageStore:
         if head[0] != _FORMAT:
             raise StorageError(f"{self.path} has the format {head[0]}; this release knows {_FORMAT}. Use a newer one")
         self._file.sync()  # a killed node may have left that head only in the page cache
-        #: The generation of the durable head, and that of a head on its way to the disk.
+        #: The generation of the durable head, followed by that of the head being synced, if any.
         self.durable = [head[1]]
         self.pages, self.upload, self._notes = roots = [(head[at], head[at + 1], head[at + 2]) for at in (2, 5, 8)]
         self._committed = self.pages, self.upload
@@ -159,7 +159,7 @@ class PageStore:
         return True
 
     def put(self, numbers: Sequence[int], pages: bytes, *, upload: bool) -> None:
-        """Stores up to ``AT_ONCE`` pages of a checkpoint. Those of the upload come last."""
+        """Stores up to ``AT_ONCE`` pages of a checkpoint. Store the committed pages before the upload's pages."""
         with self._lock:
             onto = self.pages if self.upload == EMPTY else self.upload
             size = max(onto[2], max(numbers, default=-1) + 1)
@@ -185,7 +185,7 @@ class PageStore:
             self._replace(EMPTY, True)
 
     def commit(self, position: int, base: bytes, state: bytes, mark: tuple[int, bytes], oldest: int) -> None:
-        """Ends an instance, and shows its pages to the readers."""
+        """Ends an instance, and publishes its pages to the readers."""
         if self._failure is not None:
             raise self._failure
         with self._lock:
@@ -204,10 +204,10 @@ class PageStore:
         if self._shown != (True, position, base):
             with self._lock:
                 self._head = self._slots.publish(True, position, base, self._committed[0], [], self.durable)
-                self._shown = True, position, base  # only now, because a query may try again after a full disk
+                self._shown = True, position, base  # set last, so a query can retry after a disk-full error
 
     def reader(self, *, committed: bool = False) -> PageReader:
-        """Pins the present state. Call this between two instances, or ask for the ``committed`` one."""
+        """Returns a reader that pins the current state. During an instance, pass ``committed`` to pin the last commit."""
         try:
             reader = PageReader(self.path, self._opener)
         except FileNotFoundError:
@@ -277,7 +277,7 @@ class PageStore:
         try:
             for _ in self._work or ():
                 return True
-        except Exception as error:  # after a failed sync, a second one would prove nothing
+        except Exception as error:  # never retry: after a failed sync, a successful one would prove nothing
             self._failure = error
             # Log the error now, because the next commit, which raises it, may be days away.
             logger.warning("the store %s cannot be synced or shrunk: %s", self.path, str(error))
@@ -301,7 +301,7 @@ class PageStore:
             self._slots.collect(self.durable)
 
     def _write_notes(self) -> None:
-        """Appends the new marks to the third tree, and then the state. Rewrites the tree if old marks must be dropped."""
+        """Appends the new marks and then the state to the tree of notes. Rewrites the tree if old marks must be dropped."""
         marks, end = (self._marks, self._marks_end) if self._oldest == self._stored_oldest else (self._all_marks(), 0)
         added = b"".join([_MARK.pack(instance, len(mark)) + mark for instance, mark in marks])
         data = self._slots.read(self._notes, end // PAGE, 1)[: end % PAGE] + added + self.state

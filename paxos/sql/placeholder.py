@@ -58,7 +58,7 @@ def put_placeholder(path: str, group: str) -> None:
                 os.fchmod(file.fileno(), 0o644)  # programs of other users check it, too
                 sync_data(file.fileno())  # after a loss of power, SQLite would mistake an empty file for a database
             with contextlib.suppress(FileExistsError):
-                os.link(draft, path)  # unlike a rename, it replaces nothing
+                os.link(draft, path)  # unlike rename, link never overwrites a file
     except (OSError, sqlite3.Error) as error:
         raise ConfigError(f"cannot put a placeholder at {path}: {error}. Let this user write in that folder") from error
-    refuse_real_file(path, group)  # another process may have come first
+    refuse_real_file(path, group)  # another process may have created the file first

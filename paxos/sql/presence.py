@@ -18,12 +18,11 @@ from typing import Final, NamedTuple
 from paxos.kernel import boot_name, byte_is_locked, share_byte
 
 # All times are seconds. None of them matters for safety.
-GRACE: Final = 0.002  # the longest allowed absence of a holder
+GRACE: Final = 0.002  # a holder loses the write lock after being absent this long
 LINGER: Final = 0.02  # the same for a waiter, and for a holder that has announced another commit
 LONG: Final = 0.05  # after this time, the waiters are notified that a transaction is long
-_MOST_WORK: Final = (
-    0.02  # the limit for one check of the locks. Only a process with a flood of locks makes a check this slow
-)
+# The CPU time limit for one check of the locks. Only a process with a flood of locks makes a check this slow.
+_MOST_WORK: Final = 0.02
 
 _BOOT: Final = boot_name()[:13]
 _descriptors: Final[dict[Presence, int]] = {}
@@ -70,7 +69,7 @@ class Presence:
     def hide(self) -> None:
         self.shown = False
         if self in _descriptors:
-            share_byte(_descriptors[self], self._owner, False)  # after a fork in C, a child has the descriptor, too
+            share_byte(_descriptors[self], self._owner, False)  # a child forked from C may share the descriptor
             os.close(_descriptors.pop(self))
 
 
@@ -128,7 +127,7 @@ class Watcher:
                     present = byte_is_locked(sites[each.site], each.owner)
                     work += thread_time() - begun
                     self._judge(each, seen, now, present)
-                    if work > _MOST_WORK:  # this thread also applies the values of all groups
+                    if work > _MOST_WORK:  # back off: this thread must also apply the values of all groups
                         pause = 10 * work
                         break
         if pause < math.inf:

@@ -1,4 +1,4 @@
-"""The protocol of a database's two ends: pages, their differences, and the write lock. See docs/internals/sql-format.md."""
+"""The protocol between connection and node: pages, their differences, and the write lock. See docs/internals/sql-format.md."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ PAGE: Final = 4096
 ZEROS: Final = bytes(PAGE)
 #: The most pages in one value. This limit bounds the memory and the time of a command.
 MOST_PAGES: Final = 240
-#: The processes that may wait for the write lock in order. Others try again later.
+#: The most processes that may queue for the write lock. Others retry later.
 MOST_WAITERS: Final = 256
 #: The shortest and the longest time, in seconds, for which an owner may keep others waiting.
 LEASES: Final = 0.1, 86400.0
-#: Seconds for each value of a large commit.
+#: The timeout, in seconds, for each part of a large commit.
 PART_TIME: Final = 30.0
 #: In the summary of a commit, this word means that the list of writes may be incomplete.
 UNKNOWN: Final = "unknown"
@@ -69,7 +69,7 @@ class WriteLock:
     """The owner that has the write lock. 0: nobody has it."""
     queue: tuple[int, ...]
     asked: bool
-    """Whether the holder's lease is counting down. Its node must then renew the write lock, or give it up."""
+    """Whether the holder's lease is counting down. The holder's node must then renew the write lock, or give it up."""
     busy: bool
     """Whether the node of the holder has reported that the holder is in a long transaction."""
 
@@ -97,7 +97,7 @@ def unpack(packed: bytes) -> tuple[bytes, bytes] | None:
         return None
     frame = packed[start:]
     try:
-        # The decompressor takes as much memory as the frame announces.
+        # Check the size first: the decompressor allocates as much memory as the frame header declares.
         if zstandard.frame_content_size(frame) != count * PAGE:
             return None
         data = _zstd.decompressor.decompress(frame)
@@ -117,7 +117,7 @@ def pack_summary(names: Iterable[str]) -> bytes:
 
 
 def summary_of(packed: bytes) -> list[str]:
-    """Returns the kinds of statements and the tables that the writer has named."""
+    """Returns the kinds of statements and the tables that the writer listed in the commit's summary."""
     stream = _zstd.decompressor.decompressobj()
     if (changes := unpack(packed)) is not None:  # `unpack` checks the size, which bounds the memory
         stream.decompress(packed[_COUNT.size + len(changes[0]) :])
@@ -125,7 +125,7 @@ def summary_of(packed: bytes) -> list[str]:
 
 
 def following(onto: bytes, packed: bytes, size: int | None) -> bytes:
-    """Returns the name of the state after a write. It has the epoch of ``onto``, and a checksum of the whole history."""
+    """Returns the base that identifies the state after a write: the epoch of ``onto``, plus a checksum of the whole history."""
     history = hashlib.sha256(onto + struct.pack("<q", -1 if size is None else size))
     history.update(packed)
     return onto[:8] + history.digest()[:16]

@@ -10,13 +10,13 @@ from paxos.sql.errors import Unavailable
 from paxos.sql.file import DatabaseFile
 from paxos.sql.placeholder import is_placeholder
 
-_FACTORY, _URI = 5, 7  # their positions among the arguments
+_FACTORY, _URI = 5, 7  # positions among the arguments of sqlite3.connect
 
 
 def translate(
     path: str, query: dict[str, str], name: str, arguments: tuple[Any, ...], keywords: dict[str, Any]
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """``path`` and ``query`` are what the program has asked for, and ``name`` is the URI of the database."""
+    """Returns the rewritten arguments. ``path`` and ``query`` come from the program, and ``name`` is the database's URI."""
     if not is_placeholder(path):
         raise Unavailable(
             f"{path} stands for a replicated database, but something has deleted or replaced this file. That has not "

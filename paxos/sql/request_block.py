@@ -19,10 +19,10 @@ Reached = dict[tuple[str, str], Location]
 class _Block:
     def __init__(self) -> None:
         self.reached: Reached = {}
-        #: 0 after the block has ended. A forked child would never see the end, so it counts as outside the block.
+        #: The process id, or 0 after the block ends. A forked child would never see that end, so it is treated as outside.
         self.process = os.getpid()
         self.lock = threading.RLock()
-        #: By group: the position of its latest commit.
+        #: Maps each group to the position of this block's latest commit there.
         self.written: dict[str, float] = {}
 
 
@@ -33,11 +33,11 @@ _blocks: Final[ContextVar[tuple[_Block, ...]]] = ContextVar("paxos-sql-blocks", 
 def request() -> Iterator[None]:
     """A block in which connections with ``reads="request"`` ask the leader only once for each database.
 
-    The block sees all commits that returned before it began, and its own commits. It may miss what others
-    commit meanwhile. So begin the block after the request has arrived. A nested block asks anew.
+    The block sees all commits that returned before it began, and its own commits. It may miss what others commit meanwhile. So
+    begin the block after the request has arrived. A nested block asks the leader again.
 
-    The block is a context variable. Tasks and ``asyncio.to_thread`` inherit it, until it ends. Other threads and
-    forked children are outside.
+    The block is a context variable. Tasks and ``asyncio.to_thread`` inherit it, until it ends. Other threads and forked children
+    do not inherit it.
     """
     block = _Block()
     token = _blocks.set((*[outer for outer in _blocks.get() if outer.process], block))
@@ -49,13 +49,13 @@ def request() -> Iterator[None]:
 
 
 def reached() -> Reached | None:
-    """Returns the states of the present block, if there is one. Each commit replaces the returned object."""
+    """Returns the oldest states that the current block may read, or None outside a block. Each commit replaces this dict."""
     blocks = _blocks.get()
     return blocks[-1].reached if blocks and blocks[-1].process == os.getpid() else None
 
 
 def note_commit(address: str, group: str, location: Location | None) -> None:
-    """Records a commit in the open blocks. They must read anew at other nodes, and at this node too if ``location`` is None."""
+    """Records a commit in the open blocks. Invalidates their reads at other nodes, and at this node if ``location`` is None."""
     for block in [block for block in _blocks.get() if block.process == os.getpid()]:
         with block.lock:
             states = {key: each for key, each in block.reached.copy().items() if key[1] != group}

@@ -1,7 +1,7 @@
 """The caller's end of the protocol of :class:`Database`. Each SQLite connection has one :class:`SqlSession`.
 
-The sessions of a process share one client for each node, and one place in the queue of each database. The node keeps that
-place for as long as the process shows that it needs it; see :mod:`paxos.sql.presence`.
+The sessions of a process share one client for each node, and one place in the write-lock queue of each database. The node keeps
+that place for as long as the process signals its presence; see :mod:`paxos.sql.presence`.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def _full(why: str) -> NotCommitted:
 def _candidates(path: str, socket: str) -> list[str]:
     """Returns the paths at which this process may find a store: each suffix of ``path`` in the socket's folder, then ``path``.
 
-    The socket is that of the running node, so its folder comes first. The path itself may lead to an old copy.
+    The socket's folder comes first, because it belongs to the running node. ``path`` itself may lead to an old copy.
     """
     parts, candidates = path.split(os.sep), []
     for start in range(1, len(parts) - 1):
@@ -100,12 +100,12 @@ class _Shared:
         self.title = f"the database {name!r} at {address}"
         self.group = client.group(name) if name else client
         self._process, self.write_locks = process, WriteLocks(self, limit)
-        #: Whether the group was dropped. New sessions then need another object.
+        #: Whether the group was dropped. New sessions then need a new `_Shared`.
         self.gone = False
         self.most_pages = MOST_PAGES
         self._socket = os.path.realpath(address.removeprefix("unix:")) if address.startswith("unix:") else ""
         self._last = b"", Location("", 0)
-        self._found = b"", ""  # the path of the store for the node, and for this process
+        self._found = b"", ""  # the store's path as the node sees it, and as this process sees it
         try:
             try:
                 machine = self.group.read(Database.machine(), consistency="stale")  # a stale reader needs no majority
@@ -116,24 +116,24 @@ class _Shared:
             raise ConfigError(f"the group {name!r}{kind} at {address} is no paxos.sql.Database: {error}") from error
         if len({machine, boot_name()} - {""}) > 1:
             raise ConfigError(f"{self.title} is on another machine. Run a node on this one, for example an observer")
-        with contextlib.suppress(NotAvailable):  # the node repairs its store, and the first statement waits for that
+        with contextlib.suppress(NotAvailable):  # the node is repairing its store; the first statement will wait
             self.locate(True)
 
     @property
     def closed(self) -> bool:
-        """Whether all sessions need another object: after a fork, or after :func:`disconnect`."""
+        """Whether this object is obsolete and must be replaced: after a fork, or after :func:`disconnect`."""
         return _process.get(os.getpid()) is not self._process
 
     @property
     def folder(self) -> str:
-        """The folder in which this process shows its presence. Under a shared folder, it can open only the store's folder."""
+        """The folder in which this process shows its presence. With the option ``share``, only the store's folder is usable."""
         inner = os.path.dirname(self._last[1].path)
         outer = os.path.dirname(inner)
         return inner if outer == os.path.dirname(self._socket) else outer
 
     def _ask(self, stale: bool, lease: bool = False) -> bytes:
         try:
-            # As bytes, the query takes the shortest path, and an answer that has not changed needs no decoding.
+            # Send the query as raw bytes: that is the fast path, and an unchanged answer then needs no decoding.
             answer: bytes = self.group.read(
                 _LOCATE.data, consistency="stale" if stale else "lease" if lease else "linearizable"
             )
@@ -160,11 +160,11 @@ class _Shared:
         return location
 
     def check_room(self, size: int, added: int, written: int, frees: bool) -> None:
-        """Refuses a commit that does not fit. ``added`` and ``written`` count the pages that it has yet to send."""
+        """Raises if a commit exceeds the quota or the disk space. ``added`` and ``written`` count only the unsent pages."""
         status = self.group.status()
         if added > 0 and 0 < status.quota < size * PAGE:
             raise _full(_OVER_QUOTA)
-        # A checkpoint during the upload has both old and new pages. Only a commit that frees pages may use that reserve.
+        # Reserve room for a checkpoint during the upload (old plus new pages), unless this commit frees pages.
         writable = status.room_to_change if frees else status.room_to_change // 3
         for verb, pages, room in ("add", added, status.room_to_grow), ("rewrite", written - max(added, 0), writable):
             if pages * PAGE > room:
@@ -179,10 +179,10 @@ class _Shared:
         """Returns the path at which this process can read a file of the node, or None if the node has just replaced it."""
         if found := _seen_at(path, self._socket):
             return found
-        self.group.read(Database.verify(-1), consistency="stale")  # the node repairs a file that it has lost
+        self.group.read(Database.verify(-1), consistency="stale")  # makes the node repair the file if it is lost
         if _located(_LOCATE.method.result(self._ask(True)))[0] != os.fsencode(path):
             return None
-        if found := _seen_at(path, self._socket):  # a file has no link while the node opens it again
+        if found := _seen_at(path, self._socket):  # retry: the link is missing while the node reopens the file
             return found
         for each in _candidates(path, self._socket):
             if missing := missing_right(each, os.R_OK):
@@ -225,17 +225,17 @@ class _Process:
             client.close()
 
 
-# By process id, because a server that is written in C may fork without telling Python. An entry is made at first use, because a
-# worker of gunicorn loads gevent after its fork.
+# Keyed by process id, because a server that is written in C may fork without telling Python. An entry is made at first use,
+# because a gunicorn worker loads gevent after its fork.
 _process: Final[dict[int, _Process]] = {}
 
 
 def disconnect() -> None:
-    """Gives up the write locks of this process, and ends its clients and threads. The next use of a database makes new ones.
+    """Gives up the write locks of this process, and ends its clients and threads. The next use of a database reconnects.
 
-    A process keeps its clients after its last connection, and they refuse an unrelated cluster at the same address. So call
-    this function if you have made a new cluster there, for example between two tests.
-    No other thread may use a database meanwhile.
+    A process keeps its clients after its last connection closes, and the clients refuse an unrelated cluster at the same address.
+    So call this function if you have made a new cluster there, for example between two tests. No other thread may use a database
+    meanwhile.
     """
     if (process := _process.pop(os.getpid(), None)) is not None:
         process.close()
@@ -243,7 +243,7 @@ def disconnect() -> None:
 
 @atexit.register
 def _at_exit() -> None:
-    """Releases idle write locks, but keeps the clients: later exit handlers may commit, when Python 3.12 can start no thread."""
+    """Releases idle write locks. Keeps the clients: later exit handlers may commit, and Python 3.12 starts no threads at exit."""
     process = _process.get(os.getpid())
     for shared in list(process.databases.values()) if process else ():
         if shared.write_locks.active is None:
@@ -274,7 +274,7 @@ def _filled(changes: Iterable[Change], old_size: int, size: int) -> Iterator[Cha
 
 
 class SqlSession:
-    """The calls of one SQLite connection. One thread at a time may use it. Only the first session of a process sends a message.
+    """The link from one SQLite connection to its node. Not thread-safe. Only a process's first session sends a message to open.
 
     :meth:`commit` raises errors of ``sqlite3``. The other methods raise those of :mod:`paxos`, such as ``NotAvailable``.
 
@@ -303,7 +303,7 @@ class SqlSession:
         self._interrupted_at = time.monotonic()
 
     def pause(self, since: float, error: Exception | None = None) -> bool:
-        """Sleeps before the next attempt of a wait for the node. Returns False if the wait must end."""
+        """Sleeps before retrying a call to the node. Returns False if the caller must give up."""
         passes = isinstance(error, NotAvailable | paxos.NodeClosed | paxos.OutcomeUnknown | None)
         in_time = self._interrupted_at < since and time.monotonic() < since + self.node_timeout
         if again := passes and in_time and not any(phrase in str(error) for phrase in _MISTAKES):
@@ -332,7 +332,7 @@ class SqlSession:
         return self._shared
 
     def locate(self, stale: bool, lease: bool = False) -> Location:
-        """Makes one read. The reader must then find ``serving`` and at least that position in the file, or ask again."""
+        """Asks the node for the store's location. Call again if the store is not ``serving`` or is behind that position."""
         try:
             location = self._live().locate(stale, lease)
         except UnknownGroup:
@@ -346,8 +346,8 @@ class SqlSession:
     def take_write_lock(self, base: bytes) -> bool:
         """Returns whether this connection has the write lock, and ``base`` names the newest state.
 
-        It gets the write lock from an idle holder, but does not wait for a long transaction.
-        If the result is False, the connection has a place in the queue.
+        This method takes the write lock from an idle holder, but does not wait for a long transaction. If the result is False,
+        the connection has a place in the queue.
         """
         self._used = True
         return self._patiently(self._live().write_locks.take, self, base, self.node_timeout)
@@ -360,7 +360,7 @@ class SqlSession:
         self._live().write_locks.wait(self, seconds, self._lone)
 
     def is_refused(self) -> bool:
-        """Whether the last wait ended without the lock. True acts as a refusal by :meth:`take_write_lock`, but needs no read."""
+        """Whether the last wait ended without the lock. Like a failed :meth:`take_write_lock`, but saves a read."""
         return self._live().write_locks.refuses(self)
 
     def holder(self) -> str:
@@ -442,7 +442,7 @@ class SqlSession:
             raise
 
     def allow_chains(self, allowed: bool) -> None:
-        """Only the first run of a lone write may begin or join a chain.
+        """Allows or forbids commit chains. Only the first attempt of an autocommit write may begin or join one.
 
         Greenlets have no chains, because a timeout in the sending greenlet would leave the outcome of all its guests unknown.
         """
@@ -452,7 +452,7 @@ class SqlSession:
         self.chain = chain
 
     def invitation(self) -> CommitChain | None:
-        """The chain that waits for the lone write of this connection."""
+        """Returns the commit chain that has invited this connection's autocommit write, or None."""
         return self._live().write_locks.invitation(self) if self._lone else None
 
     def has_guests(self, written: int) -> bool:
@@ -460,7 +460,7 @@ class SqlSession:
         return self._lone and written < UNASKED and self._shared.write_locks.next_guest() is not None
 
     def commit_chain(self, chain: CommitChain) -> bytes:
-        """Like :meth:`commit`, but includes the waiting lone writes. They get the outcome when the write lock is released."""
+        """Like :meth:`commit`, but includes waiting autocommit writes. They get the outcome when the write lock is released."""
         self._shared.write_locks.gather(chain)
         chain.note(MayBeCommitted("may be committed: the connection that sent this write was interrupted"))
         try:
@@ -472,7 +472,7 @@ class SqlSession:
         return base
 
     def commit_as_guest(self, chain: CommitChain, size: int, changes: Iterable[Change], names: set[str]) -> bytes:
-        """Like :meth:`commit`, for changes to the pending pages."""
+        """Like :meth:`commit`, but adds the changes to another connection's chain and waits for its outcome."""
         try:
             return self._shared.write_locks.extend(self, chain, size, list(islice(changes, UNASKED + 1)), names)
         except BaseException as error:

@@ -31,14 +31,13 @@ from paxos.sql.protocol import (
     topic,
 )
 
-_SLICE: Final = (
-    10  # while others wait, a busy process keeps the write lock for this many times the duration of a hand-over
-)
+# While others wait, a busy process keeps the write lock for this many times the duration of a hand-over.
+_SLICE: Final = 10
 #: A commit checks for disk space if it has more pages than this, or if the database grows past a multiple of this number.
 UNASKED: Final = 64
 # All times are seconds. None of them matters for safety.
 _ROUND: Final = 0.25  # the limit for the sum of the time slices of all queued processes
-#: A process is busy if it begins its next transaction sooner than a hand-over would take. These bound the hand-over time.
+#: The bounds of the estimated hand-over time. A process counts as busy if it begins its next transaction within that time.
 _LINGER: Final = 0.005, LINGER
 _GATHER: Final = 0.02  # the longest time that a commit waits for the statements of its guests
 _SILENT: Final = 0.25  # if a holder's node is silent for this long, the holder is assumed to be in a transaction
@@ -73,9 +72,9 @@ class _Place:
     #: Whether the connection is waiting, or has just waited. If not, it may have given up, so others may overtake it.
     coming: bool = False
     waited: bool = False
-    #: Whether a commit of another process has caused its last refusal.
+    #: Whether the connection was last refused because another process had committed.
     overtaken: bool = False
-    #: Whether it may join a chain.
+    #: Whether the connection has an autocommit write that may join a commit chain.
     lone: bool = False
 
 
@@ -86,21 +85,21 @@ class WriteLocks:
         self._shared, self._limit = shared, limit
         self.owner = secrets.randbelow((1 << 63) - 1) + 1
         self.write_lock = WriteLock(-1, 0, 0, b"", 0, (), False, False)
-        self._lock = threading.RLock()  # Ctrl-C could leave it held in `with self._changed`, which is written in Python
+        self._lock = threading.RLock()  # acquire directly: `with self._changed` runs Python, so Ctrl-C could leak it
         self._changed = threading.Condition(self._lock)
         self._places: dict[object, _Place] = {}
         #: The connection that acts on behalf of the process.
         self.active: object = None
         self._chain: CommitChain | None = None  # the chain of the active connection
-        self._presence, self._site = Presence(self.owner), ""  # the site is that of the last `take`
+        self._presence, self._site = Presence(self.owner), ""  # `_site` is the site sent with the last `take`
         self._grace = 0.0  # the node tolerates one absence of this length
         self._back_by = -math.inf
-        self._missed = False  # whether the node may have seen an absence, and may be giving the place up
+        self._missed = False  # whether the node may have seen this process absent, and may be dequeuing it
         self._asked_at = math.inf  # when other processes began to wait for this one
         self._begun_at = self._ended_at = self._waited_at = -math.inf
         self._quick = False  # whether the last transaction has begun soon after the one before it
         self._linger = _LINGER[0]
-        # The shortest time of a `take`, or 0. A read or the answer of a far node may need twice as long.
+        # The duration of the fastest `take` so far, or 0. A read, or a distant node's answer, may take twice as long.
         self._quickest = 0.0
         self._events: paxos.SyncSubscription | None = None
         self._listener: object = None  # the connection that receives the events for all waiters
@@ -228,7 +227,7 @@ class WriteLocks:
                     self._listener, self._waited_at = who, until
                 if (event := events.get(left)) is not None:
                     self.learn(event.value)
-            except PaxosError as error:  # the next attempt subscribes again, and reads what it has missed
+            except PaxosError as error:  # the next attempt resubscribes and reads the current state
                 logger.debug("%s: the events of the write lock have ended: %s", self._shared.title, error)
                 self._unsubscribe()
                 return
@@ -243,8 +242,8 @@ class WriteLocks:
             self._changed.wait(seconds)
         except BaseException:
             try:
-                self._changed.notify(0)  # it raises unless this thread has the lock
-            except RuntimeError:  # a time limit of gevent has ended the wait for the lock
+                self._changed.notify(0)  # raises unless this thread holds the lock
+            except RuntimeError:  # a gevent timeout interrupted `wait` before it reacquired the lock
                 self._lock.acquire()
             raise
 
@@ -272,7 +271,7 @@ class WriteLocks:
             until = monotonic() + (seconds if place.waited else max(seconds, LONG))
             round_ends = monotonic() + _ROUND if place.overtaken and not place.waited else until
             place.until, place.coming, place.waited, place.lone = until + _COMING, True, True, lone
-            with contextlib.suppress(NotAvailable):  # the next attempt reports it
+            with contextlib.suppress(NotAvailable):  # the next attempt reports the error
                 self._show()
         try:
             self._tidy_later()
@@ -285,7 +284,7 @@ class WriteLocks:
         return chain if (chain := self._chain) is not None and chain.guest is who else None
 
     def next_guest(self, asked: Container[object] = ()) -> object:
-        """Returns the first waiting connection if it has a lone write. So a chain never overtakes a waiter."""
+        """Returns the first waiter if it has an autocommit write, else None. So a commit chain never jumps the queue."""
         with self._lock:
             for who, place in self._places.copy().items():
                 if place.coming and who not in asked:
@@ -325,7 +324,7 @@ class WriteLocks:
     def keeps(self) -> bool:
         """Decides whether the process keeps the write lock after this commit, although others may wait.
 
-        A hand-over costs nothing as part of a commit. So the process lets go now if its time slice may end during the commit.
+        A hand-over is free as part of a commit. So release the lock now if the time slice may end during the commit.
         """
         with self._lock:
             keep = (self._quick or self._first() is not None) and self._in_slice(self._linger)
@@ -335,7 +334,7 @@ class WriteLocks:
     def end(self, who: object) -> None:
         """Ends a transaction or a wait. It sends nothing, because a finalizer may call it on the thread of the client.
 
-        A signal may interrupt it anywhere. A second call then does the rest.
+        A signal may interrupt this method at any point. Calling it again finishes the work.
         """
         with self._lock:
             self._changed.notify_all()
@@ -396,7 +395,7 @@ class WriteLocks:
 
     def give_back(self) -> None:
         if self._holds() and not self._shared.gone:
-            with contextlib.suppress(PaxosError):  # leaving only saves time, in case the node stops too
+            with contextlib.suppress(PaxosError):  # best effort: leaving only saves time if the node stops too
                 self._leave(_ATTEMPT + self._quickest)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import concurrent.futures  # its ThreadPoolExecutor cannot be loaded after the main thread has ended, but a client can
+import concurrent.futures  # load ThreadPoolExecutor lazily: unlike a client, it cannot load after main thread exit
 import sqlite3
 from collections import deque
 from collections.abc import Callable
@@ -60,7 +60,7 @@ class WriteThread:
                 self._transaction([call])
 
     def _transaction(self, calls: list[_Call]) -> list[_Call]:
-        """Finishes the calls. Returns those that must run again alone."""
+        """Runs the calls in one transaction, and completes their futures. Returns the calls that must be rerun separately."""
         again: list[_Call] = []
         try:
             db = self._connection()

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Arrays of the simulator. An array has room for 16 items, or for the next power of two."""
+"""Growable arrays for the simulator. The capacity is the length rounded up to a power of two, and at least 16."""
 from libc.stdint cimport uint8_t
 from libc.string cimport memset
 from paxos.native.protocol._types cimport xrealloc

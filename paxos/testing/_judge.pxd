@@ -42,7 +42,7 @@ cdef struct Ledger:                 # what the judge knows about one node and it
     uint64_t own_hi                 # incarnation
     uint64_t own_lo
     uint32_t restart_count          # number of the newest run
-    uint64_t durable                # position up to which the log is durable, as the node tells it to others
+    uint64_t durable                # position up to which the log is durable, in the form sent to other nodes
     uint64_t sig_hi                 # signature in the formation record; 0: the log has no such record
     uint64_t sig_lo
 
@@ -75,8 +75,8 @@ cdef struct Judge:
     uint64_t sig_hi                 # signature in these records
     uint64_t sig_lo
     uint32_t changes                # version of the membership: the number of chosen changes that took effect
-    uint32_t alpha                  # as the first record about the group names it
-    bint leases                     # true once the group has chosen a length of leases above 0
+    uint32_t alpha                  # the alpha in the group's first log record
+    bint leases                     # true once the group has chosen a non-zero lease length
     Epoch *epochs                   # ranges of instances with their voters, in ascending order
     size_t epoch_count
     uint64_t ballots                # number of ballots with which nodes stood for election

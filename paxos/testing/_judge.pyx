@@ -25,13 +25,13 @@
   holds a lease knows all values that any node knows to be chosen. The module _world contains these checks.
 - While a node holds a lease, it makes no promise and does not hand over the leadership. Its own readers see a chosen
   instance before the node tells other nodes that the instance is chosen (rule 21).
-- A node names its incarnation, its cluster and the position up to which its log is durable only after its disk has them
+- A node announces its incarnation, its cluster and the durable position of its log only after they are on its disk
   (rules 2, 10 and 31). A node whose log has a formation record never calls itself empty (rule 9).
 - A node that has dropped a group never takes part in it again (rule 35).
 - There is only one cluster. A node treats it as formed only after all first members durably hold the formation record
-  (rule 9). A node tells others only of chosen members.
+  (rule 9). A node announces only memberships that were chosen.
 
-All rules about instances, ballots and votes hold for each group by itself. Its first members are those in the first
+All rules about instances, ballots and votes hold for each group separately. A group's first members are those in the first
 records of the group.
 
 The judge learns from the simulated disks which data is durable. It does not rely on reports of the nodes. `Judge.why`
@@ -132,7 +132,7 @@ cdef bint nodes_formed(const Judge *j) noexcept nogil:
 
 
 cdef void nodes_identified(Judge *j, uint32_t index, const RecordIdentity *identity) noexcept nogil:
-    """Call this when the log of a node durably names its incarnation."""
+    """Call this when a node's identity record, which holds its incarnation, becomes durable."""
     cdef Ledger *l = &j.ledgers[index]
     if l.own_hi == identity.inc_hi and l.own_lo == identity.inc_lo:
         l.restart_count = max(l.restart_count, identity.restart_count)
@@ -146,11 +146,11 @@ cdef void nodes_identified(Judge *j, uint32_t index, const RecordIdentity *ident
 
 
 cdef void nodes_formation(Judge *j, uint32_t index, const Form *form, const uint8_t *members) noexcept nogil:
-    """Call this when the log of a node durably names the cluster and its first members."""
+    """Call this when a node's formation record, which lists the cluster's first members, becomes durable."""
     cdef Ledger *l = &j.ledgers[index]
     cdef Member member
     cdef uint32_t i
-    cdef bint begins = j.recorded == 0      # or begins anew, because no node has the earlier record any more
+    cdef bint begins = j.recorded == 0      # also true if all nodes have lost an earlier formation record
     if begins:
         j.sig_hi = form.sig_hi
         j.sig_lo = form.sig_lo
@@ -172,8 +172,8 @@ cdef void nodes_formation(Judge *j, uint32_t index, const Form *form, const uint
 
 
 cdef void starts_told(Judge *j, uint32_t index, const uint8_t *rows, size_t count) noexcept nogil:
-    """Checks what a node tells about the runs of nodes. A node whose log ends below a position that others have heard
-    would give up its log."""
+    """Checks that the restart counts and log positions in a frame are durable. Otherwise a node could restart with a log that
+    ends below a position known to others, and would discard that log."""
     cdef const Ledger *l
     cdef Start row
     cdef size_t i
@@ -246,7 +246,7 @@ cdef void accepted(Vote *v, const Ballot *ballot, uint32_t crc) noexcept nogil:
 
 
 cdef void made(Judge *j, uint32_t index, const uint8_t *table, size_t size) noexcept nogil:
-    """Learns the first members of a group from the first record of a node about the group."""
+    """Reads a group's first members from a node's first log record for that group."""
     cdef Membership m
     cdef Ledger *l
     cdef const Ledger *own
@@ -638,7 +638,7 @@ cdef void judge_chosen(Judge *j, uint32_t index, uint64_t instance, uint32_t cha
     cdef Value *known
     j.ledgers[index].at = instance
     j.ledgers[index].ahead = False
-    if instance < j.chosen_count and j.chosen[instance].value != NULL:      # a seed leaves a gap
+    if instance < j.chosen_count and j.chosen[instance].value != NULL:      # an initial checkpoint leaves a gap
         known = j.chosen[instance].value
         if (known.size != value.size or known.kind != value.kind or known.count != value.count
                 or memcmp(known.data, value.data, value.size) != 0):
@@ -688,7 +688,7 @@ cdef void lost(Judge *j, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexc
 
 cdef void judge_installed(Judge *j, uint32_t index, uint64_t instance, uint32_t chain) noexcept nogil:
     if j.group and instance > j.chosen_count and chain == 0x5EED5EED:
-        # The first node installs a seed (rule 73). The numbers are those of node/cluster/restore_group.py.
+        # The first node installs an initial checkpoint (rule 73). The numbers match node/cluster/restore_group.py.
         j.chosen = <Chosen *>array_reach(j.chosen, &j.chosen_count, instance - 1, sizeof(Chosen))
         j.chosen[instance - 1].chain = chain
         j.chosen[instance - 1].reign.version = instance

@@ -297,9 +297,8 @@ cdef class World:
         cdef Ledger *l = &self.w.judge.ledgers[index]
         self.wipe(index)
         if not self.node(index).copy and (l.own_hi, l.own_lo, l.sig_hi, l.sig_lo) != snapshot[2]:
-            # The disk is that of an earlier incarnation of this node, or of a time before it had joined the cluster. The
-            # others may have heard more of it than this disk has. So the judge no longer knows which starts and positions
-            # are too high.
+            # The snapshot is from an earlier incarnation of this node, or from before the node joined the cluster. Other nodes
+            # may have seen higher restart counts and log positions than this disk holds, so turn off the judge's check of both.
             l.own_hi, l.own_lo, l.sig_hi, l.sig_lo = snapshot[2]
             l.restart_count, l.durable = UINT32_MAX, UINT64_MAX
         for name, data in snapshot[1]:
@@ -431,7 +430,7 @@ cdef class SimEngine(NodeEngine):
     cdef void ask(self, SimNode *n) noexcept:
         """Gets the HELLO of all members that this node can reach, as native_ask does in production.
 
-        If this node is the only voter, it also asks the nodes that only cluster= names.
+        If this node is the only voter, it also asks the non-members that are listed in cluster=.
         """
         cdef uint8_t hello[HELLO_FRAME]
         cdef Formation *f = &self.host.formation

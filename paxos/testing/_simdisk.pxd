@@ -65,7 +65,7 @@ cdef struct SimDisk:
     uint64_t room                   # number of bytes that a full disk can still store
     bint read_fails                 # true: the next read fails
     int trouble                     # the faults that have made calls of this process fail: bits of Trouble
-    int ended_with                  # the same for the process that has ended last
+    int ended_with                  # the Trouble bits of the last process that ended
     # counters
     uint64_t synced                 # number of writes that became durable
     uint64_t torn                   # number of interrupted writes; the disk kept only some of their sectors
@@ -73,7 +73,7 @@ cdef struct SimDisk:
     # The disk calls this function when bytes of a file have become durable.
     void (*persisted)(void *context, const char *name, uint64_t offset, const uint8_t *data, size_t size) noexcept nogil
     void *context
-    bint rewritten                  # true after SimDataDir.replace(): the calls stop until a new log begins
+    bint rewritten                  # true after SimDataDir.replace(): `persisted` is not called until a new log begins
 
 cdef void simdisk_init(SimDisk *d, uint64_t seed, const int64_t *now) noexcept nogil
 cdef void simdisk_free(SimDisk *d) noexcept nogil

@@ -298,12 +298,12 @@ cdef int _unlink(Disk *disk, const char *name) noexcept nogil:
 
 
 cdef int _allocate(Disk *disk, int fd, uint64_t size) noexcept nogil:
-    """Reserved room behaves like zeros that were written: it may be missing, and a loss of power can take it."""
+    """Preallocates by writing unsynced zeros. So the disk may be too full, and a loss of power can undo the allocation."""
     cdef const SimFile *f = opened(<SimDisk *>disk.context, fd)
     if f == NULL:
         return EBADF
     if (<SimDisk *>disk.context).refuses_direct:
-        return EOPNOTSUPP           # this stands for a simple file system
+        return EOPNOTSUPP           # simulates a file system without preallocation
     cdef uint8_t *zeros = <uint8_t *>xzalloc(size - f.size)
     cdef int error = _write(disk, fd, zeros, size - f.size, f.size, False)
     free(zeros)
@@ -580,5 +580,5 @@ cdef class SimDataDir(DataDir):
             memcpy(f.data, <const char *><bytes>data, f.size)
 
     def entropy(self, size_t size):
-        """Random bytes that follow from the seed."""
+        """Returns random bytes derived from the seed."""
         return b"".join((random_next(&self.sim.random)).to_bytes(8, "little") for _ in range((size + 7) // 8))[:size]

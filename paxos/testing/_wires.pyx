@@ -15,7 +15,7 @@ cdef enum:
     SECOND = 1000000000
     PACKET = 1448                   # bytes
     RETRANSMIT = 200000000          # Linux sends a lost packet again after a round trip and this many ns
-    UNSENT = 131072                 # these two are the options of real sockets; see native/network/_conn
+    UNSENT = 131072                 # bytes; this and UNACKNOWLEDGED (seconds) match the socket options in native/network/_conn
     UNACKNOWLEDGED = 5
 
 

@@ -77,11 +77,11 @@ cdef struct Inbox:                  # events that wait for the next round of a n
     Event *items
     size_t count
 
-cdef struct SimNode:                # one process and its machine. Behind the members are machines for copies of them
+cdef struct SimNode:                # one process and its machine. World.nodes lists the members first, then their copies
     World *world
     uint32_t index
     uint32_t id                     # node id of the process. A copy has the id of the node that it was copied from
-    bint copy                       # true for a machine with a copy. The judge ignores what a copy does itself
+    bint copy                       # true if this machine runs a copy of a member. The judge ignores a copy's own actions
     Host *host                      # NULL while the process does not run
     SimDisk disk
     Exit exit
@@ -104,10 +104,10 @@ cdef struct SimNode:                # one process and its machine. Behind the me
     Inbox inbox
     uint32_t book[2][31]            # by node id - 1: index of the machine at the address in the membership, and of the
                                     # one at the address in cluster=. A node tries both in turn
-    uint32_t second                 # mask of the node ids - 1 that are due to be tried at the address in cluster=
-    bint newer                      # true if the node runs a newer release, which also speaks a newer version
-    bint only_newer                 # true if that release no longer speaks the version of this one
-    uint32_t connected              # mask of the node ids - 1 to which this node can send
+    uint32_t second                 # bit (node id - 1) is set if the next dial uses that node's address in cluster=
+    bint newer                      # true if the node runs a newer release, which also speaks a newer wire version
+    bint only_newer                 # true if the newer release no longer speaks the current wire version
+    uint32_t connected              # bit (node id - 1) is set if this node can send to that node
     uint32_t targets[31]            # by node id - 1: index of the process to which the connection leads
     uint32_t accepted               # mask of the processes from which this node accepts frames
     uint32_t rows[31]               # row of each other node in the newest membership that this node knows
@@ -152,7 +152,7 @@ cdef struct World:
     uint64_t late_count             # number of frames that were delayed by `late`
     uint64_t leased                 # number of events after which some node held a lease
     uint64_t silenced               # number of times that a node began to wait for room in its log
-    uint64_t unasked                # number of PREPARE frames that follow no hand-over
+    uint64_t unasked                # number of PREPARE frames that were not caused by a hand-over
     bint recording                  # true while the timeline is recorded
     TimelineEntry *timeline
     size_t timeline_count
@@ -171,13 +171,13 @@ cdef int world_run(World *w, int64_t until, uint64_t *which) noexcept nogil
 cdef void world_host(SimNode *n, Host *h) noexcept nogil        # connects a Host to the simulated world
 cdef int world_start(SimNode *n) noexcept nogil                 # starts a node whose Host is ready; returns a RunEnd
 cdef void world_wake(SimNode *n) noexcept nogil                 # schedules a round
-# Schedules a round of each engine that was woken after Python code has run. As in production, only the queues wake an
+# Call this after Python code has run. Schedules a round for each engine that was woken. As in production, only the queues wake an
 # engine, so a lost wake-up delays the node.
 cdef void world_woken(World *w) noexcept nogil
 # Makes the node stand for election in a group now, as if all other nodes had agreed. Safety must not depend on their
 # agreement. Returns a RunEnd.
 cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil
-# Writes a HELLO of a node for the node with another id.
+# Writes to `out` the HELLO that `n` sends to the node with the id `node`.
 cdef void world_hello(SimNode *n, uint32_t node, uint8_t *out) noexcept nogil
 
 cdef inline int64_t world_local(const SimNode *n) noexcept nogil:

@@ -137,7 +137,7 @@ cdef int64_t local_now(void *context) noexcept nogil:
 # ---- the rules about leases (rule 21), which need the clocks of all nodes ----
 
 cdef const GroupQueue *_leased(const SimNode *n, uint32_t group) noexcept nogil:
-    """Returns NULL if the node could not answer a read under its lease now. queues_leased makes this test with a lock."""
+    """Returns the group's queue if the node could answer a lease read now, else NULL. Like queues_leased, but without a lock."""
     cdef const GroupQueue *q = NULL if n.host == NULL else queues_group(&n.host.queues, group)
     return q if q != NULL and q.leased_until != 0 and world_local(n) < q.leased_until else NULL
 
@@ -244,7 +244,7 @@ cdef void post(World *w, uint32_t source, uint32_t target, const uint8_t *head, 
 
 
 cdef inline uint32_t node_at(const SimNode *n, uint32_t row) noexcept nogil:
-    """Returns the id - 1 of the node in a row of the membership, or the own id - 1 if the row is vacant."""
+    """Returns the id - 1 of the node in a row of the membership, or this node's id - 1 if the row is vacant."""
     cdef uint32_t node = n.host.formation.members.members[row].node
     return node - 1 if 0 < node <= n.world.node_count else n.id - 1
 
@@ -317,7 +317,7 @@ cdef uint32_t link_connected(void *context) noexcept nogil:
     cdef const SimNode *n = <const SimNode *>context
     cdef uint32_t i, mask = 0
     if n.host == NULL:
-        return 0                    # the node still asks the others (SimEngine.ask)
+        return 0                    # the node is still starting up (in SimEngine.ask)
     for i in range(n.host.formation.members.count):
         if n.connected & bit(node_at(n, i)):
             mask |= bit(i)
@@ -327,7 +327,7 @@ cdef uint32_t link_connected(void *context) noexcept nogil:
 cdef void link_report(void *context, Status *status) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
     cdef uint32_t i
-    status.bytes_received = 0           # only links count bytes, and they include those that are on their way
+    status.bytes_received = 0           # counted only in a world with links; includes bytes in flight
     for i in range(n.world.node_count):
         if n.world.nodes[i].wires != NULL:
             status.bytes_received += n.world.nodes[i].wires[n.id - 1].carried
@@ -399,7 +399,7 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
         wire_open(&n.wires[peer], w.now + w.delay_low, n.host.now, w.order)
     copies_answer(n.host, <const Frame *>members)
     if not membership_has(&w.nodes[target].host.formation.members, n.id, n.inc_hi, n.inc_lo):
-        size = formation_members(&w.nodes[target].host.formation, members)      # it refuses this node, and proves why
+        size = formation_members(&w.nodes[target].host.formation, members)      # the peer refuses us, with its members as proof
         if size != 0:
             members_told(n.host, <const Frame *>members, True)
     size = formation_members(&n.host.formation, members)
@@ -458,12 +458,12 @@ cdef void take(SimNode *n, uint32_t index) noexcept nogil:
     if not world_leads(&w.nodes[index], n):
         return                      # the new connection has ended already
     n.accepted |= bit(index)
-    if not n.connected & bit(w.nodes[index].id - 1):        # the peer is alive, so this node need not wait any more
+    if not n.connected & bit(w.nodes[index].id - 1):        # the peer is alive, so dial it without delay
         dial_later(n, w.nodes[index].id - 1, 0)
 
 
 cdef void dial_back(SimNode *n, uint32_t peer) noexcept nogil:
-    """Tells the process at the address of a peer soon what this node knows about its log (rule 31)."""
+    """Sends a HELLO to a peer's address soon, so that the peer learns what this node knows about the peer's log (rule 31)."""
     if n.connected & bit(peer):
         greet(n.world, n, peer, n.targets[peer])
     else:

@@ -1,6 +1,6 @@
 """A simulated cluster, with checks of everything that its nodes apply.
 
-Only time, the network, the disks and process exits are simulated (in ``_world`` and ``folders``). All other layers below
+Only time, the network, the disks and process exits are simulated (in ``_world`` and ``simfolders``). All other layers below
 :class:`paxos.Node` run as in production, and the same function builds them: see :mod:`paxos.node.assemble`. The
 whole cluster runs in one thread, and no call blocks.
 """
@@ -68,7 +68,7 @@ EPOCH: Final = 1_800_000_000 * SECOND
 #: How long the scrub of each node pauses between two passes, in simulated seconds.
 SCRUB_PAUSE: Final = 0.5
 
-#: A mark gets the system state after this many bytes. The seed takes one of these numbers, so that short runs have such marks.
+#: Bytes after which a mark includes the whole system state. The seed picks one value, so that short runs have such marks too.
 WHOLE_AFTER: Final = (1 << 12, 1 << 15, 1 << 22)
 
 #: The options that both the engine and the Python side of a node use, with their defaults in a simulation.
@@ -99,7 +99,7 @@ SEED_STRIDE: Final = 2000
 class Watched(StateMachine):
     """Wraps a state machine. Checks the values that the state machine gets, and the results that it gives.
 
-    The node looks at the class for the optional methods. So :func:`watched` adds the subclasses that a state machine needs.
+    The node detects optional methods on the class. So :func:`watched` mixes in one subclass per method that is implemented.
     """
 
     def __init__(self, replica: SimReplica, key: tuple[int, int], inner: StateMachine) -> None:
@@ -110,7 +110,7 @@ class Watched(StateMachine):
         replica.cluster.watchers[id(inner)] = self
         self.applied = -1
         self.directory: Path | None = None  # the folder of the state machine, while it is open
-        self.pins = 0  # the functions of its snapshots that the node has not called yet
+        self.pins = 0  # functions returned by `snapshot` that the node has not called yet
         self.commands_of = inner.commands_of  # type: ignore[misc]
         self.own_thread = inner.own_thread  # type: ignore[misc]
 
@@ -237,7 +237,7 @@ def _class_with(bases: tuple[type[Watched], ...]) -> type[Watched]:
 
 def watched(replica: SimReplica, key: tuple[int, int], machine: StateMachine) -> StateMachine:
     """Returns a :class:`Watched` with the same optional methods as ``machine``."""
-    has_snapshot(machine)  # raises an error if one of the two methods is missing
+    has_snapshot(machine)  # raises if only one of `snapshot` and `restore` is defined
     own = [name for name in _OPTIONAL if getattr(type(machine), name) is not getattr(StateMachine, name)]
     return _class_with(tuple(_OPTIONAL[name] for name in own))(replica, key, machine)
 
@@ -280,7 +280,7 @@ class _Kinds(Kinds):
         self._replica = replica
 
     def _source(self, kind: str) -> StateMachineFactory:
-        # A factory without a source makes state machines for bytes. Its calls may have effects on a test.
+        # A factory without `source` makes untyped state machines. Do not call it here: its side effects could affect a test.
         return cast("StateMachineFactory", getattr(self._factories[kind], "source", NoMachine))
 
     def stand_in(self, kind: str) -> StateMachineFactory:
@@ -300,7 +300,7 @@ class SimReplica:
 
     def __init__(self, cluster: Cluster, index: int) -> None:
         self.cluster = cluster
-        self.store = SimStore(cluster.archived if index < cluster.nodes else {})  # copies may fork the history
+        self.store = SimStore(cluster.archived if index < cluster.nodes else {})  # a copy gets its own archive
         self.index = index
         self.copy = index >= cluster.nodes  # whether this process runs on a copy of the node's directory, elsewhere
         self.id = index - cluster.nodes + 1 if self.copy else index + 1
@@ -316,7 +316,7 @@ class SimReplica:
         self.leaders: dict[int, Leader] = {}  # by group: the newest leadership that this process has seen
         self.restored = 0  # how often state machines were restored from a checkpoint
         self.tick_at = 0
-        self.skew = 0  # ns by which somebody has set the wall clock of this machine ahead
+        self.skew = 0  # ns by which this machine's wall clock runs ahead
 
     @property
     def machine(self) -> Machines | None:
@@ -371,7 +371,7 @@ class SimReplica:
             self.handle, self.group = handle, self.runtime.first
             self.runtime.start()
         except BaseException as error:
-            # The simulated world does not know this process before its engine has started, so it has not ended it.
+            # Clean up here: the simulated world only ends a process whose engine has started.
             if self.handle is None or self.group is not None:
                 handle.leave()
                 self.ended()
@@ -459,12 +459,12 @@ class SimReplica:
 class Cluster:
     """A simulated world with ``nodes`` nodes. Each node has a replica of the state machine.
 
-    At first, the cluster consists of the ``first`` nodes with the lowest ids. The other nodes may join later. ``own``
-    contains the options of single nodes, by node id. They replace the common ``options``.
+    At first, the cluster consists of the ``first`` nodes with the lowest ids. The other nodes may join later. ``own`` contains
+    the options of individual nodes, by node id. They override the common ``options``.
     ``kinds`` contains the kinds of groups that the nodes know, with a factory for the state machines of each kind.
-    A node may stop applying values only because of an
-    error in ``may_raise``. With ``parts=(a, b)``, values of more than ``a`` bytes travel in parts of ``b`` bytes.
-    ``disks`` has the files with which nodes begin, by node id. The judge of the protocol is then off.
+    A node may stop applying values only because of an error in ``may_raise``. With ``parts=(a, b)``, values of more than ``a``
+    bytes are sent in parts of ``b`` bytes.
+    ``disks`` maps node ids to their initial files, and turns off the judge of the protocol.
     With ``links``, the network behaves like TCP; see :class:`paxos.testing.SimCluster`.
     ``options`` are those of the engine, and ``node_options`` are those of the Python side; see :class:`paxos.Options`.
     """
@@ -529,7 +529,7 @@ class Cluster:
             replica.start()
 
     def when_ended(self, call: Callable[[SimReplica], None] | None) -> None:
-        """Calls ``call`` whenever a process has ended. None: calls nothing any more."""
+        """Calls ``call`` whenever a process has ended. None removes the callback."""
         self.on_ended = call
 
     def kinds_of(self, node: int) -> Mapping[str, Factory]:
@@ -600,7 +600,7 @@ class Cluster:
         if self._restored and not history:
             history += [((), ())] * instance  # no node applies the instances of the backup
         if instance > len(history) and machine.key[0] and instance % SEED_STRIDE == 0:
-            history += [([], []) for _ in range(len(history), instance)]  # no node applies the instances of a seed
+            history += [([], []) for _ in range(len(history), instance)]  # covered by an initial checkpoint
         if instance == len(history):
             history.append((values, results))
             return
@@ -653,8 +653,8 @@ class Cluster:
     def clone(self, nodes: Sequence[int], *, together: bool) -> bool:
         """Copies the directories of running nodes, and starts the copies on other machines.
 
-        The copies look for the members of the cluster. With ``together``, they also look for each other, because somebody
-        has given them their new addresses in ``cluster=``. Returns whether any copy runs.
+        The copies try to connect to the members of the cluster. With ``together``, they also connect to each other, as if an
+        operator had put their new addresses in ``cluster=``. Returns whether any copy runs.
         """
         running = [
             self.copies.setdefault(self.nodes + node - 1, SimReplica(self, self.nodes + node - 1))
@@ -676,7 +676,7 @@ class Cluster:
                 self.crash(copy)
 
     def set_links(self, links: Links) -> None:
-        """Replaces all links. Bytes that a socket has taken keep their time of arrival."""
+        """Replaces all links. Bytes that are already in flight keep their arrival time."""
         assert self.links, "this cluster was made without links"
         self._lay(links)
 
@@ -686,7 +686,7 @@ class Cluster:
             self.world.link(a - 1, b - 1, int(link.round_trip * SECOND / 2), int(link.rate), link.loss)
 
     def carried(self) -> Counter[tuple[int, int]]:
-        """The bytes that each link has taken so far, by the ids of sender and receiver."""
+        """The bytes that each link has carried so far, by the ids of sender and receiver."""
         return Counter({(a, b): self.world.carried(a - 1, b - 1) for a, b in self.links})
 
     def cut(self, sources: Sequence[SimReplica], targets: Sequence[SimReplica], both: bool = True) -> None:
@@ -720,7 +720,7 @@ class Cluster:
         return {} if newest is None else newest.groups.table.rows
 
     def votes(self, replica: SimReplica) -> bool:
-        """Whether a node has its vote in the first group, and in all other groups that count on it."""
+        """Whether a node can vote in the first group, and in every other group that lists it as a voter."""
         return self.world.votes(replica.index) and all(
             replica.side(id_) is not None and replica.status(id_).votes
             for id_, row in self.rows().items()

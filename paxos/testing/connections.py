@@ -1,7 +1,7 @@
 """Simulated connections between real clients and the real servers of simulated nodes.
 
-A connection is a stream, like one of TCP: the bytes of each direction arrive in order, or never. A fault begins at any byte of a
-write. Each direction has its own fate, so a request may reach its node long after its client has given up the connection.
+A connection is a TCP-like stream: the bytes of each direction arrive in order, or never. A fault can begin at any byte of a
+write. The directions fail independently, so a request may reach its node long after its client has disconnected.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from paxos.testing.simlinks import Link
 
 #: The shortest and the longest delay of a write without faults, in seconds.
 DELAY: Final = 0.00005, 0.0005
-#: The share of the writes that arrive in two pieces. This is no fault.
+#: The share of the writes that arrive in two pieces. This does not count as a fault.
 IN_PIECES: Final = 0.05
-#: The bytes that arrive together over a link.
+#: The packet size of a link, in bytes.
 PACKET: Final = 1448
 #: The faults of a write, and their weights.
 FAULTS: Final = {"broken": 5, "half open": 4, "stalled": 2, "silent": 1}
-#: The most seconds for which a connection stalls, and by which the requests on a half open one are late. A call with a short time
-#: limit expires after about 10 seconds.
+#: Upper bounds in seconds, picked at random: for a stall, and for the delay of requests on a half-open connection. For
+#: comparison, a call with a short timeout expires after about 10 seconds.
 STALLS: Final = 0.02, 0.3, 4.0
 LATE: Final = 0.01, 0.3, 3.0, 20.0
 
@@ -46,11 +46,11 @@ class _Client:
     breaks: float
     link: Link | None
     node: int = 0  # of the last connection
-    free_at: list[float] = field(default_factory=lambda: [0.0, 0.0])  # of the link: towards the nodes, and back
+    free_at: list[float] = field(default_factory=lambda: [0.0, 0.0])  # when the link is next idle: outbound, inbound
 
 
 class _Port:
-    """Takes the place of the socket at which the process of a node listens."""
+    """Simulates the listening socket of a node's process."""
 
     def __init__(self, node: Node) -> None:
         self.gate = ServeGate()
@@ -67,7 +67,7 @@ class _Port:
 
 
 class _End(asyncio.Transport):
-    """One end of a connection. It has the bytes that are on their way to it."""
+    """One end of a connection. It queues the bytes that are in flight towards it."""
 
     peer: _End
 
@@ -103,12 +103,12 @@ class _End(asyncio.Transport):
         return self._closing
 
     def close(self) -> None:
-        """The system still sends the bytes that it has taken, also after ``abort``."""
+        """Closes this end. Bytes that were already written are still delivered, even after ``abort``."""
         self._lose(None)
 
     abort = close
 
-    # -- the way to this end
+    # -- incoming bytes
 
     def post(self, data: bytes | None, delay: float) -> None:
         """Lets bytes arrive after ``delay`` seconds, and after all earlier bytes. None ends the stream."""
@@ -134,7 +134,7 @@ class _End(asyncio.Transport):
         self._wait()
 
     def silence(self) -> None:
-        """Loses all later bytes, and the end of the stream."""
+        """Silently drops everything that is sent to this end from now on, including the end of the stream."""
         self._last = math.inf
 
     def _wait(self) -> None:
@@ -163,7 +163,7 @@ class _End(asyncio.Transport):
     def _deliver(self, size: int) -> None:
         try:
             self._protocol.buffer_updated(size)
-        except PaxosError as error:  # the simulated loop would take it for the outcome of a call
+        except PaxosError as error:  # the simulated loop would ignore it, as it does a failed call
             raise Violation(f"a connection has raised {error!r} while it received bytes") from error
 
     def _lose(self, error: Exception | None) -> None:
@@ -184,13 +184,13 @@ class Connections:
         self.loop = loop
         #: How often each fault has happened, and how often clients have connected.
         self.hits: Counter[str] = Counter()
-        #: The time of the loop at which the last request that is on its way arrives.
+        #: The loop time at which the last request in flight arrives.
         self.quiet_at = 0.0
         self.dice = random.Random(f"connections {seed}")
         self._faulty = faulty
         self._ports: dict[int, _Port] = {}
         self._endpoints: dict[str, tuple[_Client, int]] = {}
-        self._clients: list[Client] = []  # the garbage collector would close them at a time that no seed decides
+        self._clients: list[Client] = []  # keep them alive: the GC would close them at a nondeterministic time
         self._watchers: list[Callable[[bytes], object]] = []
         self._ids = random.Random(f"ids of clients {seed}")
         loop.simulate_clients(self._connect, self._ids.randbytes)
@@ -214,7 +214,7 @@ class Connections:
     # -- the processes of the nodes
 
     def started(self, id_: int, node: Node) -> None:
-        """Lets a new process take connections."""
+        """Lets a new process accept connections."""
         self._ports[id_] = _Port(node)
 
     def ended(self, id_: int, end_calls: Callable[[], object], *, killed: bool) -> None:

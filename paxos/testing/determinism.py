@@ -146,7 +146,7 @@ class _Replica:
             self.machine.commit_instance(instance, b"mark of instance %d" % instance, instance)
 
     def hand_over(self, new: StateMachine, last: int) -> None:
-        """Gives the state after the instance ``last`` to a new object. A state on disk alternates restarts and snapshots."""
+        """Moves the state after instance ``last`` to a new object. A state on disk is alternately reopened and restored."""
         new.paxos.instance = last
         if has_marks(new) and last < 0:
             return  # a node makes no checkpoint before the first instance

@@ -10,7 +10,7 @@ from paxos.machine.replicated import Replicated
 
 
 def frozen_copies(machine: type[Replicated]) -> list[type[Any]]:
-    """Returns the classes that ``paxos freeze`` has copied from a class, the oldest first, without that of the present code.
+    """Returns the copies that ``paxos freeze`` has made of a class, oldest first. Omits any copy of the current code.
 
     Start a simulated cluster with the last one, and give the live class to :meth:`SimCluster.deploy`.
 

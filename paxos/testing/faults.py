@@ -59,7 +59,7 @@ GROUPS: Final[dict[str, tuple[str, ...]]] = {
     "checkpoint": ("checkpoint-slow", "checkpoint-hangs", "checkpoint-dies"),
     "configuration": ("clone", "addresses", "release"),
 }
-#: Groups with their own random generator, so that a seed has the same other faults with and without them.
+#: These fault groups have their own random generator, so enabling them does not change a seed's other faults.
 LATER: Final = ("checkpoint", "configuration")
 #: Kinds of faults that act on one group of a node. All others act on the whole node, or on its first group.
 OF_GROUPS: Final = ("stand", "transfer")
@@ -207,21 +207,21 @@ class Faults:
         #: for each node whose log a fault has damaged or removed: the incarnation of the node at that time
         self.rotten: dict[int, tuple[int, int]] = {}
         self.contradicted: set[int] = set()  # nodes that must quarantine their log when they start again
-        #: for each node that will get an older state of its disk: this state, whether it is already on the disk, and the
-        #: members at that time
+        #: for each node whose disk will be rolled back: the old disk snapshot, whether it has been restored yet, and the members
+        #: at the time of the snapshot
         self.older: dict[int, tuple[tuple[int, list[tuple[str, bytes]], tuple[int, ...]], bool, tuple[int, ...]]] = {}
-        self._older_files: dict[int, Image] = {}  # the files of the state machines in that state, if they go back, too
+        self._older_files: dict[int, Image] = {}  # the state machines' old files, if they are rolled back too
         self.down_until: dict[int, int] = {}
         self.held: set[int] = set()  # nodes that a test has stopped, and will start itself
         self.cut_number = 0
-        self.jumped = 0  # ns by which steady clocks have jumped in all
+        self.jumped = 0  # total ns by which steady clocks have jumped
         self.lasting: list[Callable[[], None]] = []  # ends the faults that would otherwise outlive ``stop``
         self._rot_limits: list[Callable[[SimReplica], bool]] = [self._is_minority]
 
     def limit_rot(self, may_rot: Callable[[SimReplica], bool], *, changing_members: bool = False) -> None:
         """Lets a node lose its log only if ``may_rot`` agrees.
 
-        By default, a minority of all nodes may lose their logs. With ``changing_members``, this default does not hold.
+        By default, a minority of all nodes may lose their logs. ``changing_members`` removes this limit.
         """
         if changing_members:
             self._rot_limits.remove(self._is_minority)
@@ -239,8 +239,8 @@ class Faults:
     def stop(self) -> None:
         """Undoes the faults that are in effect, prevents all later faults, and starts nodes that are down.
 
-        Running nodes get no other help. They are not even woken up, because this could hide a node that has stopped for
-        ever. So clocks stay as fast or slow as they are. Only a service manager's help remains: it restarts processes.
+        Running nodes get no other help. They are not even woken up, because this could hide a node that is stuck. So clocks keep
+        their drift. Processes that exit are still restarted, as by a service manager.
         """
         self.over = True
         self.world.heal()
@@ -301,16 +301,16 @@ class Faults:
             raise Violation(f"node {replica.id} reports a damaged log, but no fault has damaged it: {replica.damaged}")
 
     def _rolled_back(self, replica: SimReplica) -> bool:
-        """Gives a node the older state of its disk, if there is one. Returns whether the node may start now.
+        """Carries out a pending rollback of a node's disk, if there is one. Returns whether the node may start now.
 
-        A node can notice the older state only if it reaches a member of that time that has heard more (rule 31).
+        A node can detect the rollback only if it reaches a member from that time that has seen a later log position (rule 31).
         """
         if replica.id not in self.older:
             return True
         snapshot, done, members = self.older[replica.id]
         known = self.world.heard(replica.index, members) > snapshot[0]
         if done:
-            return known  # the last start failed
+            return known  # already rolled back, but the last start failed
         del self.older[replica.id]
         if not known or replica.id in self.rotten or not self._may_rot(replica):
             return True
@@ -409,7 +409,7 @@ class Faults:
             self._after(fault, lambda: self.world.network(**{name: NETWORK[name]}))
 
     def _falsify(self, replica: SimReplica, fault: Fault) -> bool:
-        """Causes a fault of CAMPAIGN_ONLY, in a subclass. Returns whether the fault had an effect."""
+        """Hook for a subclass to cause a CAMPAIGN_ONLY fault. Returns whether the fault had an effect."""
         raise ConfigError(f"only the tests of the library have the fault {fault.kind!r}: remove it from the schedule")
 
     def _partition(self, kind: str, replica: SimReplica, fault: Fault) -> bool:
@@ -478,7 +478,7 @@ class Faults:
         self.world.call_at(self.world.now + delay, lambda: self.revive(replica))
 
     def _judge_end(self, replica: SimReplica, why: str | None, error: BaseException | None = None) -> None:
-        """Checks that a fault permits the end of a process that has ended itself."""
+        """Checks that an injected fault explains why a process has ended itself."""
         _, met = self.world.end(replica.index)
         if replica.id in self.rotten:
             met = *met, "flip"
@@ -535,7 +535,7 @@ class Faults:
             handle.group(0).allow_leading(False)
 
             def stand_again() -> None:
-                # A node may have found its own reason not to lead. Then this fault must not take the reason away.
+                # Do not allow leading if the node has meanwhile forbidden it for its own reason: it needs a checkpoint.
                 group = replica.group
                 if replica.handle is handle and group is not None and not group.state.needs_checkpoint:
                     handle.group(0).allow_leading(True)
@@ -550,9 +550,8 @@ class Faults:
             def go_back() -> None:
                 if replica.up and replica.id not in self.older:
                     self._older_files.pop(replica.id, None)
-                    if (
-                        fault.number % 3
-                    ):  # otherwise the state machines are on another volume, and stay newer than the log
+                    # In one case of three, the state machines are on another volume, and stay newer than the log.
+                    if fault.number % 3:
                         self._older_files[replica.id] = files
                     self.older[replica.id] = snapshot, False, members
                     self.cluster.crash(replica)
@@ -587,14 +586,14 @@ class Faults:
             maker.slow_down(fault.length)
             self._until(fault, lambda: maker.slow_down(0))
         elif kind == "checkpoint-hangs":
-            maker.hang()  # the node must end this child process itself, also after the last fault
+            maker.hang()  # the node must kill this child process itself, even after all faults have ended
         else:
             maker.die()
         group.checkpoint(_Unawaited(BaseException))  # it may fail for any reason, such as a full disk
         return True
 
     def _configuration(self, kind: str, replica: SimReplica, fault: Fault) -> bool:
-        """Somebody starts copies of nodes, or restarts a node with wrong addresses or another release."""
+        """Simulates an operator who starts copies of nodes, or restarts a node with wrong addresses or another release."""
         count, number = len(self.cluster.replicas), fault.number
         others = [other.id for other in self.cluster.replicas if other is not replica]
         if kind == "clone":
@@ -608,12 +607,12 @@ class Faults:
             return False
         world, index = self.world, replica.index
         if kind == "release":
-            # A newer release still speaks the version of this one, or only newer versions.
+            # The newer release either still speaks the current wire version, or speaks only newer versions.
             only = number % 4 == 0
             world.release(index, newer=True, only=only)
             undo = partial(world.release, index, newer=number % 3 > 0, only=False)
         else:
-            # An address leads to another node, or two are swapped. Mostly, the membership has the right ones.
+            # One address leads to the wrong node, or two are swapped. Usually only cluster= is wrong, not the membership.
             only = number % 4 == 0
             a, b = others[number // 4 % len(others)], others[(number // 4 + 1) % len(others)]
             world.addresses(index, {a: b - 1, b: a - 1} if number % 3 else {a: b - 1}, members=not only)

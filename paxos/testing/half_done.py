@@ -13,25 +13,26 @@ from paxos.machine.commands import Command
 from paxos.machine.outcomes import is_exception
 from paxos.machine.replicated import Replicated, serving
 
-#: A test's budget of ChecksumWalk steps: the first amount, and what each call adds. So a large state is seldom checked.
+#: A test's budget of ChecksumWalk steps: the initial amount, and the increase per call. So a large state is seldom checked.
 _FIRST_STEPS, _STEPS_OF_A_CALL = 300_000, 200
 _MISSING: Final = object()
 
-#: Checksums of the parts of a state, each with a description of its change.
+#: The checksum of each part of a state, paired with the text to report if that part changes.
 _Sums: TypeAlias = set[tuple[str, int]]
 
 
 class HalfDone:
-    """Watches the replicas of a test. A walk of the state is slow, so the first replica only shows which calls raise."""
+    """Watches a test's replicas. Checksums are slow, so the first replica notes which calls raise, and the next checks those."""
 
     def __init__(self, steps: int = _FIRST_STEPS) -> None:
         self._steps = steps
-        self._raised: dict[object, list[int]] = {}  # by position in the log: the indexes of these calls
-        #: The message for the first such call.
+        self._raised: dict[object, list[int]] = {}  # by position in the log: the indexes of the calls that raised
+        #: The message for the first call that raised after a change.
         self.found: list[str] = []
 
     def run(self, root: Any, key: object, call: Any, values: Sequence[Any], events: Callable[[], int]) -> Any:
-        """Returns ``call(values)``. The value None is ``wake``. Replicas share a ``key``. Without one, it checks each call."""
+        """Returns ``call(values)``; the value None means ``wake``. Replicas share a ``key``; with no key, all calls are
+        checked."""
         machine = serving(root)
         self._steps += _STEPS_OF_A_CALL * len(values)
         if not values or type(machine).snapshot is not Replicated.snapshot or describe(type(machine)).tables:

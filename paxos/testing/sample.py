@@ -1,4 +1,4 @@
-"""The simulation that ``paxos sim`` runs by default. Copy it to begin one for your own class."""
+"""The simulation that ``paxos sim`` runs by default. Use it as a template for your own class."""
 
 from __future__ import annotations
 

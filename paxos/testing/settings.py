@@ -26,7 +26,7 @@ class Settings:
     command: Callable[[int, str], str] | None = None
     """Returns the command that repeats a run, from its seed and the numbers of its faults."""
     progress: Callable[[int, int], None] | None = None
-    """A function to call after each seed, with the number of seeds so far, and that of all seeds."""
+    """A function to call after each seed, with the number of seeds so far, and the total number of seeds."""
     report: Callable[[str, Any], None] | None = None
     """A function to call after each simulation, with the name of the simulation and its ``Report``."""
 

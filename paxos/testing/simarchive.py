@@ -9,7 +9,7 @@ from typing import Final
 
 from paxos.errors import StorageError
 
-#: The seconds that the requests of a node take, one after the other.
+#: The durations of a node's successive requests, in seconds. The sequence repeats.
 REQUEST_TAKES: Final = (0.1, 0.02, 0.1, 0.3, 0.002)
 
 
@@ -21,7 +21,7 @@ class SimStore:
     def __init__(self, objects: dict[str, bytes]) -> None:
         self.objects = objects
         self.requests: Counter[str] = Counter()
-        #: Gets the method before a request, and again after its effect. If it returns True, the request fails.
+        #: Called with the method's name before and after each request takes effect. If it returns True, the request fails.
         self.fails: Callable[[str], bool] = lambda method: False
 
     @contextmanager

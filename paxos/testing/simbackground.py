@@ -21,10 +21,10 @@ from paxos.native.engine._node_engine import GroupEngine
 from paxos.testing._sim import SimEngine, World
 
 SECOND: Final = 1_000_000_000
-#: The ns between two checks whether a method still hangs.
+#: The polling interval, in ns, while a method hangs.
 HANG_CHECKED: Final = SECOND // 10
 
-#: The seconds that the functions of snapshots take, one after the other. The node applies later instances meanwhile.
+#: The seconds taken by successive functions that `snapshot` returns. The node applies later instances meanwhile.
 FUNCTION_TAKES: Final = (0.2, 0.002, 0.05, 1.0, 0.002)
 
 #: While a simulated worker runs a method: the conditions that the method has given to ``hang_while``.
@@ -34,8 +34,8 @@ _hangs: Final[ContextVar[list[Callable[[], bool]]]] = ContextVar("hangs")
 def hang_while(condition: Callable[[], bool]) -> None:
     """Call this in ``apply`` or ``snapshot`` of a simulated state machine with ``own_thread``.
 
-    The rest of the method runs at once. But its node sees it return only when ``condition()`` is false. Outside a simulated
-    worker, this function does nothing.
+    The rest of the method runs at once. But the node sees the method return only when ``condition()`` is false. Outside a
+    simulated worker, this function does nothing.
     """
     _hangs.get([]).append(condition)
 
@@ -77,9 +77,9 @@ class SimBackground:
 
 
 class SimWorkers:
-    """Runs the methods of state machines with ``own_thread``. Each takes simulated time, in which the node goes on."""
+    """Runs the methods of state machines with ``own_thread``. Each takes simulated time, during which the node keeps running."""
 
-    #: The seconds that the methods take, one after the other. Some are so slow that timers and messages come between.
+    #: The durations of successive methods, in seconds. Some are long enough for timers and messages to interleave.
     TAKES: Final = (0.0001, 0.0001, 0.001, 0.0001, 0.0001, 0.0001, 0.02)
 
     def __init__(self, background: SimBackground, takes: Sequence[float] = TAKES) -> None:
@@ -87,7 +87,7 @@ class SimWorkers:
         self._takes = itertools.cycle(takes)
 
     def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
-        # The state changes in the middle of this time. So code that reads the state meanwhile may see either state.
+        # The state changes halfway through the method's duration, so a concurrent reader may see either state.
         half = next(self._takes) / 2
         hangs: list[Callable[[], bool]] = []
         background, world = self._background, self._background.world
@@ -116,10 +116,10 @@ class SimWorkers:
 
 
 class SimMaker(Maker):
-    """Makes checkpoints in a simulated child process. Faults make the process slow, stop it or end it.
+    """Makes checkpoints in a simulated child process. Faults make the process slow down, hang or die.
 
-    The state is written when the process starts, because a checkpoint has no later instances. The rest of the work takes
-    simulated time.
+    The state is written when the process starts, because a checkpoint must not include later instances. The rest of the work
+    takes simulated time.
     """
 
     def __init__(
@@ -154,11 +154,11 @@ class SimMaker(Maker):
         self.takes = takes
 
     def hang(self) -> None:
-        """Stops the child process, or the next one."""
+        """Makes the current child process hang, or the next one if none is running."""
         self.hangs_since = self._node.world.now
 
     def die(self) -> None:
-        """Ends the child process, or the next one, before its work is done."""
+        """Makes the current or next child process die before its work is done."""
         self.dies = True
 
     def needs_mirror(self, newest: Manifest | None) -> bool:

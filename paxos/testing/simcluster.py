@@ -66,8 +66,8 @@ Invariant = Callable[["SimCluster", int], object]
 FORMED_WITHIN: Final = 60.0
 LEVEL_WITHIN: Final = 60.0
 LIMIT: Final = 600.0
-#: Options whose defaults differ from those of a real node. The sizes are much smaller, because each node of each seed
-#: writes a new log. Returning nodes often need a checkpoint, because the log keeps nothing for them.
+#: Options whose defaults differ from those of a real node. The sizes are much smaller, because each node of each seed writes a
+#: new log. A node that was down often needs a checkpoint, because no log is retained for lagging nodes.
 DEFAULTS: Final[NodeOptions] = {"max_value": 1 << 16, "max_wait": 0}
 TUNING: Final = Tuning(batch_bytes=1 << 16, segment_bytes=1 << 18, log_hold=0, scrub_rate=0)
 
@@ -222,10 +222,10 @@ class SimCluster:
     """A cluster of ``nodes`` simulated nodes, with ids from 1 on. The nodes and the test share one event loop.
 
     A node makes new state machines at each start. Those with ``open_files`` get a temporary folder, which outlasts a crash. A
-    loss of power may set this folder back to an earlier moment. :meth:`close` removes it.
+    loss of power may revert this folder to an earlier state. :meth:`close` removes the folder.
 
     :param machine: a :class:`paxos.StateMachine` class or factory, or ``{id: factory}``, as for
-        :meth:`paxos.Node.open`. It may be missing if you use only groups.
+        :meth:`paxos.Node.open`. It may be omitted if you use only groups.
     :param kinds: the kinds of groups that the nodes know, as for :meth:`paxos.Node.open`.
     :param seed: decides the faults, the delays and the order of events.
     :param faults: "all", "none", or names of groups and kinds of faults, such as "crash,loss"; see
@@ -235,9 +235,9 @@ class SimCluster:
     :param limit: the maximum number of simulated seconds for one :meth:`run`.
     :param schedule: faults that replace the faults of the seed.
     :param links: a :class:`Link` for all pairs of nodes, or links by pairs of ids, such as ``{(1, 3): Link(rate=250_000)}``.
-        A pair holds for both directions, unless the reverse pair is there, too. Other pairs get ``Link()``. Without
-        ``links``, bytes cost no time, and faults lose, duplicate and reorder single frames.
-    :param allow_half_done: lets a command or ``wake`` raise an exception after a change or an event.
+        A pair applies to both directions, unless the reverse pair is also listed. Other pairs get ``Link()``. Without ``links``,
+        bandwidth is unlimited, and faults lose, duplicate and reorder single frames.
+    :param allow_half_done: lets a command or ``wake`` raise an exception after changing the state or emitting an event.
     :param options: as for :meth:`paxos.Node.open`, except ``require_mount``, ``tuning.spin`` and those for ports and TLS.
         If ``tuning`` does not name ``window``, ``batch_bytes`` or ``direct_io``, the seed decides them. By default, values
         and the log are small, and ``tuning.log_hold``, ``tuning.scrub_rate`` and ``max_wait`` are 0.
@@ -368,11 +368,11 @@ class SimCluster:
 
     @contextmanager
     def _undisturbed(self) -> Iterator[None]:
-        """Makes the global ``random`` follow the seed, and silences log messages about intended faults."""
+        """Seeds the global ``random`` from the cluster's seed, and silences log messages about intended faults."""
         state = random.getstate()
         random.setstate(self._global_random)
         try:
-            with quiet(), patch("paxos.group.system.timers.wake", self._wake):  # a node wakes the bare state machine
+            with quiet(), patch("paxos.group.system.timers.wake", self._wake):  # timers bypass the Watched wrapper
                 yield
         finally:
             self._global_random = random.getstate()
@@ -444,13 +444,13 @@ class SimCluster:
         self.cluster.watchers[id(root)].checked(wake_for, [None])
 
     def _note_failure(self, replicas: Sequence[SimReplica]) -> None:
-        """Remembers the first error of a state machine. Each turn of the event loop runs this twice, so it avoids calls."""
+        """Records the first error of a state machine. Avoids function calls, because it runs twice per event loop iteration."""
         listens = self.cluster.on_alarm is not None
         for replica in replicas:
             for group in replica.runtime.groups.running.values() if replica.group is not None else ():
                 if (error := group.state.cause.error) is not None and not isinstance(error, self.cluster.may_raise):
                     self._fail(replica, error)
-                # The group would go on, but a test that does not listen to alarms would miss the bug.
+                # The group survives a failed call and only raises an alarm. Fail here, or a test without on_alarm misses the bug.
                 elif not listens and (calls := group.applier.failed_calls).raised and (failed := calls.first_error()):
                     self._fail(replica, failed[2])
 
@@ -488,7 +488,7 @@ class SimCluster:
             side = replica.groups.running[group]
             for number, machine in _by_id(replica.machines[group]).items():
                 digest = getattr(serving(machine), "digest", None)
-                if digest is None or side.agreed.typed.waits:  # the object is not that of the code in force
+                if digest is None or side.agreed.typed.waits:  # this object does not run the code in force
                     continue
                 state = digest()
                 node, other = first.setdefault(number, (replica.id, state))
@@ -564,7 +564,7 @@ class SimCluster:
     def machine(self, node: int, machine: int = 0, *, group: str = "") -> Any:
         """The state machine object of a running node, as the factory made it.
 
-        While an old class of a :class:`paxos.Replicated` serves, this is the object of that class.
+        While an older version of a :class:`paxos.Replicated` class is in force, this is an instance of that version.
 
         :param machine: the id of the state machine, if there are several.
         :param group: the name of a group. The default is the first group.
@@ -590,13 +590,13 @@ class SimCluster:
         return None if replica is None else self._nodes.get(replica.id)
 
     async def connect(self, *nodes: int, breaks: float = 0.0, link: Link | None = None, timeout: float = 5.0) -> Client:
-        """Returns a real client with simulated connections, as :func:`paxos.connect` does. It ends with the cluster.
+        """Returns a real client with simulated connections, as :func:`paxos.connect` does. It closes with the cluster.
 
         :param nodes: the ids of the nodes that the client knows, in the order in which it tries them. Default: all nodes.
         :param breaks: the chance that a request or a reply meets a fault, from 0 to 1. The connection then breaks at any
-            byte, stalls, loses all further bytes, or delivers its requests up to 20 seconds after the client has left it.
+            byte, stalls, loses all further bytes, or delivers its requests up to 20 seconds after the client has disconnected.
             These faults end after the first ``seconds`` simulated seconds, or at :meth:`settle`.
-        :param link: the link that all connections of this client share. Without it, bytes cost no time.
+        :param link: the link that all connections of this client share. Without it, bandwidth is unlimited.
         :raises ConfigError: there is no such node, ``breaks`` is not a probability, or ``link`` is not a :class:`Link`.
         :raises NotAvailable: no node could be reached within ``timeout`` seconds.
         """
@@ -615,7 +615,7 @@ class SimCluster:
         """Proposes a value at a random running node. If the node refuses the proposal, tries again at a random node.
 
         :raises OutcomeUnknown: the value may have been executed, or may still be executed later.
-        :raises Refused: no node took the value within ``timeout`` seconds.
+        :raises Refused: no node accepted the proposal within ``timeout`` seconds.
         """
         return await self._write(lambda node, left: node.propose(value, timeout=left, machine=machine), timeout, False)
 
@@ -637,7 +637,7 @@ class SimCluster:
 
     async def _write(self, write: Callable[[Node, float], Awaitable[Any]], timeout: float, repeatable: bool) -> Any:
         until = self.loop.time() + timeout
-        unknown: OutcomeUnknown | None = None  # a later refusal does not end this doubt
+        unknown: OutcomeUnknown | None = None  # a later refusal does not resolve an unknown outcome
         while True:
             refusal: PaxosError = NotAvailable("all nodes are down")
             left = until - self.loop.time()
@@ -703,10 +703,10 @@ class SimCluster:
         *,
         kinds: Mapping[str, StateMachineFactory] | None = None,
     ) -> Node:
-        """Restarts a node with other code, and returns it. Use it to test a change of your rules on one node after the other.
+        """Restarts a node with different code, and returns the node. Use this to test a rolling upgrade.
 
-        If ``machine`` or ``kinds`` is missing, the node keeps that part of its code. The typed classes that this cluster had
-        before a class count as its frozen copies.
+        If ``machine`` or ``kinds`` is omitted, the node keeps that part of its code. Typed classes that this cluster ran earlier
+        act as the frozen copies of a newly deployed class.
         """
         await self.crash(node)
         for kind, factory in {"": machine, **(kinds or {})}.items():
@@ -773,9 +773,8 @@ class SimCluster:
         self.faults.held.clear()
         self.faults.stop()
         until = self.loop.time() + within
-        compared: set[int] = (
-            set()
-        )  # busy groups have rarely all caught up at once, so each one is compared as soon as it has
+        # Busy groups are rarely all caught up at once, so compare each group as soon as it has caught up.
+        compared: set[int] = set()
         while True:
             behind = {0: ""}
             if self.leader() is not None and self._compare_if_level(0):

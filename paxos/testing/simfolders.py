@@ -20,7 +20,7 @@ Image: TypeAlias = dict[str, bytes | None]
 
 #: A folder in memory. A sync takes no time there.
 MEMORY: Final = "/dev/shm"
-#: A loss of power goes back to one of at most this many earlier images.
+#: A loss of power reverts a folder to an earlier image. At most this many images are kept.
 IMAGES: Final = 4
 #: The instances between two images. Most seeds lose few commits, and some lose many.
 GAPS: Final = (1, 2, 4, 16, 48)
@@ -75,7 +75,7 @@ class SimFolder:
         self.path = path
         #: How often a loss of power has brought an earlier image back.
         self.set_back = 0
-        #: Returns what a loss of power leaves of a folder, in place of an earlier image. For a disk that sees the syncs.
+        #: Optional hook for a disk that tracks syncs: returns a folder's content after a loss of power, instead of an old image.
         self.after_power_loss: Callable[[Path], Image] | None = None
         self._dice = dice
         self._open: dict[Path, Callable[[], object]] = {}  # `close_files` of each open state machine, by its folder
@@ -92,10 +92,10 @@ class SimFolder:
         """Call this before ``open_files``. ``close`` is called if the process ends before ``closed``."""
         self._open[directory] = close
         if not any(directory.iterdir()):
-            self._images.pop(directory, None)  # they are from the state that the node has removed
+            self._images.pop(directory, None)  # the images are of a state that the node has deleted
 
     def closed(self, directory: Path) -> None:
-        """Call this before ``close_files``. The node may then replace the folder, so the images no longer hold."""
+        """Call this before ``close_files``. The node may then replace the folder, so the images become invalid."""
         del self._open[directory]
         self._images.pop(directory, None)
 
@@ -112,11 +112,11 @@ class SimFolder:
         self._gaps[directory] = self._dice.choice(GAPS) + size // BYTES_PER_INSTANCE
 
     def will_lose_power(self, power: bool) -> None:
-        """Says how the present process ends."""
+        """Sets whether the current process will end with a loss of power."""
         self._loses_power = power
 
     def process_ended(self) -> None:
-        """Leaves the files as the end of the process would. Then no state machine is open."""
+        """Closes all state machines, but leaves their files as a crash or a loss of power would."""
         power, self._loses_power = self._loses_power, False
         while self._open:
             directory, close = self._open.popitem()
@@ -128,7 +128,7 @@ class SimFolder:
                 self.set_back += 1
             else:
                 image = image_of(directory)
-            close()  # a real process could not do this, so the image undoes its effect on the files
+            close()  # a crashed process could not close its files, so put_image undoes the effect
             put_image(directory, image)
         if power:
             self._images.clear()  # all that is left is durable

@@ -1,4 +1,4 @@
-"""Applies the chosen instances of a group in order, and knows how far its state machines are."""
+"""Applies the chosen instances of a group in order, and tracks the position of its state machines."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from paxos.native.engine.engine_events import UNKNOWN, EngineEvent, Settled
 
 T = TypeVar("T")
 
-#: A mirror exists so that the node does not pause. So the node samples its state for a mirror only below this cost, in ns.
+#: Sample the state for a mirror only if that costs less than this many ns: the purpose of a mirror is to avoid pauses.
 QUICK_SAMPLE: Final = 25_000_000
 
 LEFT_BEHIND: Final = (
@@ -43,8 +43,8 @@ LEFT_BEHIND: Final = (
 class Applier(Receiver):
     """Runs the state machines of one group on the applying thread. Use it on that thread only.
 
-    ``last`` has the last instance that each state machine had applied at its start. :mod:`paxos.group.applying.own_thread` has
-    the other kinds of appliers.
+    ``last`` maps each state machine to the last instance that it had applied at startup. For the other kinds of appliers, see
+    :mod:`paxos.group.applying.own_thread`.
     """
 
     #: Whether the methods of the state machines run on other threads.
@@ -52,7 +52,7 @@ class Applier(Receiver):
     #: Whether ``run_apart`` uses another thread.
     restores_apart: ClassVar[bool] = False
 
-    # A node may have thousands of groups. With slots, the attributes share few cache lines.
+    # A node may have thousands of groups. Slots pack the attributes into few cache lines.
     __slots__ = (
         "_alarms", "_claimed", "_engine", "_proof", "_proposals", "_rewinding", "_unanswered",
         "failed_calls", "failures", "machines", "marked", "restores", "state", "suspended", "thread", "withheld",
@@ -83,16 +83,16 @@ class Applier(Receiver):
         # The highest instance that a state machine claims to have applied before this process started.
         self._claimed = max(last.values())
         self.applied = min(last.values())
-        # None after the replay has passed all checksums; see `unproven`. Until then: the number of instances in the recovered
-        # log, the number that the first leader has reported, and the deadline for that report.
+        # While the replayed state is unverified (see `unproven`): the instance count of the recovered log, the instance count
+        # that the first leader reported, and the deadline for that report. None once the replay has passed all checksums.
         self._proof: tuple[int, float, int] | None = None
         #: How often the state machines were restored from a checkpoint.
         self.restores = 0
         self._rewinding = False  # whether the engine may still deliver instances that it queued before the rewind
-        self._unanswered: dict[int, Settled] = {}  # the proposals of this node in the instances that were passed over
-        #: Whether the group applies nothing that the engine delivers; see :mod:`paxos.group.applying.recovery`.
+        self._unanswered: dict[int, Settled] = {}  # this node's proposals in deferred instances; see `pass_over`
+        #: Whether the group ignores the instances that the engine delivers; see :mod:`paxos.group.applying.recovery`.
         self.suspended = False
-        #: The other thread on which a method of the state machines runs now, or None.
+        #: The worker thread that is currently running a state machine method, or None.
         self.thread: threading.Thread | None = None
         #: The same object as ``machines`` if a state machine has marks, else None.
         self.marked = marked
@@ -112,7 +112,7 @@ class Applier(Receiver):
         done: Callable[[T | None, BaseException | None], object],
         progress: Callable[[], int] = int,
     ) -> None:
-        """Like ``run``, for work that replaces the whole state. No hang is reported as long as ``progress()`` changes."""
+        """Like ``run``, for work that replaces the whole state. It does not count as hung while ``progress()`` keeps changing."""
         self.run(work, done)
 
     def when_idle(self, call: Callable[[], object]) -> None:
@@ -125,26 +125,26 @@ class Applier(Receiver):
         last()
 
     def admit(self, events: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
-        """Takes new events. Returns the events that the group must handle now."""
+        """Receives new events, and returns those that the group must handle now. Subclasses may buffer the rest."""
         return events
 
     def keep(self, event: EngineEvent) -> None:
-        """Takes back an event that must wait for the end of a hang. ``admit`` returns it then."""
+        """Buffers an event until a hung method returns. ``admit`` then returns the event again."""
         raise NotImplementedError("only a method on its own thread can hang while the group handles events")
 
     # -- instances that are applied later
 
     def suspend(self) -> None:
-        """Stops applying what the engine delivers, because the next instances may leave the log, or have left it."""
+        """Stops applying delivered instances, because the next ones to apply are, or may soon be, trimmed from the log."""
         self.suspended, self.fast_path = True, False
         self._engine.poke()
 
     def pass_over(self, instance: int, settled: Settled) -> None:
-        """Remembers the callers of an instance that is applied later. The engine names them only in its first delivery."""
+        """Saves the waiting proposals of a deferred instance, because the engine lists them only in its first delivery."""
         if settled:
             self._unanswered[instance] = settled
             waiting = self._proposals.waiting
-            if len(self._unanswered) > 2 * len(waiting):  # most time limits end during a long hang
+            if len(self._unanswered) > 2 * len(waiting):  # prune: during a long hang, most proposals time out
                 entries = self._unanswered.items()
                 self._unanswered = {at: each for at, each in entries if any([seq in waiting for seq, *_ in each])}
 
@@ -192,7 +192,7 @@ class Applier(Receiver):
     # -- the fast path
 
     def open_fast_path(self) -> None:
-        """Lets the engine apply the next instances itself, if they need no work of the library; see Receiver."""
+        """Lets the engine apply the next instances itself, if they need no extra bookkeeping; see Receiver."""
         if (
             self.apply_batch is not None
             and self.state.serves
@@ -203,7 +203,7 @@ class Applier(Receiver):
                 return
             self.since = max(self.machines.last.values())
             system = self.machines.system
-            self.calls = None if system.parts else system.callers  # on the general path, a batch lets old parts expire
+            self.calls = None if system.parts else system.callers  # only the general path expires old parts
             agreed = system.agreed
             if agreed.has_timers:
                 pass_time = agreed.pass_time
@@ -217,7 +217,7 @@ class Applier(Receiver):
         self.fast_path = False
 
     def _commit(self, instance: int, chain: int, values: list[bytes], results: list[object]) -> None:
-        """Ends an instance of a state machine with marks on the fast path."""
+        """Commits an instance that the fast path has applied to a state machine with marks."""
         assert self.marked is not None
         if not self.marked.commit_applied(instance, chain, values, results):
             self.fast_path = False
@@ -231,7 +231,7 @@ class Applier(Receiver):
             self.marked.note_begun(instance)
         self.machines.results.note_failure(instance, self.machines.results.tally.total)
         self.machines.complete_table(instance, ())  # an instance on the fast path has no records about the cluster
-        self._engine.poke()  # the fast path brings no event, but the group must do its due work after a failure
+        self._engine.poke()  # wake the group to handle the failure, because the fast path produces no event
         self._not_applied(instance, error, settled)
 
     # -- the general path
@@ -287,17 +287,17 @@ class Applier(Receiver):
 
     @property
     def sure(self) -> int:
-        """The number of instances whose outcomes may leave this node."""
+        """The number of instances whose outcomes this node may reveal."""
         return self.failed_calls.sure(self.applied + 1)
 
     def _has_calls(self, instance: int) -> bool:
-        """Returns False if only records of the library await answers. A repair may need those, so they are not withheld."""
+        """Returns whether user calls await answers. Library records alone are not withheld, because a repair may need them."""
         return bool(self.withheld.takers_since(instance) & {ANY_NODE, self.state.node_id})
 
     def withhold(
         self, instance: int, takers: Sequence[int], results: Sequence[Sequence[object]], settled: Settled
     ) -> None:
-        """Ends an instance on the fast path in which a call has failed."""
+        """Withholds the results of a fast-path instance in which a call has failed."""
         self.withheld.note_takers(instance, takers)
         self.withheld.add(instance, results, settled)
         self._engine.poke()
@@ -309,7 +309,7 @@ class Applier(Receiver):
         state, system = self.state, self.machines.system
         if state.table_at is None or state.differs or instance <= state.table_at:
             return
-        is_next = instance == state.table_at + 1  # not if the log continues after a checkpoint that was not restored
+        is_next = instance == state.table_at + 1  # False if the log resumes after a checkpoint that was not restored
         state.set_table_at(None)
         if is_next:
             results = system.apply_cluster_records(instance, runs)
@@ -331,17 +331,17 @@ class Applier(Receiver):
             self.failures.apply_failed(instance, error)
 
     def check_claim(self, instance: int) -> None:
-        """Stops applying if a state machine claims this instance, which was not chosen when this process started."""
+        """Stops applying if a state machine claims to have applied ``instance``, which was not yet chosen at startup."""
         if instance <= self._claimed:
             self.fail_ahead(instance)
 
     def check_watermark(self, chosen: int) -> None:
-        """Stops applying if the state machines have instances from ``chosen`` on, although none of those was chosen."""
+        """Stops applying if the state machines claim to have applied instance ``chosen`` or later, which is not chosen yet."""
         if max(self.applied, self._claimed) >= chosen:
             self.fail_ahead(chosen)
 
     def fail_ahead(self, chosen: int) -> None:
-        """Stops applying, because the state machines have instances that were never chosen (rule 16)."""
+        """Stops applying, because the state machines claim to have applied instances that were never chosen (rule 16)."""
         self.failures.ahead(chosen, self.applied, self._claimed)
 
     def fail(self, error: BaseException) -> None:
@@ -366,14 +366,14 @@ class Applier(Receiver):
         return self.checksum if self.chained else None
 
     def unproven(self) -> bool:
-        """Returns whether checksums or a verdict may still prove the state wrong (rules 19, 64). Any thread may ask.
+        """Returns whether checksums or a verdict may still prove the state wrong (rules 19, 64). Any thread may call it.
 
         After a crash, the log may not say that its last record was chosen. A leader can confirm that. But stale reads and
         checkpoints must work without other nodes, so they wait at most ``GRACE`` for a leader.
         """
         if self.failed_calls.doubt is not None or (self.marked is not None and self._lacks_goal()):
             return True
-        if self.machines.agreed.typed.waits:  # for its code to come into force
+        if self.machines.agreed.typed.waits:  # the group waits for its code to come into force
             return True
         if (proof := self._proof) is None:
             return False
@@ -410,7 +410,7 @@ class Applier(Receiver):
         return {id_: max(instance, self.applied) for id_, instance in self.machines.last.items()}
 
     def begin_replay(self, chosen: int) -> None:
-        """Notes the number of instances that the log has at the start."""
+        """Prepares for the replay. ``chosen`` is the number of chosen instances in the log at startup."""
         for machine in self.by_id.values():
             expect_replay(unwrapped(machine), chosen)
         results = self.machines.results
@@ -424,7 +424,7 @@ class Applier(Receiver):
             self._proof = proof[0], max(self._engine.chosen(), self._engine.backlog()[0]), proof[2]
 
     def started(self, chain: int) -> None:
-        """Takes the chain checksum after the last applied instance from the log. 0: the log does not know it."""
+        """Sets the chain checksum after the last applied instance, as read from the log. 0: the log does not have it."""
         if chain:
             self.checksum, self.chained = chain, True
 

@@ -7,7 +7,7 @@
   node was down. Or the instance needs old rules that the code of this node no longer has. The node does not ask the others to
   make a checkpoint for this. So if only a minority could apply a value, the operator usually has time to skip it.
 
-A group that differs from other nodes fetches nothing.
+A group that has diverged from other nodes fetches nothing.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ FETCH_AGAIN: Final = 2.0
 #: A node that needs a checkpoint asks all other nodes repeatedly. The leader ignores the first requests, so that
 #: another node can make a new checkpoint. This is the number of ignored requests.
 LEADER_WAITS: Final = 2
-#: Seconds until the first search of a failed group. Each later pause is twice as long, up to ``LONGEST_PAUSE``.
+#: Seconds before a failed group first searches for a checkpoint. The delay then doubles, up to ``LONGEST_PAUSE``.
 FIRST_PAUSE: Final = 0.5
 LONGEST_PAUSE: Final = 4.0
 
@@ -44,7 +44,7 @@ LONGEST_PAUSE: Final = 4.0
 class Fetcher:
     """Fetches the checkpoints of one group, with ``rate`` bytes per second. Use it on the applying thread only.
 
-    The steps of ``group_tasks`` wait for the state machines. Those of ``tasks`` do not.
+    Steps of ``group_tasks`` wait until the state machines are idle. Steps of ``tasks`` do not wait.
     """
 
     def __init__(
@@ -96,7 +96,7 @@ class Fetcher:
         def needed() -> int:
             return self._engine.first_instance() if self._log_lacks_next_instance() else self._engine.chosen() + 1
 
-        # If the log only lacks newer instances, the engine reports that again. So the loop need not repeat for them.
+        # Retry only while the next instance to apply is missing. If only newer ones are missing, the engine reports them again.
         while not await self._fetch(needed):
             await self._tasks.sleep(FETCH_AGAIN)
             if self._applier.stopped or not self._log_lacks_next_instance():
@@ -105,7 +105,7 @@ class Fetcher:
     def _log_lacks_next_instance(self) -> bool:
         """Returns whether the next instance that the state machines need is missing in the log of this node.
 
-        A suspended group gets this instance from its files.
+        Always False for a suspended group, which reads that instance from its files instead of the log.
         """
         return not self._applier.suspended and self._applier.applied + 1 < self._engine.first_instance()
 
@@ -118,17 +118,17 @@ class Fetcher:
         # Another node makes a checkpoint on request. The target is fixed: if it rose with the writes, no node could meet it.
         needed = self._applier.applied + 1 if applies else self._engine.chosen()
         if (rescue := self._needed_for_rescue()) is not None and rescue > self._checkpoints.newest:
-            # This fetch takes the place of the search. Perhaps no node can make a later checkpoint.
+            # This fetch replaces `_search`, so use its target: the other nodes may be unable to make a later checkpoint.
             needed = rescue
         if self._checkpoints.running and (self._applier.hangs or self._checkpoints.pinned):
-            needed = max(needed, self._applier.applied + 2)  # a snapshot that hangs occupies the files of its instance
+            needed = max(needed, self._applier.applied + 2)  # go past the instance whose files a hung snapshot occupies
         for _ in range(LEADER_WAITS + 2):
             if self._checkpoints.newest >= needed or await self._fetch(lambda: needed):
                 break
             await self._tasks.sleep(FETCH_AGAIN)
 
     def rescue(self) -> None:
-        """Call this after the group has failed."""
+        """Starts searching for a checkpoint that lets the group resume. Call this after the group has failed."""
         if (self._searching is None or self._searching.done()) and not self._applier.differs:
             self._searching = self._group_tasks.start(self._search())
         self._changed.notify()
@@ -143,7 +143,7 @@ class Fetcher:
 
     async def _search(self) -> None:
         state, pause = self._applier.state, FIRST_PAUSE
-        # The log and the checkpoints of a node that differs are needed to find out who is right (rule 19).
+        # A diverged node fetches nothing: its log and checkpoints are needed to find out which node is right (rule 19).
         while state.stopped and not state.differs:
             await self._changed.until(lambda: state.cause.resumes_from is not None or self._is_behind())
             await self._group_tasks.sleep(pause)
@@ -226,9 +226,8 @@ class Fetcher:
         engine, applier, unapplied = self._engine, self._applier, self._checkpoints.unapplied
 
         def covered() -> int:
-            return unapplied.end(
-                self._checkpoints.newest
-            )  # ignores this node's log, which the installation will replace
+            # Ignore this node's log, because the installation will replace it.
+            return unapplied.end(self._checkpoints.newest)
 
         if applier.differs or not (
             offer.copied > engine.chosen() or covered() < engine.first_instance() <= offer.copied
@@ -279,10 +278,9 @@ class Fetcher:
         applier, resumes_from = self._applier, self._applier.state.cause.resumes_from
         resumes = resumes_from is not None and manifest.instance >= resumes_from
         if self._checkpoints.pinned and not applier.stopped:
-            applier.suspend()  # the function may hang, and the log must go on meanwhile
-        if applier.suspended or (
-            applier.stopped and not resumes
-        ):  # the replay or the next start restores the checkpoint
+            applier.suspend()  # the running snapshot function may hang, and the log must keep advancing
+        # A suspended or stopped group restores the checkpoint later: in the replay, or at the next start.
+        if applier.suspended or (applier.stopped and not resumes):
             self._checkpoints.failures.clear()
             self._continue_after(manifest, None)
         elif applier.applying:
@@ -325,7 +323,7 @@ class Fetcher:
         newest, chosen = self._retention.server.newest, self._engine.chosen()
         copied = min(self._checkpoints.unapplied.end(newest), chosen)
         table = self._engine.membership() if copied > newest and not self._applier.differs else b""
-        # The other node votes only when it has all instances up to this membership. So this node must be able to send them.
+        # The requester can vote only once it has all instances up to this membership. So offer it only if they are chosen here.
         if table and true_from(table) <= chosen:
             self._peers.send(node, Offer(question, leader, newest, copied, table))
         else:

@@ -1,17 +1,17 @@
-"""Runs the state machines of a group on other threads than the rest of the node; see :attr:`StateMachine.own_thread`.
+"""Runs the state machines of a group on worker threads instead of the applying thread; see :attr:`StateMachine.own_thread`.
 
 Only ``apply_batch``, and the methods that write or restore a snapshot, run there. While such a method runs, the events and
 callbacks of its group wait until it has returned. So no other code of the group uses its state machines, keys and
 results at the same time. The other groups go on.
 
-Calls still time out meanwhile. Only the applier notices that its state machine is slow. So the applier tells the engine when to
-pause the delivery of values.
+Calls still time out meanwhile. Only the applier notices that its state machine is slow. So the applier applies back-pressure: it
+tells the engine when to pause the delivery of values.
 
-After ``stuck_limit``, the method *hangs*. The group then behaves like a failed group until the method returns: it leads
-only as a last resort, follows changes of the members, and frees the log. See :mod:`paxos.group.applying.recovery` for the way
-back. A restore hangs only after ``stuck_limit`` without progress.
+After ``stuck_limit``, the method *hangs*. The group then behaves like a failed group until the method returns: it leads only as a
+last resort, follows changes of the members, and lets the log be trimmed. See :mod:`paxos.group.applying.recovery` for how it
+resumes. A restore counts as hung only after ``stuck_limit`` without progress.
 
-A state on disk may take minutes to restore. So its restores run on these threads also without ``own_thread``.
+A state on disk may take minutes to restore. So its restores run on these threads even without ``own_thread``.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ LOOKS: Final = 10
 class WorkerThreads:
     """The threads of one node that run methods of state machines. ``background`` passes results to the applying thread.
 
-    A method may hang for ever. So these threads do not keep the process alive, and a slow method keeps no other one waiting.
+    A method may hang forever. So these are daemon threads, and the pool grows so that a slow method does not block others.
     A group runs one method and one copy of its state at a time, so there are at most two threads for each group.
     """
 
@@ -69,7 +69,7 @@ class WorkerThreads:
         self._threads: set[threading.Thread] = set()
         self._busy = 0  # how many calls run, or wait for a thread
         self._begun: dict[threading.Thread, float] = {}  # the time at which each running method began
-        self._timer = False  # whether a timer checks the waiting calls
+        self._timer = False  # whether `_replace_slow_threads` is scheduled
 
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Runs ``work`` on a thread. Then runs ``done(result, None)`` or ``done(None, error)`` on the applying thread.
@@ -125,7 +125,7 @@ class WorkerThreads:
                 if surplus := len(self._threads) > self._busy + MOST:
                     self._threads.discard(thread)
             self._background.soon(partial(done, result, error))
-            del task, work, done, result, error  # an idle thread must not keep a group alive
+            del task, work, done, result, error  # an idle thread must not keep a group in memory
             if surplus:
                 return
 
@@ -140,7 +140,7 @@ class WorkerThreads:
             thread.join(max(until - time.monotonic(), 0))
 
     def run_all(self, calls: Sequence[Callable[[], object]], seconds: float) -> None:
-        """Runs calls at the same time, also after ``close``. Waits up to ``seconds`` for them, and begins none later."""
+        """Runs calls concurrently, even after ``close``. Waits up to ``seconds`` for them, and starts no call after that."""
         until, waiting, threads = time.monotonic() + min(seconds, threading.TIMEOUT_MAX), deque(calls), []
 
         def work() -> None:
@@ -151,7 +151,7 @@ class WorkerThreads:
                     call = waiting.popleft()
                 call()
 
-        with suppress(RuntimeError):  # the system may refuse a thread, and Python does so at its exit
+        with suppress(RuntimeError):  # starting a thread may fail, for example during interpreter shutdown
             for _ in calls[:MOST]:
                 thread = threading.Thread(target=copy_context().run, args=(work,), name="paxos-close", daemon=True)
                 thread.start()
@@ -187,14 +187,14 @@ class ThreadApplier(Applier):
         self._guard = guard
         self._stuck_ns = int(stuck_limit * 1e9)
         self._begun = 0  # time when the present method began, or last made progress
-        self._progress: Callable[[], int] | None = None  # measures the progress of the running method; None: none runs
-        self._seen = self._looked = 0  # its last result, and the time of that call
+        self._progress: Callable[[], int] | None = None  # progress function of the running method; None while idle
+        self._seen = self._looked = 0  # the last result of `_progress`, and when it was sampled
         self._deferred: list[EngineEvent] = []  # events that have arrived during the present method
         self._deferred_bytes = 0
-        self._paused = False  # whether the engine keeps the chosen values back
+        self._paused = False  # whether the engine's delivery of chosen values is paused
         self._calls: deque[Callable[[], object]] = deque()  # callbacks that wait for the end of the present method
-        self._first: Callable[[], object] | None = None  # comes before these callbacks
-        self._continue: Callable[[], object] | None = None  # comes after these callbacks
+        self._first: Callable[[], object] | None = None  # runs before the callbacks in `_calls`
+        self._continue: Callable[[], object] | None = None  # runs after the callbacks in `_calls`
 
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Calls ``work``, which uses the state machines, on a worker. Then calls ``done`` on the applying thread.
@@ -244,14 +244,14 @@ class ThreadApplier(Applier):
         self._first, self._continue = first, last
 
     def _catch_up(self) -> None:
-        """Does everything that had to wait for a method of a state machine."""
+        """Runs the work that was deferred while a state machine method was running."""
         if self.state.hangs:
             self.state.set_hanging(False)
-        # The node must notice the applied instance before its callers do. A waiting callback may begin a long snapshot.
+        # `_first` lets the node see the applied instance before callers do. Run it now: a callback may start a long snapshot.
         if self._first is not None and not self.applying:
             call, self._first = self._first, None
             call()
-        # The next values come last. Otherwise reads and checkpoints would wait as long as there are new values.
+        # Apply the next values last. Otherwise a steady stream of values would starve reads and checkpoints.
         while self._calls and not self.applying:
             self._guard(self._calls.popleft())
         if self._continue is not None and not self.applying:
@@ -281,7 +281,7 @@ class ThreadApplier(Applier):
             return [*deferred, *events] if deferred else events
         for event in events:
             if type(event) is ChunkFailed:
-                self._proposals.settle(event.number, event.code)  # a time limit has passed
+                self._proposals.settle(event.number, event.code)  # the proposal has timed out
                 continue
             self._deferred.append(event)
             self._deferred_bytes += EVENT_BYTES
@@ -307,7 +307,8 @@ class ThreadApplier(Applier):
         )  # fmt: skip
         self.state.set_hanging(True)
         self.suspend()
-        self._end_pause()  # the group must see a tombstone, and the engine deletes only delivered values
+        # Resume delivery: the group must see any tombstone, and the engine trims only delivered values.
+        self._end_pause()
         return True
 
     def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
@@ -338,15 +339,15 @@ class ThreadApplier(Applier):
 
 
 class StoringApplier(ThreadApplier):
-    """The applier of a state on disk without ``own_thread``. Only its restores leave the applying thread."""
+    """The applier of a state on disk without ``own_thread``. Only its restores run on a worker thread."""
 
     own_thread = False
     run = Applier.run
     apply = Applier.apply
-    _behind = False  # whether `admit` gives the waiting events in pieces
+    _behind = False  # whether `admit` is working off a backlog of events in batches
 
     def admit(self, events: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
-        """Returns the waiting events in pieces. Applying the whole backlog of a long restore would block the node."""
+        """Returns the buffered events in batches. Applying the whole backlog of a long restore would block the node."""
         if self._behind and not (self._deferred or self.applying):
             self._behind = False
             self._end_pause()

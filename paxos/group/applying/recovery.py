@@ -1,11 +1,11 @@
 """Brings the state machines of a group to the instance from which the log of the node continues.
 
-At the start, they restore a checkpoint if this is necessary, or faster than a replay of the log.
+At startup, the state machines restore a checkpoint if this is necessary, or faster than a replay of the log.
 
-The values of a group may leave the log before its state machines have applied them, for example while a method hangs. They are
-then in a fetched checkpoint, or in the files of :mod:`paxos.group.checkpoints.unapplied`. Such a group is *suspended*: it applies
-nothing that the engine delivers. It first restores the checkpoint, and applies the files. Then the engine delivers the later
-instances again. A group is also suspended while it waits for a schema, and before a damaged state is built again.
+The values of a group may be trimmed from the log before its state machines have applied them, for example while a method hangs.
+The values are then in a fetched checkpoint, or in the files of :mod:`paxos.group.checkpoints.unapplied`. Such a group is
+*suspended*: it ignores all that the engine delivers. It first restores the checkpoint, and applies the files. Then the engine
+delivers the later instances again. A group is also suspended while it waits for a schema, and before a damaged state is rebuilt.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from paxos.native.engine._node_engine import GroupEngine
 #: A group logs a warning after it has waited for a schema for this many ns.
 LONG_WAIT: Final = 5 * 10**9
 
-#: Is called with each instance from the files before the state machines get it, even if the group has stopped.
+#: A callback that sees each instance from the files of unapplied values before it is applied, even if the group has stopped.
 ReadRecords = Callable[[int, Runs], object]
 
 
@@ -60,13 +60,13 @@ class GroupRecovery:
         self._background = background
         self._applier, self._machines, self._state = applier, applier.machines, applier.state
         self._checkpoints, self._retention = checkpoints, checkpoints.retention
-        self.repair = repair  # only a group with marks has one
+        self.repair = repair  # None unless the group has marks
         self._directory = directory
         self._alarms = alarms
         self._foreign: Manifest | None = None  # checkpoint that was restored before the cluster was formed
         self._values: deque[tuple[int, int, Runs]] | None = None  # instances that were read from a file
         self._next = 0  # the instance after the last one that was taken from `_values`
-        #: The version whose schema this named group waits for, because it is ahead of the first group. 0: none.
+        #: The version whose schema this named group waits for, because the group is ahead of the first group. 0: none.
         self.awaited = 0
         #: The chosen watermark of the log at the start. The engine's status reports it only after the engine's first step.
         self.chosen_at_start = 0
@@ -76,18 +76,18 @@ class GroupRecovery:
     # -- startup
 
     def open_files(self) -> None:
-        """Opens the stored states, and finds out how far they are. Raises StorageError if one must not be used."""
+        """Opens the stored states, and reads their applied positions. Raises StorageError if a state must not be used."""
         if (marked := self._applier.marked) is not None:
             wrong = why_wrong(self._engine.files())
             try:
                 marked.open_all(wrong)
             except Exception as error:
-                # A wrong state is set aside only at startup. So a suspect state must fail the start, and not wait for room.
+                # A wrong state is set aside only at startup. So if the state is suspect, fail instead of waiting for disk space.
                 suspect = wrong is not None or marked.skips.stored_in(sys.maxsize) is not None
                 if not is_full_disk(error) or suspect or marked.has_memory:
                     raise
                 self._unopened_at = self._engine.recovered().first_instance
-                self._applier.fail(error)  # the repair waits for room
+                self._applier.fail(error)  # the repair will retry when the disk has space
             else:
                 self._applier.go_to_marks(at_start=True)
                 self._load_system()
@@ -98,11 +98,11 @@ class GroupRecovery:
 
     @property
     def unopened(self) -> bool:
-        """Whether a full disk has kept the stored states closed since the start."""
+        """Whether the stored states are still unopened because the disk was full at startup."""
         return self._unopened_at is not None
 
     def _reopened(self) -> None:
-        """Continues after a repair has opened the files. Does the checks that startup on a full disk has left out."""
+        """Continues after a repair has opened the files. Runs the checks that startup skipped because the disk was full."""
         first_instance, self._unopened_at = self._unopened_at, None
         if first_instance is not None and (marked := self._applier.marked) is not None:
             self._applier.go_to_marks(at_start=True)
@@ -123,7 +123,7 @@ class GroupRecovery:
                 raise self._no_checkpoint(first_instance)
             return None
         if self._applier.stopped:
-            return None  # these state machines only stand in for those that could not be made, or restored
+            return None  # the state machines are placeholders: the real ones could not be created or restored
         # Restoring a checkpoint is faster than replaying the whole log. But the restore is unnecessary if a state
         # machine stores its own state, and the log has all instances after that state.
         # If all stored states are as new as the checkpoint, only the state in memory is restored.
@@ -182,7 +182,7 @@ class GroupRecovery:
         self.restore(self._retention.newest, lambda error: None)
 
     def older(self, manifest: Manifest) -> list[int]:
-        """Returns the state machines that need a checkpoint. A stored state that is at least as new is kept."""
+        """Returns the ids of the state machines that are behind this checkpoint. A stored state at least as new is kept."""
         return [id_ for id_, instance in self._applier.last().items() if instance < manifest.instance - 1]
 
     def restore(self, manifest: Manifest, then: Callable[[BaseException | None], object]) -> None:
@@ -198,7 +198,7 @@ class GroupRecovery:
         def work() -> BaseException | None:
             nonlocal unread
             try:
-                if unread:  # the state machines must stay as they are if the checkpoint is damaged
+                if unread:  # verify first, so that a damaged checkpoint leaves the state machines untouched
                     self._checkpoints.store.verify_data(manifest)
                     unread = False
                 self._checkpoints.restore(manifest, older)
@@ -232,7 +232,7 @@ class GroupRecovery:
         self._applier.run_apart(work, done, progress)
 
     def _restore_another(self, damaged: Manifest, why: str) -> None:
-        """Lets the replay go on with an older checkpoint, with the log, or with a checkpoint of another node."""
+        """Rejects a damaged checkpoint. The replay falls back on an older one, on the log, or on another node's checkpoint."""
         self._retention.refuse(damaged, why)
         first_instance = self._engine.first_instance()
         covered = self._checkpoints.unapplied.end(max(self._checkpoints.newest, self._applier.applied + 1))
@@ -249,7 +249,7 @@ class GroupRecovery:
             self._await_schema(pending.version)
 
     def _await_schema(self, version: int) -> None:
-        """Suspends the group until this node has heard of the schema of a version, and has checked its code (rule 38)."""
+        """Suspends the group until this node has received the schema of a version, and has checked its code (rule 38)."""
         self.awaited, self._warns_at = version, self._engine.now() + LONG_WAIT
         self._state.note_waiting(
             f"this node applies no values of the group until it has the schema of version {version} from the first group. If "
@@ -275,7 +275,7 @@ class GroupRecovery:
     # -- a suspension
 
     def advance(self, read_records: ReadRecords) -> None:
-        """Does the next step of a suspended group. Call this only while no method of its state machines is running."""
+        """Runs the next recovery step of a suspended group. Call this only while its state machines are idle."""
         applier = self._applier
         if self.awaits_schema():
             return
@@ -298,14 +298,14 @@ class GroupRecovery:
                 self._end()
             return
         if not applier.applying:
-            self._engine.poke()  # other groups have their turn before the next step
+            self._engine.poke()  # yield to the other groups before the next step
 
     def _wake(self) -> None:
         if not self._state.closed:
             self._engine.poke()
 
     def apply_piece(self, read_records: ReadRecords) -> bool:
-        """Applies some instances of the files. Returns False if the files do not have the next instance."""
+        """Applies some instances from the files of unapplied values. Returns False if those files lack the next instance."""
         applier, first = self._applier, self._wanted()
         if not self._values or self._values[0][0] != first:
             self._values = deque(self._checkpoints.unapplied.values(first))
@@ -326,7 +326,7 @@ class GroupRecovery:
         return True
 
     def _wanted(self) -> int:
-        """Returns the next instance. A stopped group applies nothing, but must see the records that skip values."""
+        """Returns the next instance to read. A stopped group applies nothing, but must keep reading to see skip records."""
         after = self._applier.applied + 1
         return max(after, self._next, self._checkpoints.newest) if self._applier.stopped else after
 

@@ -1,4 +1,4 @@
-"""Builds a state on disk again after damage (rule 58), and opens it again after a full disk."""
+"""Rebuilds an on-disk state after damage (rule 58), and reopens it after the disk was full."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from paxos.group.tasks.runner import Task, Tasks
 from paxos.machine.statemachine import StateMachine, scrub_hook
 from paxos.native.engine._node_engine import GroupEngine
 
-#: Seconds between two checks for free space, and between two attempts to use it. The space may still be too small.
+#: Seconds between checks for free disk space, and between retries. A retry may fail because the freed space is still too small.
 LOOK_AGAIN: Final = 1.0
 TRY_AGAIN: Final = 5.0
 
@@ -36,10 +36,10 @@ class Repair:
         self._applier, self._marked, self._state = applier, applier.marked, applier.state
         self._checkpoints = checkpoints
         self._alarms = alarms
-        self._waiting: Task | None = None  # for room
+        self._waiting: Task | None = None  # the task that waits for disk space
 
     def begin(self, then: Callable[[], object]) -> None:
-        """Takes the group back to the time before instance 0, so that the replay builds the state again (rule 58).
+        """Rewinds the group to before instance 0, so that the replay rebuilds the state (rule 58).
 
         After a full disk, the group goes back only as far as its marks require. Calls ``then`` after success.
         """
@@ -70,7 +70,8 @@ class Repair:
             if failure is not None and (is_full_disk(failure) or not isinstance(error, DamagedState)):
                 applier.fail(failure)
             elif failure is not None:
-                raised = f"{type(failure).__name__}: {error_text(failure)}"  # the repr of an OSError lacks its file
+                # The repr of an OSError omits the file name.
+                raised = f"{type(failure).__name__}: {error_text(failure)}"
                 self._give_up(error, f"The repair has raised {raised}. Remove the cause")
             elif marked.has_memory and not has_checkpoint:
                 self._give_up(
@@ -91,7 +92,7 @@ class Repair:
         self._state.fail(error, text)
 
     def follow_failure(self) -> None:
-        """Call this after the group has failed. After a full disk it needs no checkpoint, and only waits for room."""
+        """Call this after the group has failed. If the cause is a full disk, waits for free space; no checkpoint is needed."""
         if (self._waiting is None or self._waiting.done()) and self._lacks_room():
             self._waiting = self._tasks.start(self._wait_for_room())
 
@@ -117,7 +118,7 @@ class Repair:
 
 
 def state_scrubs(tasks: Tasks, appliers: Iterable[Applier]) -> Iterator[StateScrub]:
-    """Yields the scrubs of the states on disk. Damage that they find begins a repair."""
+    """Yields a scrub function for each state on disk. If a scrub finds damage, a repair starts."""
 
     async def scrub(applier: Applier, machine: StateMachine, piece: int) -> int:
         def current() -> bool:
@@ -129,7 +130,7 @@ def state_scrubs(tasks: Tasks, appliers: Iterable[Applier]) -> Iterator[StateScr
             verify = scrub_hook(machine)(piece) if current() else None
             return 0 if verify is None else await tasks.run(verify)
         except DamagedState as error:
-            if current() and applier.damaged(error):  # otherwise the node may have replaced these files meanwhile
+            if current() and applier.damaged(error):  # ignore damage in files that may have been replaced since
                 raise
             return 0
 
@@ -139,7 +140,7 @@ def state_scrubs(tasks: Tasks, appliers: Iterable[Applier]) -> Iterator[StateScr
 
 
 class ReadGuard(StateMachine):
-    """Takes the place of a state machine in the reads of a group with marks. A read may find the state damaged."""
+    """Wraps a state machine for the reads of a group with marks, and starts a repair if a read finds the state damaged."""
 
     def __init__(self, machine: StateMachine, applier: Applier) -> None:
         self._machine, self._applier = machine, applier
@@ -152,7 +153,7 @@ class ReadGuard(StateMachine):
                 answers = computed(self._machine.read_batch, queries)
                 if (caught := caught_damage()) is None:
                     return answers
-                applier.damaged(caught)  # a query has turned the exception into an answer
+                applier.damaged(caught)  # the query caught DamagedState and returned an answer anyway
             except DamagedState as error:
                 applier.damaged(error)
         raise applier.state.explain(

@@ -1,1 +1,1 @@
-"""The bytes of a backup, and how a node or a client reads and stores them."""
+"""The backup format, and the code with which a node or a client reads and stores backups."""

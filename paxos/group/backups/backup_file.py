@@ -34,7 +34,7 @@ def save_backup(
         return info
     try:
         with new_file(Path(to)) as file:
-            # One large sync at the end would delay the log of a node that uses the same disk.
+            # Sync periodically: one large sync at the end would delay the log writes of a node on the same disk.
             return _copy(read, file, lambda: sync_data(file.fileno()), progress)
     except OSError as error:
         raise PaxosError(f"{to} cannot be written: {error.strerror or error}. Name another path") from error
@@ -83,7 +83,7 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
         raise ConfigError(f"{path.parent} is not a directory: create it, or name a file in an existing directory")
     handle, unfinished = tempfile.mkstemp(".unfinished", f".{path.name[:50]}.", path.parent)
     try:
-        with open(unfinished, "wb", opener=lambda *_: handle) as file:  # so that its `name` is the path
+        with open(unfinished, "wb", opener=lambda *_: handle) as file:  # so that `file.name` is the path
             yield file
             file.flush()
             sync_all(handle)

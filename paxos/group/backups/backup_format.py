@@ -1,6 +1,6 @@
 """Encodes and decodes backups; see docs/internals/backup-format.md.
 
-A backup is a series of records, so it can be written and read in one pass. The reader trusts nothing in it.
+A backup is a series of records, so it can be written and read in one pass. The reader treats it as untrusted input.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ VERSION: Final = 3
 MAGIC: Final = b"PXBACKUP"
 #: The body of the last record.
 END: Final = b"end"
-#: Before each body: its size, and the checksum of all bodies up to this one. So the order of records is checked, too.
+#: The header of each record: the body size, and a running checksum of all bodies so far, which also detects reordering.
 FRAME: Final = struct.Struct("<II")
-#: The largest body with JSON, in bytes.
+#: The maximum size of a JSON record body, in bytes.
 _MAX_TEXT: Final = 1 << 16
 
 
@@ -57,7 +57,7 @@ class GroupHead(msgspec.Struct, frozen=True):
 
 
 class Section(msgspec.Struct, frozen=True):
-    """One group of a backup. ``pieces`` yields (entry, piece, verified bytes), until the next section is read."""
+    """One group of a backup. ``pieces`` yields (entry, piece, verified bytes). It is valid until the next section."""
 
     head: GroupHead
     manifest: Manifest | None
@@ -77,13 +77,13 @@ class Framer:
         self._crc = checksum(context)
 
     def frame(self, body: bytes) -> bytes:
-        """Returns the bytes that stand before the next body."""
+        """Returns the header for ``body``, and advances the running checksum."""
         self._crc = checksum(body, self._crc)
         return FRAME.pack(len(body), self._crc)
 
 
 def framed(bodies: Iterable[bytes]) -> Iterator[bytes]:
-    """Yields the bytes of a backup with these records, and its end. No part is empty."""
+    """Yields the bytes of a backup with these records, followed by the end record. Never yields empty bytes."""
     framer = Framer()
     yield MAGIC
     for body in itertools.chain(bodies, [END]):
@@ -100,11 +100,11 @@ def saved_group(id_: int, name: str, manifest: Manifest, read: Callable[[int, in
 
 
 class BackupReader:
-    """Reads and verifies a backup. ``read(size)`` returns up to ``size`` bytes, and none at the end.
+    """Reads and verifies a backup. ``read(size)`` returns up to ``size`` bytes, or ``b""`` at the end.
 
-    ``name`` stands for the backup in errors. ``progress(what, done, total)`` counts groups and bytes. The constructor and
-    the methods raise DamagedBackup, or StorageError if the backup has a format that this build does not know. ``first`` is
-    the id of the group that comes first. It is not 0 only in an archive.
+    ``name`` identifies the backup in errors. ``progress(what, done, total)`` reports groups and bytes. The constructor and the
+    methods raise DamagedBackup, or StorageError if the backup has a format that this build does not know. ``first`` is the id of
+    the group that comes first. It is 0, except in an archive.
     """
 
     def __init__(
@@ -146,7 +146,7 @@ class BackupReader:
                 self._instances[head.name] = manifest.instance
                 pieces = self._pieces(head.name, manifest)
                 yield Section(head, manifest, pieces)
-                for _ in pieces:  # verifies those that the caller has not taken
+                for _ in pieces:  # verify the pieces that the caller has not consumed
                     continue
             else:
                 if head.state == "missing":

@@ -13,7 +13,7 @@ from paxos.errors import PaxosError
 
 
 class PartStream(io.RawIOBase):
-    """A subclass fetches the parts. Its ``close`` must complete ``_stop``, and may be called more than once."""
+    """A stream of parts that a subclass fetches. The subclass's ``close`` must complete ``_stop``, and must be idempotent."""
 
     def __init__(self, refuse_own_thread: Callable[[], None]) -> None:
         self._refuse_own_thread = refuse_own_thread

@@ -1,1 +1,1 @@
-"""The proposals and the reads of one group, until they have their answers."""
+"""Tracks the pending proposals and reads of one group until they are answered."""

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The usual path of a call of ``execute``: its batch is applied at the first attempt. See the stub _batches.pyi.
+"""The fast path of ``execute``, for batches that are applied at the first attempt. See the stub _batches.pyi.
 
 Threads share these objects. No method runs Python code, or makes an object that the garbage collector tracks, while it
 changes their fields. So each change is atomic.
@@ -26,7 +26,7 @@ from paxos.group.tasks.completion import nanoseconds
 cdef object Command = commands.Command
 cdef object Future = asyncio.Future
 cdef object DONE = answers.AnswerCode.DONE
-cdef object UNCHECKED = object()        # the owner of no command
+cdef object UNCHECKED = object()        # a sentinel that never matches the owner of a command
 cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
 cdef object PAUSE = 0.0001              # a thread waits this many seconds for the next call of another thread
 
@@ -36,13 +36,13 @@ cdef enum:
     # a slow link from the leader would be idle while the link to the leader is busy.
     SLOW = 50000000
     SHORT = 32768
-    # If all callers were in one batch, Python would be idle during its round trip. So a batch takes only as many calls as Python
-    # makes in about one round trip. A call of a thread takes ten times as long as that of a task.
+    # If all callers were in one batch, Python would be idle during its round trip. So a batch holds only as many calls as Python
+    # makes in about one round trip. A call from a thread costs ten times as much as a call from an asyncio task.
     MOST_CALLS = 384
     MOST_THREADS = 32
-    CROWD = 8                       # with fewer expected calls, a thread does not wait for them
-    GATHER = 3000000                # a thread begins no further pause after this many ns
-    WARY_CALLS = 256                # after a pause of GATHER ns, this many calls pause only for a full batch
+    CROWD = 8                       # a thread waits for other calls only if at least this many are expected
+    GATHER = 3000000                # a thread stops waiting for other calls after this many ns
+    WARY_CALLS = 256                # once a wait reaches GATHER ns, this many calls wait only if a full batch is expected
 
 
 cdef class FastSender:
@@ -68,7 +68,7 @@ cdef class FastSender:
         self.margin, self.longest = margin, longest
 
     cdef bint attempt(self, Together batch) except -1:
-        """Makes the first attempt. Returns False, and does nothing, if it needs more than the usual work."""
+        """Submits the first attempt of a batch. Returns False, and does nothing, if the batch needs the general path."""
         cdef Callers proposals = self.proposals
         offset = self.bounds.get(self.group_id)
         if offset is None or batch.timeout < 0 or batch.size + <Py_ssize_t>sizeof(CallHead) > proposals.batch_limit:
@@ -146,7 +146,7 @@ cdef class _Attempt:
         return self.batch.sender.resume(self.batch, self.ticket, self.lifetime_start, self.expiry, self.proposed_at)
 
     def done(self):
-        return False                # a cancelled batch must close its ticket, too
+        return False                # never done, so that even a cancelled batch gets its answer and closes its ticket
 
     def set_results(self, answers, /):
         self.set_result(answers[0])
@@ -178,7 +178,7 @@ cdef class Together:
     cdef readonly list values, completions, forms, requests
     cdef readonly double timeout
     cdef readonly Py_ssize_t machine
-    cdef Py_ssize_t size            # of the calls in a chunk
+    cdef Py_ssize_t size            # bytes that the calls occupy in a chunk
     cdef object opened              # time of the first call; None: it has not waited for others
     cdef bint of_threads
 
@@ -211,8 +211,8 @@ cdef class CallCollector:
     cdef Together batch
     cdef public bint alone
     cdef bint shared
-    cdef Py_ssize_t expected        # threads that have got a result, and have not called again; 0 after a pause in vain
-    cdef Py_ssize_t wary            # calls that are left of WARY_CALLS
+    cdef Py_ssize_t expected        # threads that got a result and should call again soon; reset if a wait gathers no call
+    cdef Py_ssize_t wary            # counts down from WARY_CALLS
 
     def __init__(self, bint shared):
         self.alone, self.shared = True, shared
@@ -227,7 +227,7 @@ cdef class CallCollector:
 
     cdef bint add_usual(self, completion, value, key, timeout, machine) except -1:
         cdef FastSender sender = self.sender
-        # Other types may run Python code in a comparison.
+        # Require exact types: comparing other types may run Python code, which would break atomicity.
         if sender is None or type(machine) is not int or (type(timeout) is not float and type(timeout) is not int):
             return False
         form = owner = None
@@ -294,8 +294,8 @@ cdef class CallCollector:
     cdef int begin_on_thread(self, Together batch) except -1:
         cdef Py_ssize_t crowd = MOST_THREADS if self.wary else CROWD
         batch.of_threads, self.alone, self.wary = True, False, max(self.wary - 1, 0)
-        # Ctrl-C may interrupt the main thread, so no other call may depend on it. Another thread may open a batch during
-        # `current_thread`, so the test for an open batch comes last.
+        # The main thread never collects a batch: Ctrl-C could interrupt it and strand the other calls. Check `self.batch` last,
+        # because another thread may open a batch during `current_thread()`.
         if self.expected >= crowd and self.shared and current_thread() is not main_thread() and self.batch is None:
             return self.wait_for_threads(batch)
         self.expected = max(self.expected - 1, 0)
@@ -319,7 +319,7 @@ cdef class CallCollector:
         return 0
 
     cdef int send_if_open(self, Together batch) except -1:
-        """Sends a batch of threads, unless another thread has done so."""
+        """Sends a batch of calls from threads, unless another thread has already sent it."""
         if self.batch is not batch:
             return 0
         self.batch = None

@@ -7,7 +7,7 @@ from libc.stdint cimport uint64_t
 cdef class Series:
     cdef bytes id
     cdef uint64_t next, watermark
-    cdef set closed                 # the numbers above the watermark that make no more attempts
+    cdef set closed                 # numbers above the watermark whose batches will not be retried
 
 
 @cython.final

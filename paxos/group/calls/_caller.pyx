@@ -15,7 +15,7 @@ cdef uint64_t WINDOW = callers.WINDOW
 
 @cython.final
 cdef class Series:
-    """The batches under one id."""
+    """The numbered batches that share one caller id."""
 
 
 @cython.final
@@ -29,7 +29,7 @@ cdef class Numbers:
     """See the stub _caller.pyi."""
 
     cdef Ticket next_ticket(self, bytes new_id):
-        """Without `new_id`, returns None if the batch needs a new id."""
+        """Returns the ticket for the next batch. Returns None if a new caller id is needed, but `new_id` is None."""
         cdef Ticket ticket = Ticket.__new__(Ticket)
         cdef Series series = self.series
         if new_id is not None:
@@ -74,7 +74,7 @@ cpdef deliver(list completions, list forms, list results, gather):
                 if ends_process(error):
                     raise
                 complete_raised(completions[i], error)
-                wakeups = None      # later tasks must wake after this one
+                wakeups = None      # start a new batch of wake-ups, so that later tasks wake after this one
                 continue
         if len(completions) == 1:
             complete(completions[i], result)

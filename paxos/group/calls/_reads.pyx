@@ -19,7 +19,7 @@ cdef tuple CONSISTENCIES = statemachine.CONSISTENCIES
 MAX_WAITING = 65536
 ANSWERED_AT_ONCE = 512
 
-cdef object NO_READS = deque()      # in place of empty queues, because most groups have no reads; it always stays empty
+cdef object NO_READS = deque()      # a shared, always empty stand-in for the queues, because most groups have no reads
 cdef object FAILED = object()
 
 cdef enum:
@@ -36,7 +36,7 @@ cdef class Read:
     cdef readonly object completion, machine
     cdef readonly int64_t deadline, begun
     cdef readonly object queries
-    cdef readonly uint64_t moment   # of the read index; see `Meter.unpack`
+    cdef readonly uint64_t moment   # the packed timing of the read index; see `Meter.unpack`
     cdef readonly int64_t taken
     cdef readonly bint local
     cdef object count
@@ -75,7 +75,7 @@ cdef class WaitingReads:
         now = self._engine.now()
         read.completion, read.queries, read.single, read.machine, read.count = completion, queries, single, machine, count
         read.begun = now
-        if now >= self._callers.meter.writing.due:      # else the call would only make an object
+        if now >= self._callers.meter.writing.due:      # skip the call otherwise: it would only allocate an object
             self._callers.meter.call_begins(now)
         if type(timeout) is float and 0 <= <double>timeout < 1e6:
             read.deadline = now + <int64_t>(<double>timeout * 1e9)
@@ -83,7 +83,7 @@ cdef class WaitingReads:
             read.deadline = now + nanoseconds(timeout)
         if max_staleness is not None:
             stale = self.fresh_at is not None and now - self.fresh_at <= max_staleness * 1e9
-        self.acquire()              # `end` must find every read that is accepted here
+        self.acquire()              # hold the lock, so that `end` cannot miss a read that is accepted here
         try:
             if (error := self.refusal(machine)) is not None:
                 raise error
@@ -168,7 +168,7 @@ cdef class WaitingReads:
             self.release()
         result = self.result_of(read)
         if result is FAILED:
-            return None             # later tasks must wake after this one
+            return None             # start a new batch of wake-ups, so that later tasks wake after this one
         return complete_in_row(wakeups, read.completion, result, None)
 
     cdef result_of(self, Read read):

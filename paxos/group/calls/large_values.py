@@ -22,7 +22,7 @@ from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import NOBODY, ChunkCompletion, Completion, Many, complete, fail
 from paxos.group.tasks.runner import Future, run_call
 
-#: Longer values, in bytes, are cut into parts.
+#: Values of more than this many bytes are split into parts.
 LARGE: Final = 1 << 20
 #: The size of a part in bytes.
 PART_SIZE: Final = 1 << 17
@@ -34,7 +34,7 @@ BESIDE_OTHERS: Final = 1
 HIGHER: Final = 16
 HIGHEST: Final = 64
 SLOW: Final = 50_000_000
-#: A link is full if a part takes this many ns more than the quickest one. More parts would then only delay other values.
+#: The link is saturated if a part takes this many ns longer than the fastest part. More parts would only delay other values.
 QUEUED: Final = 10**9
 #: Seconds before the retry of a part that was refused because too many proposals were waiting.
 AGAIN: Final = 0.05
@@ -58,11 +58,11 @@ class LargeValueBudget:
 
     @property
     def at_once(self) -> int:
-        """The number of parts that a group proposes at the same time, unless parts are slow or the time is short."""
+        """The number of parts that a group proposes at the same time, unless parts are slow or the deadline is near."""
         return BESIDE_OTHERS if len(self._groups) > 1 else AT_ONCE
 
     def take(self, size: int) -> None:
-        """Raises Overloaded if there is no room. A value is always accepted if no other large value waits."""
+        """Reserves ``size`` bytes, or raises Overloaded. A value is always accepted if no other large value is waiting."""
         with self._lock:
             if self._bytes and self._bytes + size > self._most:
                 raise Overloaded(f"large values of {self._bytes} bytes wait at this node already: try again later")
@@ -111,9 +111,9 @@ class InOrder:
         self._proposed = 0
 
     def propose_next(self, error: PaxosError | None = None) -> None:
-        """Proposes the next chunks, up to the next large value. The chunks after it must wait until its parts are chosen.
+        """Proposes the next chunks, up to the next large value. Later chunks must wait until that value's parts are chosen.
 
-        ``error`` is the error of the last large value. Raises an error if not one value was proposed.
+        ``error`` is the error of the last large value. Raises an error if no value at all was proposed.
         """
         start = self._proposed
         try:
@@ -143,17 +143,17 @@ class _Large:
     deadline: int
     machine: int
     joining: Callable[[PaxosError | None], object] | None
-    ordered: bool  # whether other values follow directly after the JOIN record, so that it cannot be proposed again
+    ordered: bool  # whether other values are proposed right after the JOIN record; if so, the JOIN must not be retried
     number: int
-    parts: int  # the number of parts, without the beginning that is in the JOIN record
+    parts: int  # the number of parts, excluding the first slice of the value, which the JOIN record carries
     left: deque[int]  # the indexes of the parts that must still be proposed
     at_once: int
-    quickest: int = 1 << 63  # the shortest time of a part in ns
-    under_way: int = 0  # the number of records without an outcome
+    quickest: int = 1 << 63  # the latency of the fastest part so far, in ns
+    under_way: int = 0  # the number of records in flight
     joins: bool = False  # whether the JOIN record was proposed
 
     def may_miss(self, now: int, took: int) -> bool:
-        """Whether the value may miss its time limit if parts continue to take this long."""
+        """Whether the value may miss its deadline if each part continues to take ``took`` ns."""
         return now + 3 * took * (len(self.left) // self.at_once + 1) > self.deadline
 
 
@@ -175,13 +175,13 @@ class LargeValues:
         self._proposals = proposals
         self._engine = engine
         self._lock = threading.Lock()
-        self._queue: list[_Large] = []  # the first one is under way
+        self._queue: list[_Large] = []  # only the first value is in flight
         # Parts that an earlier process has proposed may still arrive. So each run starts at a different number.
         self._number = int.from_bytes(hashlib.blake2b(run_id.encode(), digest_size=8).digest(), "little")
         self._node_id = node_id
         self.budget = budget
         self._background = background
-        #: Longer values, in bytes, are cut into parts of ``part_size`` bytes.
+        #: Values of more than ``above`` bytes are split into parts of ``part_size`` bytes.
         self.above, self.part_size = budget.above, budget.part_size
 
     def add(
@@ -194,8 +194,8 @@ class LargeValues:
     ) -> None:
         """Proposes a value of more than ``part_size`` bytes. ``entry`` receives the result, or an error.
 
-        ``deadline`` is a time of the engine in ns. ``joining`` is called once: after the JOIN record was proposed, or with
-        the error that has ended the value before that. Raises an error if the node takes no proposals now.
+        ``deadline`` is on the engine's clock, in ns. ``joining`` is called once: after the JOIN record was proposed, or with the
+        error if the value fails earlier. Raises an error if the node accepts no proposals now.
         """
         self._engine.admit()
         try:
@@ -221,14 +221,14 @@ class LargeValues:
             self._propose_next(large)
 
     def _expire(self, large: _Large) -> None:
-        """Ends a value that is still queued at its deadline. The engine watches the deadline of the value under way."""
+        """Fails a value that is still queued at its deadline. The engine enforces the deadline of the value in flight."""
         with self._lock:
             waits = large in self._queue and self._queue[0] is not large
         if waits:
             self._end(large, NotAvailable("other large values took too long, so the value was not executed"))
 
     def _propose_next(self, large: _Large | None) -> None:
-        """Proposes the next records of a value. If this ends the value, continues with the next one."""
+        """Proposes the next records of a value. If the value fails, continues with the next queued value."""
         while large is not None:
             index, joining = None, None
             with self._lock:
@@ -269,7 +269,7 @@ class LargeValues:
             record = ValuePart(node, large.number, index, data).encode()
         answer: Future[object] = Future()
         following = self._follow(large, index, answer)
-        run_call(following, NOBODY)  # first, so that the applying thread handles even the quickest answer
+        run_call(following, NOBODY)  # before submitting, so that the applying thread handles even an instant answer
         try:
             self._proposals.hand_over(answer, (record,), large.deadline, SYSTEM)
         except PaxosError:
@@ -277,7 +277,7 @@ class LargeValues:
             raise
 
     def _again(self, large: _Large, index: int | None) -> bool:
-        """Proposes a record again later, because too many proposals wait. Returns False if there is no time left."""
+        """Schedules a retry of a record that was refused with Overloaded. Returns False if the deadline is too close."""
         if self._engine.now() + AGAIN * 1e9 >= large.deadline:
             return False
         with self._lock:
@@ -288,12 +288,12 @@ class LargeValues:
         return True
 
     async def _follow(self, large: _Large, index: int | None, outcome: Future[object]) -> None:
-        """Handles the outcome of the part ``index``. None: that of the JOIN record, which has the result of the value."""
+        """Handles the outcome of part ``index``, or of the JOIN record if ``index`` is None. The JOIN yields the result."""
         begun = self._engine.now()
         try:
             answer = await outcome
         except Exception as failure:
-            self._failed(large, index, failure.with_traceback(None))  # the frames would keep the value in memory
+            self._failed(large, index, failure.with_traceback(None))  # the traceback would keep the value in memory
             return
         if isinstance(answer, Answer) and answer.code is AnswerCode.LOST:
             error = NotAvailable("parts of the value were lost, so it was not executed: try again")
@@ -334,10 +334,10 @@ class LargeValues:
         self._propose_next(self._end(large, error if isinstance(error, PaxosError) else OutcomeUnknown(repr(error))))
 
     def _end(self, large: _Large, error: PaxosError | None) -> _Large | None:
-        """Removes a value from the queue. If it was under way, returns the next value to propose."""
+        """Removes a value from the queue. If it was in flight, returns the next value to propose."""
         with self._lock:
             if large not in self._queue:
-                return None  # another record has ended the value already
+                return None  # the outcome of another record has already removed the value
             first = self._queue[0] is large
             self._queue.remove(large)
             following = self._queue[0] if first and self._queue else None
@@ -352,12 +352,12 @@ class LargeValues:
         return following
 
     def _clean_up(self, large: _Large) -> None:
-        """Removes the parts of an abandoned value from all nodes. A JOIN record does so, also if parts are missing."""
+        """Proposes a JOIN record that makes all nodes discard the parts of an abandoned value, even if some are missing."""
         record = JoinParts(self._node_id, large.number, 0, large.machine, large.value[:1]).encode()
         with contextlib.suppress(PaxosError):
             self._proposals.hand_over(NOBODY, (record,), self._engine.now() + CLEANED, SYSTEM)
 
     def close(self, gone: Callable[[], PaxosError]) -> None:
-        """Ends the values that only wait for a timer, because the group is closed. No timer runs any more."""
+        """Fails the remaining values when the group closes. They are waiting for timers that will never fire."""
         for large in self._queue.copy():
             self._end(large, gone())

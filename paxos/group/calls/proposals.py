@@ -1,4 +1,4 @@
-"""The proposals of a group: checks them, hands them to the engine, and ends those that get no result."""
+"""The proposals of a group: checks them, hands them to the engine, and fails those that get no result."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers, raw_size
 from paxos.native.engine.engine_events import UNKNOWN
 
-#: The code for the proposals in an instance with a skipped value. No event of the engine has it.
+#: The code for the proposals in an instance with a skipped value. The engine itself never reports this code.
 SKIPPED: Final = -1
 #: The errors of proposals that have ended without results, by the code in their event.
 SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
@@ -71,7 +71,7 @@ class _Held:
 
     proposals: dict[str, _Proposal] = field(default_factory=dict)
     size: int = 0
-    #: Whether the records about the cluster wait, too.
+    #: Whether records about the cluster are held back, too.
     records: bool = True
 
 
@@ -82,7 +82,7 @@ class Proposals(Callers):
     ``background`` must also run during a slow ``apply``.
     """
 
-    # A node may have thousands of groups. With slots, the attributes share few cache lines.
+    # A node may have thousands of groups. Slots pack the attributes into few cache lines.
     __slots__ = (
         "_agreed",
         "_background",
@@ -124,9 +124,9 @@ class Proposals(Callers):
         self.machines, self.choice = machines, Choice(machines)
         self._options = options
         self._held: _Held | None = None
-        self._late_at = 0  # the time of the next search for proposals that are late
-        self._no_room: str | None = None  # why this node takes no values for the user's state machines
-        self._rider: tuple[Completion, bytes] | None = None  # a record that waits for the next proposal
+        self._late_at = 0  # the time of the next scan for overdue proposals
+        self._no_room: str | None = None  # why this node refuses values for the user's state machines
+        self._rider: tuple[Completion, bytes] | None = None  # a record to piggyback on the next proposal
         self._names = map(f"{run_id} {{}}".format, itertools.count())
         self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
         self.large = LargeValues(self, engine, state.node_id, run_id, budget, background)
@@ -145,7 +145,7 @@ class Proposals(Callers):
 
     @property
     def max_value(self) -> int:
-        """The most bytes of a value."""
+        """The maximum size of a value in bytes."""
         return self._options.max_value
 
     def under_way(self) -> bool:
@@ -153,18 +153,18 @@ class Proposals(Callers):
         return bool(self.waiting or ((held := self._held) is not None and held.proposals))
 
     def follow_state(self) -> None:
-        """Opens or closes the fast path, because that path does not check the state of the group itself."""
+        """Enables or disables the fast path to match the group's state, which the fast path does not check itself."""
         fast = self._state.serves and self._no_room is None and self._held is None and self._rider is None
         limit = min(self.max_value, self.large.above) if fast else -1
         self.batch_limit, self.fast_limit = limit, -1 if FREE_THREADED or self.machine in self._validating else limit
 
     def refuse_values(self, why: str | None) -> None:
-        """Makes new values fail with DiskFull, but not the records of the library. None: takes values again."""
+        """Makes new values fail with DiskFull; the library's own records still pass. ``why=None`` accepts values again."""
         self._no_room = _CLOSING if self.closing else why
         self.follow_state()
 
     def begin_close(self) -> None:
-        """Refuses new values and records. Those under way still get their results."""
+        """Refuses new values and records. Proposals in flight still get their results."""
         self.refuse_values(_CLOSING)
 
     @property
@@ -172,9 +172,9 @@ class Proposals(Callers):
         return self._no_room is _CLOSING
 
     def _refusal(self, machine: int | None) -> PaxosError | None:
-        """Returns the error for a new value of ``machine``, or for a record of the library, or None."""
+        """Returns the error that refuses a new value for ``machine`` (None: a library record), or None if it is accepted."""
         refusal, why = self._state.refusal(machine), self._no_room
-        if refusal is None and why is _CLOSING:  # the tasks of the library still run, and expect no NodeClosed
+        if refusal is None and why is _CLOSING:  # the library's own tasks still run, and do not expect NodeClosed
             return NotAvailable(_CLOSING) if machine is None else node_closed()
         if refusal is None and machine is not None and why is not None:
             return self._state.explain(DiskFull(why))
@@ -231,9 +231,8 @@ class Proposals(Callers):
         if machine in self._validating:
             values = list(self.validate(self._sized(values), machine))
         count, most = len(values), min(self.max_value, self._options.tuning.batch_bytes - 64, self.large.above)
-        if (
-            count <= self._options.tuning.batch_values and 0 < raw_size(values) <= most
-        ):  # one chunk, so no loop over the values is needed
+        # If all values fit into one chunk, no loop over them is needed.
+        if count <= self._options.tuning.batch_values and 0 < raw_size(values) <= most:
             self.hand_over(
                 ChunkCompletion(Many(completion, count), 0, count),
                 values,
@@ -258,7 +257,7 @@ class Proposals(Callers):
         return values
 
     def hand_over(self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int) -> None:
-        """Hands values to the engine. ``deadline`` is a time of the engine in ns. ``entry`` receives the results."""
+        """Hands values to the engine. ``deadline`` is on the engine's clock, in ns. ``entry`` receives the results."""
         with self.lock:
             if (refusal := self._state.refusal(into if into < RESERVED else None)) is not None:
                 raise self.counted(refusal)
@@ -296,7 +295,7 @@ class Proposals(Callers):
         self.follow_state()
 
     def call_back_rider(self) -> bytes | None:
-        """Returns the record of ``add_rider`` if it still waits. It is then not proposed."""
+        """Withdraws and returns the record of ``add_rider``. Returns None if no record is waiting."""
         if self._rider is None:
             return None
         with self.lock:
@@ -307,7 +306,7 @@ class Proposals(Callers):
     # -- a group that waits for its code to come into force (rule 38)
 
     def hold(self, *, records: bool) -> None:
-        """Keeps proposals from the engine until :meth:`release`. With ``records``, also those about the cluster."""
+        """Holds proposals back until :meth:`release`. With ``records``, also holds back records about the cluster."""
         self._held = self._held or _Held()
         self._held.records = records
         self.follow_state()
@@ -332,7 +331,7 @@ class Proposals(Callers):
         return self._state.explain(kind(text))
 
     def _end_held(self, names: Iterable[str] | None, make: Callable[[], PaxosError]) -> None:
-        """Ends some held proposals, or all of them."""
+        """Fails the held proposals in ``names``, or all of them if ``names`` is None."""
         with self.lock:
             if (held := self._held) is None:
                 return
@@ -358,7 +357,7 @@ class Proposals(Callers):
             fail(entry, self.counted(refusal))
 
     async def commit_unheld(self, record: bytes, deadline: int) -> None:
-        """Proposes a record for a task, although other proposals are held."""
+        """Proposes a record, bypassing :meth:`hold`, and waits for its answer."""
         answer: Future[Any] = Future()
         self.submit_unchecked(answer, record, deadline, SYSTEM)
         await answer
@@ -400,7 +399,7 @@ class Proposals(Callers):
 
     @property
     def chunk_limits(self) -> tuple[int, int]:
-        """The most bytes and values that one submission should have."""
+        """The maximum numbers of bytes and of values that one submission should have."""
         return min(self._options.tuning.batch_bytes - 64, self.large.above), self._options.tuning.batch_values
 
     def validates(self, machine: int) -> bool:
@@ -408,14 +407,14 @@ class Proposals(Callers):
         return machine in self._validating
 
     def submit_cluster_record(self, completion: Completion, record: bytes, timeout: float) -> None:
-        """Like ``submit_record``, for a record about the cluster. A first group that has failed still applies those."""
+        """Like ``submit_record``, for a record about the cluster. The first group applies these even after it has failed."""
         if self._state.follows_cluster or (self._state.serves and self._held is not None and not self._held.records):
             self.submit_unchecked(completion, record, self._engine.now() + nanoseconds(timeout), SYSTEM)
         else:
             self.submit_record(completion, record, timeout)
 
     async def commit(self, record: bytes, deadline: int) -> Any:
-        """Proposes a record about the cluster for a task, and returns its answer. ``deadline`` is a time of the engine in ns."""
+        """Proposes a record about the cluster, and returns its answer. ``deadline`` is on the engine's clock, in ns."""
         answer: Future[Any] = Future()
         self.submit_cluster_record(answer, record, max(deadline - self._engine.now(), 0) / 1e9)
         try:
@@ -429,23 +428,23 @@ class Proposals(Callers):
         return ValueTooLarge(f"value of {len(value)} bytes is above the limit of {self.max_value} (option max_value)")
 
     def propose_unapplied(self, completion: Completion, record: bytes, deadline: int) -> None:
-        """Proposes a skip or a tombstone. Nodes read these records without applying, so a failed node may propose them, too."""
+        """Proposes a skip or a tombstone. These records bypass the state machines, so even a failed node may propose them."""
         self.submit_unchecked(completion, record, deadline, SKIPS)
 
     def submit_unchecked(self, completion: Completion, record: bytes, deadline: int, into: int) -> None:
-        """Proposes a record in any state of the group, also while the node closes."""
+        """Proposes a record in any state of the group, even while the node closes."""
         with self.lock:
             seq = self._engine.submit(into, (record,), deadline)
             self.waiting[seq] = completion, deadline, None
 
     def begins_search(self, now: int) -> bool:
-        """Returns whether it is time for :meth:`end_late`. If so, plans the next search."""
+        """Returns whether it is time for :meth:`end_late`. If so, schedules the next scan."""
         if due := now >= self._late_at:
             self._late_at = now + LATE
         return due
 
     def end_late(self, now: int) -> None:
-        """Ends proposals whose time limit has passed long ago. The engine ends them on time, unless its disk hangs."""
+        """Fails proposals that are long past their deadline. Normally the engine times them out, but not if its disk hangs."""
         # The copy is needed because `submit_one` adds callers without the lock. On free-threaded Python 3.14, the method
         # `copy` of a dict with many deleted keys waits for its own lock, and all callers would queue behind it.
         late = [seq for seq, entry in dict(self.waiting).items() if entry[1] + LATE <= now]
@@ -453,7 +452,7 @@ class Proposals(Callers):
             self.settle(seq, UNKNOWN)
 
     def settle(self, seq: int, code: int) -> None:
-        """Ends the proposal with this number. ``code`` is that of the engine's event, and selects the error."""
+        """Fails the proposal ``seq``. ``code`` comes from the engine's event, and selects the error."""
         kind, text = SETTLED[code]
         with self.lock:
             entry = self.waiting.pop(seq, None)
@@ -477,7 +476,7 @@ class Proposals(Callers):
         self.collector.close()
         self.keyed.close()
 
-    # -- slow calls. The compiled code calls these methods only if a time is above a limit of the meter.
+    # -- slow calls. The compiled code calls these methods only if a duration exceeds a threshold of the meter.
 
     def _own_thread(self) -> bool:
         return any(machine.own_thread for machine in self.machines.values())
@@ -485,7 +484,7 @@ class Proposals(Callers):
     def slow_apply(
         self, begun: int, ended: int, name: str = "", calls: int = 0, time: int = 0, row: tuple[int, str] | None = None
     ) -> None:
-        if 2 * time < ended - begun:  # for example the commit of a state on disk, or many different commands
+        if 2 * time < ended - begun:  # no single command dominates, as with a disk commit or many different commands
             has_converted = self._agreed.typed.converted_at == self._agreed.context.instance
             name, calls, time, row = CONVERSION if has_converted else "apply", 1, ended - begun, None
         self.slow.ran(SlowCommand(self._state.name, name, calls, time / 1e9, row), ended, apart=self._own_thread())
@@ -505,7 +504,7 @@ class Proposals(Callers):
             self.slow.ran(SlowCommand(self._state.name, name, calls, (ended - begun) / 1e9), ended, apart=False)
         if ended - read.begun >= self.meter.limit:
             course = Course(read.moment, read.taken, begun, ended)
-            if read.local:  # it waits in its group while another thread has the state machines
+            if read.local:  # even a local read must wait while another thread uses the state machines
                 shared = self._own_thread() or any(map(stores_state, self.machines.values()))
                 course = Course(None, read.begun if shared else begun, begun, ended)
             self.slow.answered(self._state.name, "read", read.begun, course, ended, alone=self._engine.alone)
@@ -516,5 +515,5 @@ class Proposals(Callers):
 
 
 def _is_call(caller: object) -> bool:
-    """Returns whether a program waits for a proposal, and not only the library."""
+    """Returns whether an application call waits for this proposal, rather than only the library itself."""
     return caller.caller is not None if isinstance(caller, Future) else caller is not NOBODY

@@ -4,8 +4,8 @@ A linearizable read may be answered after this node has applied all instances th
 This node asks the leader for the number of these instances, the read index. Before the leader answers, it confirms with
 a quorum that it is still the leader. See ``native/protocol/_read_index.pyx``.
 
-Each question covers all reads that arrived before it. Later reads wait for the next question. If answers come quickly,
-the node asks again after each answer. Otherwise it spreads ``PIPELINED`` questions over the time that an answer takes. So
+One such request, a *question*, covers all reads that arrived before it. Later reads wait for the next question. If the leader
+answers quickly, the node asks again after each answer. Otherwise it spreads ``PIPELINED`` questions over one round trip. So
 with more load, each question covers more reads, and the number of questions does not grow.
 
 ``max_staleness`` limits the age of the state for a stale read. After this node has applied all instances below a read
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
     from paxos.native.engine._node_engine import GroupEngine
 
 GRACE = 2.0  # seconds after a crash for which stale reads wait for a leader; see `Applier.unproven`
-#: Cancelled reads are forgotten after at most this many ns. Else those without a timeout would stay until a leader returns.
+#: Cancelled reads are dropped within this many ns. Otherwise reads without a timeout would stay queued until there is a leader.
 LOOK = 10 * 10**9
-PIPELINED = 8  # questions in the time of one answer; at most twice as many are under way
+PIPELINED = 8  # read-index requests per round trip; at most twice as many are in flight
 MIN_GAP = 10**6  # ns; with a shorter gap between questions, the timers and heartbeats would cost more than they save
 
 
@@ -45,8 +45,8 @@ class Reads(WaitingReads):
     ``submit`` may be called on any thread. Use all other methods on the applying thread only.
 
     ``known()`` returns the number of instances that this node has applied. The timers of ``background`` must also run during
-    a slow ``apply``. ``tokens`` numbers the questions to the leader. These numbers must rise as long as the process runs, also
-    if the group moves away and returns. The leader ignores a lower number, and gives its old answer to an equal one (rule 20).
+    a slow ``apply``. ``tokens`` numbers the questions to the leader. These numbers must rise as long as the process runs, even
+    if the group moves away and returns. The leader ignores a lower number, and repeats its old answer to an equal one (rule 20).
 
     While ``unproven()``, stale reads wait, because the next instances may show that the state is wrong (rule 19). All other
     reads wait for these instances anyway.
@@ -70,9 +70,9 @@ class Reads(WaitingReads):
         self._background = background
         self._tokens = tokens
         self._failed = failed
-        self._token = 0  # of the newest question
-        self._gap = 0  # ns between two questions under way
-        self._poked = False  # whether a timer ends the wait for a leader
+        self._token = 0  # identifies the newest read-index request
+        self._gap = 0  # ns between two pipelined read-index requests
+        self._poked = False  # whether the timer that ends the wait for a leader has been set
 
     @property
     def waiting(self) -> int:
@@ -90,13 +90,12 @@ class Reads(WaitingReads):
         now = self._engine.now()
         self._token = next(self._tokens)
         self._engine.ask_read(self._token)
-        if (
-            self._new
-        ):  # this comes last: otherwise, after Ctrl-C, all reads could wait for a question that was never sent
+        # Move the reads only after sending. Otherwise, after Ctrl-C, they could all wait for a request that was never sent.
+        if self._new:
             self._asked, self._new = [*self._asked, (now, self._token, self._new)], []
 
     def _ask_soon(self) -> None:
-        """Sends or plans the question for the new reads, unless they must wait for an answer. The caller must hold the lock."""
+        """Requests a read index for the new reads, now or by timer, unless the pipeline is full. Call with the lock held."""
         if not self._asked:
             self._ask()
         elif self._gap >= MIN_GAP and len(self._asked) < 2 * PIPELINED:
@@ -112,7 +111,7 @@ class Reads(WaitingReads):
                 self._ask()
 
     def again(self) -> None:
-        """Repeats the newest question to the leader. Call this when the cluster is formed: no node could answer earlier."""
+        """Resends the newest read-index request. Call this once the cluster is formed, because no node could answer earlier."""
         with self._lock:
             if self._asked:
                 self._engine.ask_read(self._token)
@@ -215,7 +214,7 @@ class Reads(WaitingReads):
             self._failed("read", read.begun)
 
     def end(self) -> None:
-        """Ends all waiting reads with an error. Call this when the group takes no reads any more."""
+        """Ends all waiting reads with an error. Call this when the group stops accepting reads."""
         with self._lock:
             waiting = [*self._now, *self._behind()]
             self._now.clear()

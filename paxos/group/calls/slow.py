@@ -1,7 +1,7 @@
-"""Says where the time of a slow call went, and remembers the slow calls and commands of a node.
+"""Breaks down the latency of a slow call, and records the slow calls and commands of a node.
 
 Compiled code compares the time of each call with ``Meter.limit``, so this module runs only for slow ones. All times are ns of
-the engine's clock. So in the simulator, only simulated time counts.
+the engine's clock. So in the simulator, only simulated time is measured.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from paxos.native.engine._node_engine import NodeEngine
 QUIET: Final = 5 * 10**9
 #: A slow call or command stays in the record for this long.
 RECENT: Final = 300 * 10**9
-#: The parts of the time of a call, and what to do if one of them is long.
+#: The components of a call's latency, each with the advice to give if that component is large.
 PARTS: Final = {
     "queue": "The call has waited for earlier commands and queries. Make these faster, or send fewer calls",
     "log write": "Look for other load on the disk of this node, or give the node a faster one",
@@ -42,14 +42,14 @@ _LARGE_ROW: Final = ", and used a row of {:,} bytes in {} (split such a row: giv
 
 
 class SlowCommand(Struct, frozen=True):
-    """A run of equal commands in one instance, or a query."""
+    """Consecutive calls of the same command in one instance, or a query."""
 
     group: str
     #: Such as ``Bank.audit``. If no single command is the cause: ``apply``, ``read`` or ``CONVERSION``.
     name: str
     calls: int
     seconds: float
-    #: The bytes and the table of the largest row that the commands have used, if it is very large.
+    #: The size in bytes and the table name of the largest row that the commands used. Set only if that row is very large.
     row: tuple[int, str] | None = None
 
     def __str__(self) -> str:
@@ -99,7 +99,7 @@ class Slowness(Struct, frozen=True):
 class Course(NamedTuple):
     """The timestamps of a call, which show where it spent its time."""
 
-    #: When the engine had the outcome; see ``Meter.unpack``. 0: not known. None: the call has not waited for the engine.
+    #: When the engine learned the outcome; see ``Meter.unpack``. 0: not known. None: the call has not waited for the engine.
     moment: int | None
     #: When Python took the outcome from the engine.
     taken: int
@@ -121,10 +121,10 @@ class SlowCalls:
         self._engine = engine
         self._alarms = alarms
         self._limit = int(limit * 1e9) or self.meter.limit
-        # A command is named if it takes 1/8 of the limit or more. The logged times are exact to about `grain`.
+        # Reports name a command if it takes 1/8 of the limit or more. The logged times are accurate to about `grain`.
         self.meter.limit, self.meter.notable, self.meter.grain = self._limit, self._limit // 8, self._limit // 64
         self._logged_at: int | None = None
-        # Each operation on these queues is atomic, and so is a copy. The first number is the time of the end.
+        # Each operation on these queues is atomic, including `copy`. Each entry starts with the end time of the call or command.
         self._calls: deque[tuple[int, SlowCall]] = deque(maxlen=8)
         self._notable: deque[tuple[int, bool, SlowCommand]] = deque(maxlen=64)
         self._commands: deque[tuple[int, SlowCommand]] = deque(maxlen=256)
@@ -141,7 +141,7 @@ class SlowCalls:
         return self.meter
 
     def recent(self) -> Slowness:
-        """Returns what was slow lately. It does not wait for the applying thread."""
+        """Returns the recent slow calls and commands, without waiting for the applying thread."""
         since = self._engine.now() - RECENT
         commands = sorted((each for at, each in self._commands.copy() if at > since), key=lambda each: -each.seconds)
         slowest: dict[tuple[str, str], SlowCommand] = {}
@@ -153,7 +153,7 @@ class SlowCalls:
     def end_quiet(self, usual: float) -> None:
         """Lets the next slow call log a warning, if the last warning is old enough. Call this once a second.
 
-        ``usual`` is the normal latency in seconds at this distance between the nodes. A shorter call is not reported.
+        ``usual`` is the normal latency in seconds for the network distance between the nodes. A faster call is not reported.
         """
         self._collections.append(self._full_collections())
         if self._logged_at is None or self._engine.now() - self._logged_at >= QUIET:
@@ -161,7 +161,7 @@ class SlowCalls:
             self.meter.limit = max(self._limit, int(usual * 1e9))
 
     def ran(self, command: SlowCommand, ended: int, *, apart: bool) -> None:
-        """Notes a command that has taken a notable share of the limit. ``apart``: it has held up only its own group."""
+        """Records a command that ran for a notable share of the limit. ``apart`` means that it blocked only its own group."""
         self._notable.append((ended, apart, command))
         if command.seconds * 1e9 >= self._limit:
             self._commands.append((ended, command))
@@ -206,7 +206,7 @@ class SlowCalls:
         return None if first is None or last is None else min(max(last - first, 0), end - begin)
 
     def _report(self, group: str, kind: str, took: int, parts: dict[str, int | None], since: int, failed: bool) -> None:
-        """Logs a warning. A command counts as a cause if it has ended after ``since``, and could hold up the group."""
+        """Logs a warning. It names the slowest command that ended after ``since`` and could have blocked the group."""
         self._logged_at = now = self._engine.now()
         self.meter.limit = 2 * took
         causes = [each for at, apart, each in self._notable.copy() if at > since and (each.group == group or not apart)]

@@ -8,7 +8,7 @@ from typing import Final
 from paxos.group.calls.proposals import Proposals
 from paxos.native.engine.engine_events import UNKNOWN, Settled
 
-#: Stands for a node id if it is not known which nodes have taken the calls.
+#: Used instead of a node id if it is unknown at which nodes the calls were made.
 ANY_NODE: Final = 0
 
 
@@ -29,7 +29,7 @@ class Withheld:
                 self._takers[node] = instance
 
     def takers_since(self, instance: int) -> set[int]:
-        """Returns the nodes that have taken calls of this instance, or of later ones."""
+        """Returns the nodes at which the calls of this instance, or of later instances, were made."""
         return {node for node, last in self._takers.items() if last >= instance}
 
     def add(self, instance: int, results: Sequence[Sequence[object]], settled: Settled) -> None:

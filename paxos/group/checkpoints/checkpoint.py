@@ -44,7 +44,7 @@ from paxos.native.protocol._codec import checksum
 __all__ = ["SUSPECT", "CheckpointReceiver", "CheckpointStore", "CheckpointWriter", "Manifest", "StreamWriter"]
 
 SUSPECT: Final = "suspect-"  # prefix for the files of a checkpoint that waits for its replacement
-CLOSES_KEPT: Final = 2  # checkpoints made at a close; the older one lets the code of the last run replay that run
+CLOSES_KEPT: Final = 2  # shutdown checkpoints to keep; from the older one, the last run's code can replay that run
 LEVEL: Final = 3  # compression level of zstd
 WORTH: Final = 0.9  # a stream is compressed only if its first piece shrinks to 90 % or less
 FILLER: Final = struct.pack("<II", 0x184D2A50, PIECE) + bytes(PIECE)  # a frame that a zstd decompressor skips
@@ -224,7 +224,7 @@ class CheckpointStore:
 
     @contextmanager
     def pinned(self, instances: range) -> Iterator[None]:
-        """Inside the ``with`` block, ``surplus`` names no undamaged checkpoint of these instances."""
+        """Protects the undamaged checkpoints of these instances: inside the ``with`` block, ``surplus`` does not return them."""
         self._pins[pin := object()] = instances
         try:
             yield
@@ -264,7 +264,7 @@ class CheckpointStore:
             self._busy.discard(instance)
 
     def set_aside(self, instance: int) -> None:
-        """Frees the names of a checkpoint for its replacement, but keeps its files. They may be the last copy (rule 26)."""
+        """Renames a checkpoint's files so that it can be replaced. Deleting them could destroy the last copy (rule 26)."""
         self._idle(instance)
         self._busy.add(instance)
         try:
@@ -299,7 +299,7 @@ class CheckpointStore:
             if instance in self._busy:
                 continue
             if Name(instance, None, MANIFEST) in there:
-                # Only the temporary files of a finished transfer are useless.
+                # The checkpoint is complete, so remove only the temporary files that its transfer left behind.
                 for name in [text for name, text in there.items() if name.kind not in (MANIFEST, DATA)]:
                     self.files.remove(name)
                     removed.append(name)
@@ -446,7 +446,7 @@ class StreamWriter:
             raise StorageError(f"{self.what} is closed, or has failed")
         view = memoryview(data).cast("B")
         try:
-            if not view:  # the state machine still prepares its data
+            if not view:  # an empty write signals that the state machine is still preparing its data
                 self._copy.step()
             for start in range(0, len(view), PIECE):
                 self._take(view[start : start + PIECE])
@@ -458,7 +458,7 @@ class StreamWriter:
     def close(self) -> None:
         """Completes the stream. Does nothing if the stream is closed already.
 
-        It becomes durable at the commit, because the thread that applies values must not wait for the disk.
+        The stream is not synced until the commit, because the thread that applies values must not wait for the disk.
         """
         if not self._open:
             return
@@ -490,7 +490,7 @@ class StreamWriter:
 
     def _stop_writing(self) -> None:
         self._open = False
-        # Free the compressor (over 1 MiB) now, because the checkpoint writer keeps this object to the end.
+        # Free the compressor (over 1 MiB) now, because the checkpoint writer keeps this object until the checkpoint is done.
         self._frame = None
         self._pending = bytearray()
 

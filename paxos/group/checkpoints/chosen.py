@@ -67,8 +67,8 @@ class ChosenLog(Struct, frozen=True):
                         first, chain = log.chosen, log.chain if log.chained else None
                 return
             except StorageError:
-                # Retry if a segment was deleted. The reader also scans segments that only other groups needed, which may go at
-                # any time.
+                # Retry if a segment was deleted. The reader also scans segments that only other groups needed, and the node
+                # may delete those at any time.
                 if _oldest_segment(self.directory) == oldest:
                     raise
 
@@ -90,7 +90,7 @@ def _oldest_segment(directory: str) -> int:
 
 
 def _parts(log: LogReader, end: int) -> Iterator[Sequence[tuple[int, Runs]]]:
-    """Yields the instances of the log, a few at a time. Waits for those that the node has not written yet."""
+    """Yields the instances of the log, a few at a time. Waits for instances that the node has not written yet."""
     heard = time.monotonic()
     while not log.done:
         if part := log.read():

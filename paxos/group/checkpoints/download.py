@@ -30,7 +30,7 @@ class CheckpointReceiver:
 
     The manifest is durable before the first piece is written. The progress is not recorded, because the checksums show
     which pieces have arrived. So the constructor reads all pieces that an earlier process has received. It calls
-    ``step`` for each.
+    ``step`` for each piece.
 
     After a failed sync, ``put()`` and ``finish()`` raise StorageError. Close this receiver, and continue the transfer
     with a new one.

@@ -1,4 +1,4 @@
-"""Makes checkpoints: in a child process, the mirror, or in the process of the node."""
+"""Makes checkpoints, either in a child process (the mirror) or in the node's own process."""
 
 from __future__ import annotations
 
@@ -37,15 +37,15 @@ from paxos.native.engine._node_engine import GroupEngine
 #: is durable and verified. After a failure, the function gets None and the error.
 Made = Callable[[Manifest | None, BaseException | None], object]
 
-#: The node makes the checkpoint of a small state itself, because this takes less time than starting a process. A small state
-#: had at most this number of bytes in its last checkpoint,
+#: The node checkpoints a small state in its own process, which is faster than starting a mirror. A state is small if its last
+#: checkpoint had at most this many bytes, and it also fits into ``SMALL_IN_MEMORY``.
 SMALL: Final = 1 << 20
-#: and takes at most this number of bytes of memory now. One value may make a state large.
+#: The memory limit of a small state, in bytes. It is checked separately, because a single value can make a state large.
 SMALL_IN_MEMORY = 2 << 20
 #: A mirror replays the whole log. If the log has at least this many bytes, the replay slows down a busy node for seconds.
 #: So the node first tries to take the snapshot into memory.
 LONG_LOG = 32 << 20
-#: The node abandons that attempt after this many seconds of processor time, or this many bytes.
+#: The node abandons an in-memory snapshot after this many seconds of processor time, or this many bytes.
 PAUSE = 0.05
 MOST_HELD = 32 << 20
 #: Objects of these types are not part of the state. Following their references would reach the whole program.
@@ -57,7 +57,7 @@ T = TypeVar("T")
 
 
 class AppliedState(Protocol):
-    """The state machines of a group, and their progress. :class:`paxos.group.applying.applier.Applier` explains the members."""
+    """The state machines of a group, and their progress. :class:`paxos.group.applying.applier.Applier` explains the fields."""
 
     applied: int
     applying: bool
@@ -83,7 +83,7 @@ class AppliedState(Protocol):
 
 
 def _exceeds(objects: Iterable[object], limit: int) -> bool:
-    """Returns whether objects, with all that they refer to, take more than ``limit`` bytes. The time depends on ``limit``."""
+    """Returns whether the objects, with all that they reference, exceed ``limit`` bytes. The walk stops at the limit."""
     seen: set[int] = set()
     waiting: list[Any] = list(objects)
     while waiting:
@@ -93,7 +93,7 @@ def _exceeds(objects: Iterable[object], limit: int) -> bool:
             if (limit := limit - sys.getsizeof(each, 0)) < 0:
                 return True
             waiting += gc.get_referents(each)
-            # The garbage collector leaves out keys that are strings, and the fields of a struct with gc=False.
+            # `gc.get_referents` omits string keys, and the fields of a struct with gc=False.
             if issubclass(type(each), dict):
                 waiting += dict.keys(each)
             elif issubclass(type(each), msgspec.Struct):
@@ -107,15 +107,15 @@ class Maker:
     The mirror reads the values from the log, so the node continues to apply values. Without a mirror, the state
     machines write their state on the thread that applies values. The checkpoint is then completed and verified in the
     background. If the log is long, and the snapshot takes only a moment, a copy in memory takes the place of the mirror.
-    The same method works for tables of any size, because their rows are only pinned.
+    The copy in memory also works for tables of any size, because their rows are only pinned.
     A state machine may also only pin its state, and return a function that writes it. That function runs on ``workers``.
 
     ``factory`` creates the state machines of the mirror. None: no mirror. A mirror is also impossible if the state
     machines keep their state in files, or if another process cannot create them. ``rate`` limits the bytes per second
     that are written while the node applies values.
 
-    If the files of ``code`` have changed, the checkpoint fails with OtherCode, and later ones are made without a mirror. After
-    MirrorDiffers, too, no mirror is used.
+    If the files of ``code`` have changed, the checkpoint fails with OtherCode. After OtherCode or MirrorDiffers, all later
+    checkpoints are made without a mirror.
     """
 
     def __init__(
@@ -139,12 +139,12 @@ class Maker:
         self._rate = rate
         self._code = code
         self._large = False  # whether the state was found to be large since the last checkpoint began
-        self._holdable = MOST_HELD  # the bytes of the largest snapshot that is worth an attempt in memory
+        self._holdable = MOST_HELD  # an in-memory snapshot is tried only for states up to this many bytes
         self._mirror: Mirror | None = None
-        self._copy = CopyMonitor()  # the work of this process on the newest checkpoint
+        self._copy = CopyMonitor()  # tracks the work that this process does on the newest checkpoint
         self._writing: Writing | None = None  # the checkpoint that is being made without a mirror
-        self._released: list[Callable[[], object]] = []  # the calls of `when_released`
-        self._closing = threading.Lock()  # after `close`, no work may reach the workers
+        self._released: list[Callable[[], object]] = []  # the callbacks registered with `when_released`
+        self._closing = threading.Lock()  # ensures that no work is submitted to the workers after `close`
         if any(stores_state(machine) for machine in applied.by_id.values()):
             factory = None
         elif factory is not None and (why := obstacle(factory)) is not None:
@@ -206,14 +206,14 @@ class Maker:
             taken(None, None)
 
     def only_pins(self) -> bool:
-        """Returns whether all states have tables, whose checkpoints are cheap."""
+        """Returns whether every user state machine has tables. Their checkpoints are cheap, because rows are only pinned."""
         return all([tables_in(serving(each)) for id_, each in self._applied.by_id.items() if id_ != SYSTEM])
 
     def _tries_memory(self, newest: Manifest | None) -> bool:
         may_fit = newest is None or newest.raw_size <= self._holdable
         return (
             self._rate is None  # a rate limit would keep the copy in memory for a long time
-            and not self._engine.alone  # no other node checks the results and the state, so the mirror must
+            and not self._engine.alone  # a lone node needs the mirror to cross-check its results and its state
             and (self.only_pins() or (may_fit and self._engine.node.log_used() >= LONG_LOG))
             and can_be_held(self._applied.by_id)
         )
@@ -244,7 +244,7 @@ class Maker:
         )  # fmt: skip
 
     def mirror_for(self, trial: Callable[[CodeInForce], object], newest: Manifest | None) -> Mirror | None:
-        """Returns a mirror for a trial on the present state, or None if this process should run the trial."""
+        """Returns a mirror that tries an upgrade on the current state, or None if this process should run the trial."""
         applied, chain = self._applied, self._applied.chain
         if (
             self._factory is None
@@ -263,7 +263,7 @@ class Maker:
             try:
                 manifest = mirror.run()
             except CheckpointFailed as error:
-                # With other code, the child may fail before it can check its files.
+                # If the source files have changed, the child may fail before it gets to check them. So check them here, too.
                 file = str(error) if isinstance(error, OtherCode) else self._code and self._code.replaced()
                 if not file:
                     if isinstance(error, MirrorDiffers):
@@ -294,7 +294,7 @@ class Maker:
             return self._store.prove(manifest, copy.step)
 
         def finished(manifest: Manifest | None, error: BaseException | None) -> None:
-            if writing.pinned:  # the system has refused a thread
+            if writing.pinned:  # the operating system refused to start a worker thread
                 writing.abort()
             self._background.soon(partial(done, manifest, error))
             calls, self._released = self._released, []
@@ -302,7 +302,7 @@ class Maker:
                 call()
 
         def hand_over(failure: BaseException | None) -> bool:
-            """Lets a worker call the functions of the state machines, if there are any. They may hang for ever."""
+            """Passes any functions that ``snapshot()`` returned to a worker thread, because they may hang forever."""
             with self._closing:
                 if writing.pinned and copy.ended is None:
                     self._workers.run(partial(finish, failure), finished)
@@ -313,7 +313,7 @@ class Maker:
             return False
 
         def take() -> bool:
-            # The group may close before `taken` is called. So a worker must get the functions before this call ends.
+            # The group may close before `taken` is called. So pass the snapshot functions to a worker before returning.
             try:
                 writing.take(self._applied.by_id)
             except BaseException as error:
@@ -345,11 +345,11 @@ class Maker:
 
     @property
     def pinned(self) -> bool:
-        """Whether a function of a state machine still reads the state. Nothing may close or replace the state meanwhile."""
+        """Whether a snapshot function is still reading the state. Nothing may close or replace the state meanwhile."""
         return self._writing is not None and self._writing.pinned
 
     def when_released(self, call: Callable[[], object]) -> None:
-        """Runs ``call`` as soon as ``pinned`` is false, also after ``close``. Never runs it if the node ends before that."""
+        """Runs ``call`` as soon as ``pinned`` is false, even after ``close``. Never runs it if the node ends before that."""
         if not self.pinned:
             call()
         elif call not in self._released:
@@ -362,7 +362,7 @@ class Maker:
         return self._copy.steps + work, cpu
 
     def break_off(self, why: str) -> None:
-        """Ends the child process, or the function of a state machine. The unfinished checkpoint fails with the error ``why``."""
+        """Aborts the child process or the snapshot function. The unfinished checkpoint fails with the error ``why``."""
         if self._mirror is not None:
             self._mirror.cancel(why)
         elif self.pinned:

@@ -1,7 +1,7 @@
 """Makes the checkpoints of a group when they are due, so that its log stays within the budget.
 
 A part of the log is deleted only after a durable and verified checkpoint covers it (rule 26). A damaged checkpoint is replaced.
-If the group cannot make one, it fetches one (:mod:`paxos.group.applying.fetcher`), or copies its values out of the log
+If the group cannot make a checkpoint, it fetches one (:mod:`paxos.group.applying.fetcher`), or copies its values out of the log
 (``unapplied``).
 """
 
@@ -51,9 +51,9 @@ BLOCKED: Final = f"snapshot() has not returned for {HANGS:g} s. This node applie
 
 HUNG: Final = "a method of its state machine has not returned"
 SUSPENDED: Final = "its state machine still applies values that are not in the log any more"
-#: The price of a checkpoint, in ns: a fixed part, and a part for each byte of objects or of tables. It is about four times the
-#: work of writing and restoring. It is an estimate, because a measurement would include the replay in a mirror, and the waits for
-#: the disk.
+#: The cost of a checkpoint, in ns: a fixed part, and a part for each byte of objects or of tables. The numbers are about four
+#: times the work of writing and restoring. The cost is estimated rather than measured, because a measurement would include the
+#: replay in a mirror and the waits for the disk.
 PRICE, OBJECT_BYTE, TABLE_BYTE = 20_000_000, 200, 20
 
 
@@ -61,8 +61,8 @@ class CheckpointManager:
     """Manages the checkpoints of one group. Use the manager only on the thread that applies values. Slow work runs in
     the background.
 
-    ``may_begin(mirror)`` says whether a checkpoint with or without a mirror may begin now. If not, the checkpoint waits for
-    those of other groups, until ``start_postponed``. ``free()`` returns the free bytes on the volume.
+    ``may_begin(mirror)`` says whether a checkpoint with or without a mirror may begin now. If not, the checkpoint is postponed
+    in favor of other groups, and ``start_postponed`` retries it. ``free()`` returns the free bytes on the volume.
     """
 
     def __init__(
@@ -98,7 +98,7 @@ class CheckpointManager:
         # None if no checkpoint is postponed. Otherwise the argument `here` for the postponed checkpoint.
         self._postponed: bool | None = None
         self._check_at = 0  # time of the next check whether a checkpoint is due
-        self._begun = 0, 0  # the instance of the last checkpoint that this process has begun, and `stored_bytes` then
+        self._begun = 0, 0  # the instance and `stored_bytes()` when this process last began a checkpoint
         self._saved = 0  # how much of `state.busy` was spent on values that a checkpoint covers
         self._fetching = False
         self._fetch_instead: Callable[[bool], bool] = lambda applies: False
@@ -118,7 +118,7 @@ class CheckpointManager:
 
     @property
     def timed(self) -> bool:
-        """Whether a checkpoint may be due although the log is short."""
+        """Whether the policy also triggers checkpoints by time or by instance count, regardless of the size of the log."""
         return bool(self._schedule.policy.instances or self._schedule.policy.seconds)
 
     @property
@@ -153,14 +153,14 @@ class CheckpointManager:
 
     @property
     def pinned(self) -> bool:
-        """Whether a function of a state machine still copies the state. Any thread may ask."""
+        """Whether a function returned by ``snapshot()`` is still copying the state. Safe on any thread."""
         return self._maker.pinned
 
     def release(self, then: Callable[[], object]) -> bool:
         """Returns whether the state may be closed or replaced now (rule 61).
 
-        If a function of a state machine still copies the state, gives that checkpoint up, and returns False. Then calls
-        ``then`` when the function has ended, also after ``close``.
+        If a function returned by ``snapshot()`` is still copying the state, this method aborts that checkpoint and returns
+        False. ``then`` is called once the function has ended, even after ``close``.
         """
         if not self._maker.pinned:
             return True
@@ -180,7 +180,7 @@ class CheckpointManager:
     def advance(self) -> tuple[int, int] | None:
         """Returns the bytes written so far and the estimated total for the running checkpoint. Safe on any thread.
 
-        None: no checkpoint is making progress. The bytes of a mirror are not known.
+        Returns None if no checkpoint is making progress. The count omits the bytes that a mirror writes.
         """
         newest, taken = self.retention.newest, self._maker.taken
         if not self._progress.running or self.stalls:
@@ -193,7 +193,7 @@ class CheckpointManager:
             return HUNG if self._state.hangs else SUSPENDED
         if (why := self.refusal() or self.failures.last or (None if self.able else UNABLE)) is not None:
             return why
-        if self._state.machines.agreed.typed.waits:  # for ever, if the group has moved away before an upgrade
+        if self._state.machines.agreed.typed.waits:  # this wait never ends if the group moved away before an upgrade
             return "it waits for the code of this node to come into force"
         if self.stalls:
             return "its checkpoint makes no progress"
@@ -204,9 +204,9 @@ class CheckpointManager:
     # -- at the start
 
     def open(self, last: Mapping[int, int], restore: bool) -> int:
-        """Finds and verifies the files. Returns the first instance that the log or its copies have.
+        """Finds and verifies the files. Returns the first instance available in the log or in ``unapplied``.
 
-        ``last`` has the last instance of each state machine. ``restore``: whether the starting node restores them at once.
+        ``last`` maps each state machine to its last applied instance. ``restore``: whether they are restored right at startup.
         """
         log = self._engine.recovered()
         first_instance = self.unapplied.open(log.first_instance)
@@ -227,7 +227,7 @@ class CheckpointManager:
     def _found_damaged(self, manifest: Manifest, why: str) -> None:
         """Handles damage in a checkpoint that was not read at startup."""
         if self._state.applied + 1 >= manifest.instance:
-            self.on_damage(manifest.instance, why)  # the state can replace it
+            self.on_damage(manifest.instance, why)  # a new checkpoint of the current state can replace the damaged one
         else:
             self.retention.refuse(manifest, why)
 
@@ -284,7 +284,7 @@ class CheckpointManager:
         return sum([unwrapped(each).stored_bytes() for each in self._state.by_id.values()])
 
     def follow_shrinking(self) -> None:
-        """Replaces the checkpoints of a state on disk that has become much smaller. Call this at intervals."""
+        """Replaces the checkpoints of an on-disk state after the state has shrunk a lot. Call this periodically."""
         newest = self.retention.newest
         if newest is None or self.closed or not (size := self.stored_bytes()) or not self.may_make():
             return
@@ -310,7 +310,7 @@ class CheckpointManager:
             and self.retention.proven
             and not self._fetching
             and not self._state.suspended
-            # While calls keep failing, the node is free of doubt only for moments. A postponed checkpoint uses these moments.
+            # While calls keep failing, a verdict is nearly always pending. A postponed checkpoint can start in a short gap.
             and (not self._state.unproven() or self._state.machines.system.failed_calls.doubt is not None)
             and self.refusal() is None
         )
@@ -364,11 +364,11 @@ class CheckpointManager:
         membership = self._engine.membership()
         if true_from(membership) > applied + 1:
             # The membership is newer than the applied instances, so this checkpoint must wait. Otherwise a node that
-            # installs the checkpoint could not vote until it has learned the missing instances. Perhaps no voter could
-            # send these instances.
+            # installs the checkpoint could not vote until it has learned the missing instances, and there might be no voter
+            # that can send them.
             self._postponed = here
             return
-        # A damaged checkpoint of the same instance has the name that the new one needs. The state can replace it.
+        # A damaged checkpoint of the same instance occupies the file names that the new one needs, so deal with it first.
         if self.retention.doubt_again(applied + 1):
             self._tasks.start(self._replace_if_damaged(applied + 1, after=0))
         if applied + 1 in self.retention.doubted:
@@ -465,13 +465,13 @@ class CheckpointManager:
         self._answer_callers(manifest, error)
 
     async def _repeat_with_room(self, attempt: tuple[int, int]) -> None:
-        """Repeats a checkpoint that found the disk full. Otherwise the alarm could last for weeks, until the next is due."""
+        """Retries a checkpoint that failed on a full disk. Otherwise the alarm could last for weeks, until the next is due."""
         await self._tasks.sleep(READ_AGAIN)  # the space of the unfinished files must not count as newly freed
         enough = self._free() + self.size + MORE_ROOM
         while self._begun is attempt and self.failures.last is not None and not self.closed:
             if self._free() >= enough:
                 self._schedule.pause(0)
-            if self.newest >= attempt[0]:  # there was room for the checkpoint of another node
+            if self.newest >= attempt[0]:  # a checkpoint fetched from another node did fit on the disk
                 self.failures.clear()
                 self._tell_engine()
             elif self.may_make():
@@ -493,8 +493,8 @@ class CheckpointManager:
     def _tell_engine(self, *, brief: bool = False) -> None:
         """Tells the engine whether new values must wait for the checkpoint, and whether another node should lead.
 
-        The log may exceed its budget as long as the disk has room for that, and for a checkpoint of the present size.
-        A checkpoint that makes no progress delays no values.
+        The log may exceed its budget as long as the disk has room for the excess, and for a checkpoint of the current size.
+        A stalled checkpoint never makes new values wait.
 
         The checkpoints of many small groups must keep up with the writes. So values also wait for a ``brief`` checkpoint if
         the log is far above its budget. The next call of this method ends this wait, within a second.
@@ -529,7 +529,7 @@ class CheckpointManager:
 
     async def run_trial(self, trial: Callable[[CodeInForce], object]) -> Tried:
         """Runs the trial of an upgrade, in a mirror if possible. Await it in a task of the group. ``trial`` is pickled."""
-        while self.running and self._maker.in_child and not self.stalls:  # each mirror has a copy of the state
+        while self.running and self._maker.in_child and not self.stalls:  # one mirror at a time: each copies the state
             await self._tasks.sleep(CHECK_EVERY)
         if (mirror := self._maker.mirror_for(trial, self.retention.newest)) is not None:
             try:
@@ -565,20 +565,20 @@ class CheckpointManager:
             self.start_postponed()
 
     async def _replace_lost(self, instance: int) -> None:
-        """Replaces a checkpoint that was missing at startup. A stored state runs without one, but cannot be repaired."""
+        """Replaces a checkpoint that was missing at startup. Without one, an on-disk state works, but cannot be repaired."""
         while self.able and self.newest < instance and not self._state.stopped:
             if self._state.applied + 1 >= instance and self.may_make():
                 self.make(lambda manifest, error: None)
             await self._tasks.sleep(READ_AGAIN)
 
-    # -- if the group cannot make one
+    # -- if the group cannot make a checkpoint
 
     def when_unable(self, fetch: Callable[[bool], bool]) -> None:
-        """Sets the fallback. ``fetch(applies)`` returns False after a failed attempt. ``applies``: the group applies values."""
+        """Sets the fallback ``fetch(applies)``. It returns False after a failure. ``applies``: the group is applying values."""
         self._fetch_instead = fetch
 
     def note_fetching(self, fetching: bool) -> None:
-        """No automatic checkpoint begins during a fetch."""
+        """Records whether a checkpoint is being fetched. No automatic checkpoint begins during a fetch."""
         self._fetching = fetching
 
     def _free_log_without_checkpoint(self) -> None:
@@ -589,7 +589,7 @@ class CheckpointManager:
         # Do not wait for a stalled mirror: if it resumes, it can read the copied values.
         if self.running and not self.hangs and (state.applying or not self.stalls):
             return
-        # If the group differs from other nodes, all its values may be needed to find out who is right.
+        # If the group disagrees with other nodes, all its values may be needed to find out which node is right.
         newest, first_instance = 0 if state.differs else self.newest, engine.first_instance()
         covered = self.unapplied.end(max(newest, first_instance))
         complete = covered >= engine.chosen()
@@ -600,14 +600,14 @@ class CheckpointManager:
         if complete:
             self._schedule.note_freed()
         elif state.suspended and used * 4 < budget * 3:
-            return  # the method may only be slow
+            return  # the state machine's method may be slow rather than hung
         elif state.hangs or (engine.node.oldest_log_user() is not None and self.obstacle() is not None):
-            # `oldest_log_user` is None if the node has only one group. That group delays no others, so it keeps its log. But a
-            # hung group still accepts values, so its share must limit them.
+            # `oldest_log_user` is None if the node has only one group. That group delays no others, so it keeps its log. A hung
+            # group is the exception: it still accepts values, so they must be limited to its share of the disk.
             applies = not (state.stopped or state.suspended)
             fetches = not state.differs and (not applies or (self.able and self.failures.last is not None))
             if not (fetches and self._fetch_instead(applies)) and used >= budget:
-                # A running group copies only applied values. The others are still recent, and may take the fast path.
+                # A running group copies only applied values. Unapplied values are still recent, and may take the fast path.
                 self.unapplied.begin(newest, state.applied + 1 if applies else None)
 
     # -- the end
@@ -618,7 +618,7 @@ class CheckpointManager:
         self._maker.close()
         self.store.reading.break_off(CLOSED)
         self._schedule.note_newest(None)
-        self._fetch_instead = lambda applies: False  # the fetcher and this object would keep each other alive
+        self._fetch_instead = lambda applies: False  # breaks the reference cycle with the fetcher
         self.retention.server.close()
 
     def abandon(self) -> None:

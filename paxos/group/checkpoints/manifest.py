@@ -55,7 +55,7 @@ def pieces_of(stored: int) -> int:
 
 
 class ManifestEntry(Struct, frozen=True):
-    """One data file of a checkpoint. It has the stream of a state machine, or a file of the library with the name ``path``."""
+    """One data file of a checkpoint: the stream of a state machine, or an internal file of the library named ``path``."""
 
     machine: int
     path: str
@@ -101,7 +101,7 @@ class Manifest(Struct, frozen=True):
         return [(index, piece) for index, entry in enumerate(self.entries) for piece in range(len(entry.pieces))]
 
     def inflated(self) -> str | None:
-        """Returns the reason to refuse this manifest if it comes from another node: a file is compressed too much."""
+        """Returns an error text if a file is compressed too much to be accepted from another node, and otherwise None."""
         for entry in self.entries:
             if entry.raw_size > SMALL + INFLATES * entry.stored:
                 return (

@@ -100,7 +100,7 @@ class Tried(Struct, frozen=True):
 
 
 def tried(work: Callable[[], object], clock: Callable[[], int]) -> Tried:
-    """Runs a trial. ``clock`` counts ns."""
+    """Runs a trial. ``clock`` returns the time in ns."""
     begun = clock()
     try:
         work()
@@ -262,7 +262,7 @@ class Mirror:
             try:
                 self._process = with_reserve(lambda: subprocess.Popen(
                     [*command, "-c", _BOOT, str(theirs.fileno())], stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()],
-                    stdout=subprocess.DEVNULL,  # the commands have printed their lines in the node
+                    stdout=subprocess.DEVNULL,  # the node has already printed the output of the commands
                 ))  # fmt: skip
             except OSError as error:
                 raise self._failure(f"the child process could not be started: {error}") from error
@@ -362,8 +362,8 @@ def _check_code(code: CodeFiles | None) -> None:
 
 
 def _raise_oom_score() -> None:
-    """If memory runs out, the kernel ends the process with the highest score. This must be the child, because the node
-    survives without a checkpoint. A process may always raise its own score."""
+    """Makes the kernel's OOM killer prefer this child to the node, because the node can survive a failed checkpoint.
+    A process is always allowed to raise its own score."""
     try:
         offer_to_oom_killer()
     except OSError as error:
@@ -437,7 +437,7 @@ def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
     results = Results(machines, None if job.check is None else job.check.revision)
     state = Machines(machines, {}, skips, results, None if job.group else GroupTable(), job.first_epoch)
     if (node := job.node_code) is not None:
-        if state.agreed.code.name != node.name:  # `main` may choose the class
+        if state.agreed.code.name != node.name:  # the program's `main()` may have chosen a different class
             raise OtherCode(f"the schema of {' and '.join(type(machine).__name__ for machine in machines.values())}")
         state.agreed.follow(node.kind, lambda: node.schemas, job.group)
     return state

@@ -12,7 +12,7 @@ from paxos.group.checkpoints.manifest import Manifest
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 
-#: While the log exceeds its budget, its oldest user retries freeing it after this many ns, even if the log has not grown.
+#: While the log is over budget, the group that needs its oldest part retries a trim after this many ns, even without growth.
 OVERDUE: Final = 2_000_000_000
 
 
@@ -45,13 +45,13 @@ class CheckpointPolicy(Struct, frozen=True):
 class StoredSizes:
     """The sizes of the newest checkpoints of those groups of a node that keep their state on disk.
 
-    Each checkpoint is a full copy, and all groups share the log. So the log grows by the sum of these sizes before the groups
-    make their next checkpoints. Then the checkpoints write no more bytes than the log does.
+    Each checkpoint is a full copy, and all groups share the log. So the log is allowed to grow by the sum of these sizes between
+    checkpoints. This ensures that checkpoints write no more bytes to the disk than the log does.
     """
 
     def __init__(self) -> None:
         self._groups: dict[int, int] = {}
-        #: The bytes of these checkpoints. The next ones need as much room.
+        #: The total size of the newest checkpoints, in bytes. The next checkpoints will need as much disk space.
         self.total = 0
         #: Whether a group has warned that the volume is small. All groups share the volume.
         self.told_small = False
@@ -112,10 +112,10 @@ class Schedule:
         self._ended_at = self._engine.now()
         if made:
             self._log_bytes, self._freed_at = self._begun_bytes, self._ended_at
-            self._paused_until = 0  # the cause is gone, and a pause would keep the shared log from shrinking
+            self._paused_until = 0  # the failure is over, and a pause would keep the shared log from shrinking
 
     def note_freed(self) -> None:
-        """Call this if the group gives up its log without making a checkpoint."""
+        """Call this if the group releases its part of the log without making a checkpoint."""
         self._log_bytes, self._freed_at = self._engine.node.log_written(), self._engine.now()
 
     def pause(self, seconds: float) -> None:
@@ -145,8 +145,8 @@ class Schedule:
     def _plain_budget(self) -> int:
         """Returns ``log_budget``, or less if the volume has little room.
 
-        The log may take half of the room that it shares with new checkpoints. So a checkpoint is made, and old log is
-        deleted, before the volume is full.
+        The log may use half of the disk space that it shares with new checkpoints. So a checkpoint is made, and the log is
+        trimmed, before the volume is full.
         """
         try:
             room = self._engine.node.log_room() // 2
@@ -161,7 +161,7 @@ class Schedule:
         return min(self.policy.budget, max(room, 1))
 
     def has_room_to_hold(self) -> bool:
-        """Returns whether the log may keep values for the archive. The limit is below the size at which writes wait."""
+        """Returns whether the log has room to keep values for the archive. The limit is below the back-pressure threshold."""
         node, budget = self._engine.node, self.budget()
         try:
             roomy = node.log_room() - self._sizes.total >= 4 * budget
@@ -186,13 +186,13 @@ class Schedule:
         used, oldest = node.log_used() - extra, node.oldest_log_user()
         if used * 2 < budget or used * 2 < budget * self.lateness():
             return False
-        # A node that has heard from no peer may have an old copy of its log. An old copy must not grow by itself (rule 31).
+        # Until a node hears from a peer, its log may be a stale copy, to which the node must not write on its own (rule 31).
         heard = oldest is not None or self._engine.leader_id() != 0
         grown = node.log_written() - (self._log_bytes or 0) - extra
         if self._log_bytes is None and heard:
             grown = max(grown, used)
         if oldest not in (None, self._engine.id):
-            return grown * 2 >= budget  # the engine names only one group at a time, but there may be thousands
+            return grown * 2 >= budget  # do not wait to become the oldest user: there may be thousands of groups
         # The log must have grown. Otherwise a large log that is kept for other nodes would cause one checkpoint after the
         # other. A log above its budget keeps nothing for other nodes.
         return grown * 8 >= budget or (

@@ -16,7 +16,7 @@ from paxos.group.tasks.background import Background
 HANGS: Final = 30.0
 #: If a checkpoint makes no progress for this number of seconds, the node no longer relies on it.
 STALLS: Final = 3.0
-#: A process that computes, but neither reads nor writes, may take this many times longer. For example, ``snapshot`` may
+#: A process that computes, but neither reads nor writes, gets this many times the timeout. For example, ``snapshot`` may
 #: sort a large state before it writes the first byte.
 COMPUTING: Final = 20
 #: Seconds between two measurements of the progress. A longer pause means that this whole process was stopped.
@@ -33,15 +33,15 @@ class CopyMonitor:
 
     def __init__(self, rate: float | None = None) -> None:
         self._rate = rate
-        #: Grows as long as the work goes on.
+        #: A counter that increases while the work makes progress.
         self.steps = 0
         #: The bytes that state machines have given to the checkpoint.
         self.taken = 0
-        #: Why the work was broken off, or None.
+        #: Why the work was aborted, or None.
         self.ended: str | None = None
 
     def limit(self, rate: float | None) -> None:
-        """Changes the largest speed."""
+        """Changes the rate limit."""
         self._rate = rate
 
     def break_off(self, why: str) -> None:
@@ -60,7 +60,7 @@ class CopyMonitor:
         self.taken += size
 
     def wrote(self, size: int) -> None:
-        """Waits as long as the rate demands for ``size`` bytes. This wait counts as progress."""
+        """Sleeps to enforce the rate limit after a write of ``size`` bytes. This wait counts as progress."""
         left = size / self._rate if self._rate else 0.0
         while left > 0:
             time.sleep(min(left, NAP))
@@ -69,7 +69,7 @@ class CopyMonitor:
 
 
 class FolderWatch:
-    """Notices that a state machine fills a folder. Measures in the ``background``, because there may be many files."""
+    """Detects progress while a state machine fills a folder. Measures in the ``background``, as there may be many files."""
 
     __slots__ = ("_background", "_changes", "_measuring", "_size")
 
@@ -130,7 +130,7 @@ class Progress:
 
 
 class FailureAlarms:
-    """Raises an alarm for each cause that prevents checkpoints, once until the next checkpoint succeeds."""
+    """Raises an alarm for each cause of checkpoint failures. A cause is not repeated until a checkpoint has succeeded."""
 
     def __init__(self, alarms: Alarms) -> None:
         self._alarms = alarms

@@ -67,7 +67,7 @@ class Retention:
         self._alarms = alarms
         self._removals = 0  # how many removals of old checkpoints are under way
         self._archived: int | None = None  # the archive needs the log from this instance on
-        self._held = 0  # without the archive, the log could be deleted below this instance. 0: nothing waits for it
+        self._held = 0  # the instance of a trim that is deferred for the archive. 0: no trim is deferred
         self.newest: Manifest | None = None
         #: The checkpoints not fully read at startup, newest first. The log that they cover must stay for now (rule 26).
         self.unverified: list[Manifest] = []
@@ -87,7 +87,7 @@ class Retention:
         return not any([manifest is self.newest for manifest in self.unverified])
 
     def open(self, signature: str | None, unneeded: Callable[[Manifest], Container[int]] | None = None) -> None:
-        """Verifies the checkpoints on the disk. ``signature`` is that of the cluster; None: the log does not know it.
+        """Verifies the checkpoints on the disk. ``signature`` identifies the cluster, or is None if the log has none.
 
         Pass ``unneeded`` if checkpoints may be very large. It returns the state machines whose data startup does not need. Call
         ``verify_rest`` later to verify that data.
@@ -137,7 +137,7 @@ class Retention:
         try:
             self.store.verify_data(manifest)
         except DamagedCheckpoint:
-            if file_name(manifest.instance, MANIFEST) in self.store.files.names():  # a removal begins with this file
+            if file_name(manifest.instance, MANIFEST) in self.store.files.names():  # removal deletes the manifest first
                 raise
 
     def refuse(self, manifest: Manifest, why: str) -> None:
@@ -191,7 +191,7 @@ class Retention:
         self._tasks.background.run(remove, removed)
 
     def trim_log(self, instance: int) -> None:
-        """Lets the engine delete the log below ``instance``. Verified files must have all earlier instances (rule 26)."""
+        """Lets the engine delete the log below ``instance``. Verified files must contain all earlier instances (rule 26)."""
         # Another node may be fetching an older checkpoint. That node will also need the instances after the older
         # checkpoint. So these instances stay in the log while the log is smaller than its budget.
         fetched = self.server.under_way(self._engine.now())
@@ -232,7 +232,7 @@ class Retention:
         return True
 
     async def read_again(self, instance: int) -> None:
-        """Verifies a doubted checkpoint. Uses it again if it is sound, and sets it aside if the damage is real."""
+        """Verifies a suspect checkpoint. Uses it again if it is intact, and sets it aside if the damage is real."""
         reading = self._tasks.submit(partial(self._verify_or_set_aside, instance))
         error = await reading.error()
         self.doubted.remove(instance)
@@ -243,7 +243,7 @@ class Retention:
             self._offer(manifest)
 
     def doubt_again(self, instance: int) -> bool:
-        """Prepares ``read_again`` for a checkpoint in ``damaged``. Returns False if it is not there."""
+        """Moves a checkpoint from ``damaged`` to ``doubted``, for ``read_again``. Returns False if it is not in ``damaged``."""
         if instance not in self.damaged:
             return False
         self.damaged.remove(instance)

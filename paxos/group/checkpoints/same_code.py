@@ -23,7 +23,7 @@ def _process_start() -> int:
     try:
         return process_start()
     except OSError:
-        return time.time_ns()  # the import of this module is the earliest moment that is known
+        return time.time_ns()  # fall back to the time at which this module is imported
 
 
 _BEGUN: Final = _process_start()  # a forked process keeps the time of its parent, which may have imported the code
@@ -39,7 +39,7 @@ def _files(modules: Iterable[object]) -> Iterator[str]:
 
 
 def _identity(file: str) -> tuple[int, int]:
-    """Returns the inode of a file and the time of its last change, which no program can set."""
+    """Returns the inode and the ctime of a file. Unlike the mtime, the ctime cannot be set by a program."""
     try:
         found = os.stat(file)
     except OSError:
@@ -61,7 +61,7 @@ class CodeFiles(Struct, frozen=True):
         """In a mirror: returns an imported file that may differ from what the node has imported, or None."""
         for file in _files(list(sys.modules.values())):
             now = _identity(file)
-            # A symbolic link may now lead to another release, whose files are older than the node.
+            # Compare the identity, too: a symbolic link may now point to another release, whose files predate the node.
             if now[1] > self.begun or self.files.get(file, now) != now:
                 return file
         return None

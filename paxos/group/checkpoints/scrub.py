@@ -8,7 +8,7 @@ values in memory, and only the copy on the disk is damaged. So the node repairs 
 3. A segment with accepted values that are not chosen yet cannot be deleted. In this case, the node repeats all steps
    until the segment is deleted.
 
-The node replaces a damaged checkpoint by a new one, and builds a damaged database again (rule 58).
+The node replaces a damaged checkpoint with a new one, and rebuilds a damaged database (rule 58).
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ BEGIN_AFTER: Final = 1.0
 class Scrub:
     """The scrub of one node. It reads in the background. Use this object only on the thread that applies values.
 
-    ``manager`` has the checkpoints that are read. ``rate`` is the reading rate in bytes per second; 0: no scrub.
+    ``manager`` provides the checkpoints to scrub. ``rate`` is the reading rate in bytes per second; 0: no scrub.
     ``pause`` is the time between two passes, in seconds.
     """
 
@@ -94,7 +94,7 @@ class Scrub:
                 await self._tasks.sleep(pause)
 
     async def _count(self, size: int) -> None:
-        """Counts bytes that were read, and waits as long as the rate demands."""
+        """Counts bytes that were read, and sleeps to enforce the rate limit."""
         self.scrubbed_bytes += size
         await self._tasks.sleep(max(size, 1) / self._rate)
 
@@ -123,7 +123,7 @@ class Scrub:
         return end if segment.offset < end else 0
 
     async def _read_checkpoints(self) -> None:
-        # Skip doubted checkpoints. One may be replaced during this pass, and its sound replacement would then seem damaged.
+        # Skip checkpoints that already seem damaged. If one is replaced during this pass, its replacement would look damaged.
         known = set(self._manager.retention.doubted)
         manifests, damaged, size = await self._tasks.run(self._list_checkpoints)
         await self._count(size)
@@ -150,7 +150,7 @@ class Scrub:
             logger.error("the scrub cannot read a state on disk: %s", error)
 
     def _list_checkpoints(self) -> tuple[list[Manifest], list[tuple[int, str]], int]:
-        """Returns the sound manifests, the damaged ones, and the bytes that were read. Runs on a background thread."""
+        """Returns the intact manifests, the damaged ones, and the bytes that were read. Runs on a background thread."""
         store = self._manager.store
         manifests = store.list()
         return manifests, store.damaged, sum(len(manifest.encode()) for manifest in manifests)

@@ -26,7 +26,7 @@ from paxos.logger import logger
 from paxos.machine.replicated import Replicated, begin_snapshot, storing
 from paxos.machine.statemachine import StateMachine, has_snapshot
 
-#: The file of the system state machine that has the table of groups. ``recover`` and ``restore`` read and replace this
+#: The name of the system state machine's file with the table of groups. ``recover`` and ``restore`` read and replace only this
 #: file. So they never need the rest of the system state, which may be large.
 TABLE_FILE: Final = "groups"
 
@@ -61,7 +61,7 @@ def _table_of(machine: StateMachine) -> bytes | None:
 
 
 def can_be_held(machines: Mapping[int, StateMachine]) -> bool:
-    """Returns whether the library writes all snapshots itself. It writes small pieces, and can stop after any piece."""
+    """Returns whether all state machines use a built-in ``snapshot``, which writes small pieces and can stop after any piece."""
     own = Replicated.snapshot, SystemMachine.snapshot
     return all([type(storing(machine)).snapshot in own for machine in machines.values()])
 
@@ -71,13 +71,13 @@ class TooLong(Exception):
 
 
 class HeldSnapshots:
-    """Snapshots in memory. They may take ``room`` bytes, and ``seconds`` of the processor time of the present thread.
+    """Snapshots in memory. They are limited to ``room`` bytes, and to ``seconds`` of CPU time on the current thread.
 
     The rows of a :class:`paxos.Table` are only pinned, so they do not count toward these limits.
     """
 
     def __init__(self, room: int, seconds: float) -> None:
-        # Mapped memory returns to the operating system at once. The allocator would keep a part of ordinary memory.
+        # Use mmap, so that freed memory returns to the operating system at once. The allocator would retain some of it.
         self._memory = mmap.mmap(-1, room, flags=mmap.MAP_PRIVATE)
         self._until = time.thread_time() + seconds
         #: For each id of a state machine: its stream, and its table of groups or None.
@@ -125,7 +125,7 @@ class Writing:
 
     @property
     def pinned(self) -> bool:
-        """Whether a state machine has returned a function that has not ended yet. ``fill`` and ``abort`` call it."""
+        """Whether a function returned by ``snapshot()`` has yet to finish. ``fill`` and ``abort`` call these functions."""
         return bool(self._functions)
 
     def take(self, machines: Mapping[int, StateMachine]) -> None:
@@ -148,7 +148,7 @@ class Writing:
                 function()
             finally:
                 self._functions.popleft()
-            self._copy.step()  # the function may have caught the error of its writer
+            self._copy.step()  # raises again after an abort, in case the function swallowed the error
             stream.close()
 
     def put(self, held: HeldSnapshots) -> None:
@@ -175,7 +175,7 @@ class Writing:
         self._writer.abort()
 
     def _release(self) -> None:
-        """Calls the remaining functions, because only they can release what their state machines have pinned."""
+        """Calls the remaining snapshot functions, because only they can release what their state machines have pinned."""
         while self._functions:
             self._copy.break_off("the checkpoint has failed")
             try:
@@ -211,7 +211,7 @@ def restore_machines(
             f"have; it has {sorted(set(machines) - {SYSTEM})}"
         )
     wanted = [id_ for id_ in machines if only is None or id_ in only]
-    for id_ in sorted(wanted, key=lambda id_: id_ != SYSTEM):  # the others must know the version of their snapshots
+    for id_ in sorted(wanted, key=lambda id_: id_ != SYSTEM):  # SYSTEM first: it has the snapshots' version
         machine = machines[id_]
         name = type(machine).__name__
         if id_ not in streams:
@@ -243,7 +243,7 @@ def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:
 def position_of(store: CheckpointStore, manifest: Manifest) -> tuple[int, int]:
     """Returns the version in force in a checkpoint, and the wall time of its last timestamp in ns. Reads only a header.
 
-    The version is 0 if the typed code has not begun. The time is 0 if the group has had no timestamp.
+    The version is 0 if no typed code is in force yet. The time is 0 if the group has had no timestamp.
     """
     with store.open_stream(manifest, SYSTEM) as stream:
         return position_in(stream)

@@ -6,9 +6,9 @@ The receiver controls the transfer:
 2. It fetches the manifest in parts, one after the other.
 3. It fetches the pieces, several at once. It compares the checksum of each piece with the manifest.
 
-The receiver repeats a request only if no answer is on its way. If the source stops answering, the receiver chooses
+The receiver retries a request only if no answer is in flight. If the source stops answering, the receiver chooses
 another source. The receiver does not request pieces that are already on its disk. So an interrupted transfer continues
-where it stopped, also after a restart.
+where it stopped, even after a restart.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ A = TypeVar("A", bound=AnswerMessage)
 #: Size of the parts of a manifest in bytes. The last part may be shorter. A part and its header must fit into one
 #: message between two nodes (at most PEER_MESSAGE_MAX bytes).
 PART: Final = 1 << 20
-#: Largest number of pieces that the receiver fetches at the same time. The queue of the source would drop further ones.
+#: The maximum number of pieces that the receiver has in flight. The send queue of the source would drop any further pieces.
 WINDOW: Final = 4
 #: Largest number of pieces that the sender reads at the same time.
 MOST_READS: Final = 16
@@ -218,7 +218,7 @@ class Fetch:
         self._free = free
         self._rate = rate
         self._files = Serial(tasks.background)
-        self._incoming: CheckpointReceiver | None = None  # the open files; only the work of `_files` changes this
+        self._incoming: CheckpointReceiver | None = None  # the open files; only jobs that run on `_files` set this
         self._answers = 0  # number of parts and pieces that have arrived
         self._free_at = 0  # time at which `rate` allows the next request
         #: The last answers of the other nodes, by node.
@@ -243,7 +243,7 @@ class Fetch:
                 return None
             if useful <= failed:
                 failed.clear()
-            # The newest checkpoint is the best. The leader comes last, because a busy leader delays all nodes.
+            # Prefer the newest checkpoint. On a tie, avoid the leader, because a busy leader delays all nodes.
             instance, _, source = max(
                 (offers[node].instance, not offers[node].leader, node) for node in useful - failed
             )
@@ -279,7 +279,7 @@ class Fetch:
             await self._tasks.gather(self._fetch_pieces(source, instance, incoming, missing) for _ in range(WINDOW))
             return await self._use_files(partial(self._finish_files, incoming))
         finally:
-            # Earlier work may still open or use the files. `_files` closes them only after that work.
+            # Earlier jobs may still open or use the files. `_files` runs jobs in order, so the close comes after them.
             self._files.run(self._close_files, _log_failed_close)
 
     async def _fetch_manifest(self, source: int, instance: int) -> bytes:
@@ -315,9 +315,9 @@ class Fetch:
             await self._use_files(partial(incoming.put, entry, piece, answer.data))
 
     async def _ask(self, source: int, question: Message, answer: type[A], size: int) -> A:
-        """Waits until the rate allows ``size`` more bytes. Then repeats a question until the source answers it.
+        """Waits until the rate limit allows ``size`` more bytes. Then retries a request until the source answers it.
 
-        A busy source drops some requests. So the source is lost only if it answers no question at all.
+        A busy source drops some requests. So the source is considered failed only if it answers no request at all.
         """
         if wait := self._reserve(size):
             await self._tasks.sleep(wait)
@@ -330,7 +330,7 @@ class Fetch:
                 raise _SourceFailed("it does not answer")
 
     def _reserve(self, size: int) -> float:
-        """Counts ``size`` bytes for the rate. Returns the seconds until the rate limit allows fetching them."""
+        """Charges ``size`` bytes to the rate limit. Returns the seconds to wait before fetching them."""
         if not self._rate:
             return 0
         now = self._tasks.now()

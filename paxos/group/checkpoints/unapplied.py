@@ -3,11 +3,11 @@
 All groups of a node share its log. If a state machine of a group fails or hangs on all nodes, nobody can make a checkpoint
 with its newest values. The log would then grow until the disk is full, and all groups would stop. So the node
 copies these values to a file beside its checkpoints. The node applies them after the hang or at its next start, and so does a
-mirror. They are *unapplied* as far as the newest checkpoint is concerned.
+mirror. The values are called *unapplied* because the state in the newest checkpoint does not include them.
 
 The name of a file is ``unapplied-`` and its first instance, as 16 hexadecimal digits. A file consists of blocks, each with
-its size and its checksum. The first block names the instances and the incarnation of the node. If a log was set aside, the
-next one belongs to another incarnation, and does not fit the file. Each other block has the values of one instance.
+its size and its checksum. The first block holds the range of instances and the node's incarnation. After a log is set aside, the
+new log has another incarnation, so the file is ignored. Every later block holds the values of one instance.
 """
 
 from __future__ import annotations
@@ -100,14 +100,14 @@ def unapplied_in(files: Files, incarnation: str) -> tuple[dict[int, int], dict[s
 
 
 def reach(there: Mapping[int, int], first_instance: int) -> int:
-    """Returns the oldest instance from which the files and the log have no gap. The log begins with ``first_instance``."""
+    """Returns the oldest instance from which the files and the log are contiguous. The log begins with ``first_instance``."""
     while before := [first for first, end in there.items() if first < first_instance <= end]:
         first_instance = min(before)
     return first_instance
 
 
 def values_in(files: Files, there: Mapping[int, int], first: int) -> Iterator[tuple[int, int, Runs]]:
-    """Yields the instances from ``first`` on that the files have without a gap, each as (instance, chain checksum, values).
+    """Yields the consecutive instances in the files, starting at ``first``, each as (instance, chain checksum, values).
 
     ``there`` comes from :func:`unapplied_in`. Raises DamagedCheckpoint or OSError if a file cannot be read.
     """
@@ -153,25 +153,25 @@ class Unapplied:
         self._files = files
         self._background = background
         self._alarms = alarms
-        self._there: dict[int, int] = {}  # for the first instance of each file: its end
-        self._sizes: dict[int, int] = {}  # for the first instance of each file: its bytes
+        self._there: dict[int, int] = {}  # maps the first instance of each file to its end instance
+        self._sizes: dict[int, int] = {}  # maps the first instance of each file to its size in bytes
         #: The bytes of all files.
         self.size = 0
-        #: The ``size`` when the program last asked for a checkpoint in vain; see :mod:`paxos.node.checkpoints.log_budget`.
+        #: The ``size`` at the program's last failed request for a checkpoint; see :mod:`paxos.node.checkpoints.log_budget`.
         self.excused = 0
         # Where `values` has stopped: the first instance of a file, an instance in it, and the offset of that instance.
         self._read_to = 0, 0, _VALUES_AT
         self._covered = 0  # the instance of the newest checkpoint since startup
         self._file: OpenFile | None = None  # the file that is being written
-        self._first = self._next = self._end = 0  # its first instance, the next one, and its end
-        self._parts: list[bytes] = []  # what the file gets next
-        self._unwritten = 0  # the bytes of these parts
+        self._first = self._next = self._end = 0  # the first, next and end instance of `_file`
+        self._parts: list[bytes] = []  # the write buffer of `_file`
+        self._unwritten = 0  # the number of bytes in `_parts`
         self._moves = False  # whether the file has got longer since the last call of `begin`
         self._finishing = False  # whether a complete file is being verified, or a file is being fetched
-        self._told = ""  # the error of the last copy; on a full disk, it recurs many times a second
+        self._told = ""  # the last logged error, to suppress repeats: on a full disk, it recurs many times a second
 
     def excuse(self) -> None:
-        """Sets ``excused``."""
+        """Records the current ``size`` in ``excused``."""
         self.excused = self.size
 
     def add(self, first: int, end: int, size: int) -> None:
@@ -207,7 +207,7 @@ class Unapplied:
     def values(self, first: int) -> list[tuple[int, int, Runs]]:
         """Returns about ``PIECE`` bytes of the instances from ``first`` on, each as (instance, chain checksum, values).
 
-        The list is empty if no file has ``first``. No file stays open, because the caller may hang in the next instance.
+        The list is empty if no file contains ``first``. No file stays open, because the caller may hang in the next instance.
         """
         found: list[tuple[int, int, Runs]] = []
         size = 0
@@ -225,7 +225,7 @@ class Unapplied:
                 self._read_to = start, first, at
             except (OSError, DamagedCheckpoint, struct.error) as error:
                 self._damaged("a file", error)
-                del self._there[start]  # as after a start
+                del self._there[start]  # forget the damaged file, as a restart would
                 self.size -= self._sizes.pop(start)
         return found
 
@@ -253,7 +253,7 @@ class Unapplied:
             return
         self._first = self._next = first
         self._end = end
-        self._moves = True  # the engine gets some time for the first value
+        self._moves = True  # give the engine some time to deliver the first value
         self._parts, self._unwritten = [], 0
         try:
             self._file = self._create(first, end)
@@ -286,7 +286,7 @@ class Unapplied:
         return size
 
     def take(self, instance: int, chain: int, runs: Runs) -> None:
-        """Takes an instance that the engine has delivered."""
+        """Appends an instance that the engine has delivered to the running copy, if it is the next instance expected."""
         if self._file is None or instance != self._next:
             return
         self._moves = True
@@ -320,7 +320,7 @@ class Unapplied:
                 "no checkpoint has the instances %d to %d. This node has copied them to the file %s, so that the "
                 "log can get shorter", first, end - 1, where,
             )  # fmt: skip
-            self._trim_log(end)  # rule 26: only now
+            self._trim_log(end)  # trim only after the copy is durable and verified (rule 26)
             self.covered(self._covered)
 
         self._background.run(partial(self.commit, file, first, end), done)
@@ -362,7 +362,7 @@ class Unapplied:
     # -- for transfers; see :mod:`paxos.group.checkpoints.unapplied_transfer`
 
     def file_with(self, instance: int) -> tuple[int, int, int] | None:
-        """Describes a file that has this instance: its first instance, its end, and its bytes after the first block."""
+        """Returns (first instance, end, size without the first block) for a file that contains ``instance``, or None."""
         found = ((first, end) for first, end in self._there.items() if first <= instance < end)
         return next(((first, end, self._sizes[first] - _VALUES_AT) for first, end in found), None)
 
@@ -384,6 +384,6 @@ class Unapplied:
                 self._finishing = False
 
     def chain_reader(self, instance: int) -> Callable[[], int]:
-        """Returns work for a background thread: it reads the chain checksum after an instance that is in a file."""
+        """Returns a function for a background thread that reads the chain checksum after ``instance`` from the files."""
         there = self._there.copy()
         return lambda: next(values_in(self._files, there, instance))[1]

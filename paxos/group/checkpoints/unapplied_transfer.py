@@ -1,8 +1,8 @@
 """Transfers the files of :mod:`paxos.group.checkpoints.unapplied` from one node to another.
 
-A node may need instances that no log and no checkpoint has, because the group cannot make checkpoints on any node. A new node
-could then never vote in the group. So it fetches the last checkpoint of another node, and the files with the later values.
-Its log continues after these files, as it would after a checkpoint.
+If a group cannot make checkpoints on any node, some of its instances may be in no log and in no checkpoint. Without them, a new
+node could never vote in the group. So the new node fetches the last checkpoint of another node, and the files with the later
+values. Its log continues after these files, as it would after a checkpoint.
 """
 
 from __future__ import annotations

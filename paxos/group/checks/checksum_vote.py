@@ -1,13 +1,13 @@
 """Lets the nodes of a group agree on the checksums of their results and states, and writes them into the log (rule 19).
 
-The leader sends its checksums to all members. Each member sends its own for the same ranges to all others. So each node finds
-out by itself whether it differs from the majority. The leader then proposes a record with the checksums on which a majority of
-the voters agrees. :mod:`paxos.group.system.results` applies this record.
+The leader sends its checksums to all members. Each member then broadcasts its own checksums for the same ranges of instances. So
+each node can tell by itself whether it differs from the majority. The leader then proposes a record with the checksums on which a
+majority of the voters agrees. :mod:`paxos.group.system.results` applies this record.
 
-- In a busy group, no two nodes are at the same instance. So one record ends a range, and the next carries its checksums.
-  The records share instances with other proposals.
-- In an idle group, all nodes are at the same instance. They compare the open range, so one record ends it and has its checksums.
-  Afterwards the group has no work, and no timer.
+- In a busy group, no two nodes are at the same instance. So one record closes a range, and the next record carries the checksums
+  of that range. The records piggyback on the instances of other proposals.
+- In an idle group, all nodes are at the same instance. They compare the range that is still open, so a single record both closes
+  the range and carries its checksums. Afterwards the group has no work, and no timer.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from paxos.native.engine._node_engine import GroupEngine
 
 #: A group is idle after this many ns without an instance.
 IDLE: Final = 1_900_000_000
-#: A busy group needs a record after this many ns. Steps are a second apart, so both times are a little below whole seconds.
+#: A busy group needs a record after this many ns. ``step`` runs once a second, so IDLE and BUSY are just below whole seconds.
 BUSY: Final = 900_000_000
-#: A record waits to share an instance with a proposal. After this many instances, or this many ns, it is proposed alone.
+#: A check record waits to piggyback on another proposal. After this many instances, or this many ns, it is proposed alone.
 ALONE_AFTER: Final = 64
 ALONE_NS: Final = 10 * 10**9
-#: The time between two samples is at least this many times as long as a sample takes: in a busy group, and in an idle one.
+#: The minimum interval between two samples, as a multiple of the time that a sample takes: for a busy group, and for an idle one.
 SPACING: Final = 100
 IDLE_SPACING: Final = 10
 #: The time limit for a record, in seconds.
@@ -44,7 +44,7 @@ TIMEOUT: Final = 10.0
 #: An upper bound on the size of a record without its samples, in bytes.
 OVERHEAD: Final = 512
 _FIELDS: Final = ("results", "state")
-#: By node: an objection that this node cannot judge yet, the difference that it has shown, or None.
+#: For each objecting node: its objection if not evaluated yet, otherwise the difference that was found, or None if there is none.
 _Objections = dict[int, Objection | OtherResults | None]
 
 
@@ -58,15 +58,15 @@ class _Round:
         self.applied, self.moved = applied, now
         #: The newest checksums of each other node, by their keys.
         self.heard: dict[int, dict[tuple[int, int, int], Checksums]] = {}
-        #: The question of the leader that has not led to a record yet.
+        #: The leader's pending request for checksums. It is cleared when the record is proposed.
         self.asked: AskResults | None = None
-        #: The outcome of the record, after the leader has made one.
+        #: The outcome of the proposal, once the leader has proposed the check record.
         self.proposed: Future[Any] | None = None
-        #: The number of questions in a row after which the nodes differed, but no majority agreed.
+        #: The number of consecutive comparisons in which the nodes differed, but no majority agreed.
         self.undecided = 0
         #: The samples for the record of a busy group.
         self.samples: Samples = []
-        #: Whether the record must not wait for a proposal.
+        #: Whether the record is proposed at once, instead of waiting to piggyback on another proposal.
         self.hurried = False
 
 
@@ -154,7 +154,7 @@ class Checks:
             if not (idle or hurried or applier.applied - round_.first >= ALONE_AFTER or now - round_.begun >= ALONE_NS):
                 return True
             if (rider := self._proposals.call_back_rider()) is None:
-                return True  # the record is under way
+                return True  # the record is already in flight
             if not idle:
                 self._propose(round_, rider, ride=False)
                 return True
@@ -188,7 +188,7 @@ class Checks:
             assert self._results.revision is not None
             round_.asked = AskResults(self._results.revision, [], end, self._choose() if idle else [])
         if not (idle or round_.hurried or round_.samples) and self._may_sample(SPACING):
-            round_.samples = self._choose()  # now, so that the budget of upkeep pays for it
+            round_.samples = self._choose()  # choose now, so that the time is charged to the upkeep budget
             self._cost = self._results.cost
         self._compute(round_.asked, partial(self._send_question, round_, round_.asked))
 
@@ -238,14 +238,14 @@ class Checks:
     # -- all members
 
     def _compute(self, question: AskResults, then: Callable[[], object]) -> None:
-        """Computes the checksums of the open range, if the question is about the present state. Then calls ``then``."""
+        """Computes the checksums of the open range, if the request refers to the current state. Then calls ``then``."""
         applier = self._applier
         if question.end != applier.applied + 1 or applier.stopped or question.revision != self._results.revision:
             then()
             return
         work = partial(applier.machines.checksums, question.end, question.samples)
         if question.samples:
-            applier.run(work, lambda checksums, error: then() if error is None else None)  # the leader asks again
+            applier.run(work, lambda checksums, error: then() if error is None else None)  # the leader will retry
         else:
             work()
             then()
@@ -256,7 +256,7 @@ class Checks:
         self._compute(question, partial(self._answer, question))
 
     def _answer(self, question: AskResults) -> None:
-        """Sends the checksums for the ranges of a question. Leaves out those that this node may still compute."""
+        """Broadcasts this node's checksums for the requested ranges. Omits ranges that this node may still compute later."""
         same = question.revision == self._results.revision
         own = {each.key: each for each in self._computed()} if same else {}
         asked = list(map(Checksums._make, question.checksums))
@@ -286,7 +286,7 @@ class Checks:
         return {node: heard[own.key] for node, heard in round_.heard.items() if own.key in heard}
 
     def _judge(self, round_: _Round, *, asked: bool = False) -> None:
-        """Stops this node if it is wrong, or if no majority agrees. Otherwise a leader may make its record."""
+        """Stops this node if it is wrong, or if no majority agrees. Otherwise the leader may propose the check record."""
         if self._applier.stopped or self._applier.state.closed or self._results.revision is None:
             return
         voters = electorate(self._engine)
@@ -317,7 +317,7 @@ class Checks:
     # -- the last results before a restart
 
     def send_objection(self) -> None:
-        """Tells the other nodes if the replay has contradicted the tail. They may have the same code, but no tail."""
+        """Warns the peers if the replay contradicts the last run's checksums. They may run the same code, but have saved none."""
         if self._results.objects and (tail := self._results.tail) is not None:
             self._tell_all(Objection(tail.revision, [tail.checksums[-1]], tail.checksums[-1].end, tail.samples))
 
@@ -348,7 +348,7 @@ class Checks:
         self.follow_objections()
 
     def _is_sent(self, question: AskResults) -> bool:
-        """Returns whether a question has all checksums of this node. A sample may still be taken on another thread."""
+        """Returns whether the request already includes all of this node's checksums. Another thread may still be sampling."""
         return not question.end or any([each[1] == question.end for each in question.checksums])
 
     @staticmethod

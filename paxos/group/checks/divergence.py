@@ -1,18 +1,18 @@
 """Checks that all nodes have the same values, by comparing their chain checksums after the same instance.
 
 Once a second, each node selects an instance, and asks the other nodes for their chain checksums after this instance. It
-selects the highest instance that a majority of the voters knows. If the node has not learned this instance yet, it
+selects the highest instance that a majority of the voters has learned. If the node itself is not that far yet, it
 selects its own newest instance. Each node knows the checksums of all instances in its log, so the other nodes can
 answer for the same instance. A node that has compared all its instances asks only every ten seconds.
 
 The majority of the voters decides which node is wrong (rule 19). Members without a vote are compared as well, but do
-not count for the majority. A node that differs from the majority takes these steps:
+not count toward the majority. A node that differs from the majority takes these steps:
 
 - It stops applying values, and gives up the leadership.
 - It stops voting (rule 28). Its log holds values that were not chosen, so its promises and accepted values are not
   reliable either. At its next start, the node sets the log aside and joins again.
-- At its next start it does not trust its checkpoints either, except those that hold only instances in which it agreed
-  with a majority earlier.
+- At its next start, it also distrusts its checkpoints. A checkpoint is exempt if an earlier comparison with a majority has
+  confirmed all its instances.
 
 If no majority agrees, all nodes stop applying, because it is not known which nodes are right. If missing answers could
 still lead to a majority, a node first waits for them, for at most 10 comparisons.
@@ -39,7 +39,7 @@ from paxos.native.engine._node_engine import GroupEngine
 EVERY: Final = 1.0
 #: Without new instances, a node compares only once in this many intervals.
 IDLE_LOOKS: Final = 10
-#: Seconds between two attempts to mark a wrong log.
+#: Seconds between two attempts to write the marker file for a diverged log.
 MARK_AGAIN: Final = 10
 #: If this many comparisons in a row find a difference but no majority, a node stops waiting for missing answers.
 UNDECIDED: Final = 10
@@ -61,7 +61,7 @@ def decide(own: int, answers: Mapping[int, int], voters: Voters) -> Agreement:
 
     - ``own``: the checksum of this node.
     - ``answers``: the checksums of the other nodes that have answered. Those of members without a vote are compared, but
-      do not count for the majority.
+      do not count toward the majority.
     """
     if {own}.issuperset(answers.values()):
         return Agreement.EQUAL
@@ -105,14 +105,14 @@ class Divergence:
         self._answers: dict[int, int] = {}  # chain checksums of the other nodes, by node
         self._chosen: dict[int, int] = {}  # chosen watermarks from the answers to the previous comparison, by node
         self._heard: dict[int, int] = {}  # chosen watermarks from the answers to the present comparison, by node
-        # By instance: the questions that wait for a chain checksum from this node's engine, with their senders.
+        # By instance: the requests that wait for a chain checksum from this node's engine, with their senders.
         self._questions: dict[int, list[tuple[int, AskChain]]] = {}
         self._undecided = 0
         #: This node and a majority have the same values in all instances below this one.
         self.compared = 0
         #: The reason why this node has stopped applying. None: no difference was found.
         self.diverged: Diverged | None = None
-        self._answered_by = 0  # until this time, answers may be on their way
+        self._answered_by = 0  # until this time, answers may be in flight
         peers.on(AskChain, self._on_question)
         peers.on(Chain, self._on_answer)
         if timed:
@@ -137,7 +137,7 @@ class Divergence:
     def catch_up(self, chosen: int) -> bool:
         """Does the next step of a comparison: begins it, or ends it.
 
-        Begins none if all instances below ``chosen`` were compared. Returns whether another step must follow.
+        No comparison begins if all instances below ``chosen`` were compared. Returns whether another step must follow.
         """
         if self._ended:
             return False
@@ -210,7 +210,7 @@ class Divergence:
         self._distrust((1 << 64) - 1, why, lambda: self._alarms.sound("old-copy", "%s", why))
 
     def _distrust(self, first: int, why: str, then: Callable[[], None] = lambda: None) -> None:
-        """Marks the log as wrong from instance ``first`` on, and calls ``then``. Tries again if the disk refuses."""
+        """Marks the log as wrong from instance ``first`` on, and calls ``then``. Retries after a disk error."""
         mark = partial(self._engine.distrust, first, why)
         # The first write begins now, and not in a later step, because the program may close the node after the alarm.
         self._tasks.start(self._repeat_until_marked(self._tasks.submit(mark), mark, then))

@@ -1,13 +1,13 @@
 """Lets the nodes agree whether an undeclared exception is the outcome of its call (rule 64).
 
-A node that has met an undeclared exception is *in doubt*: it releases no answer, read, event or checkpoint. It asks the other
-nodes for their failed calls and their checksums, and proposes the verdict. The leader asks at once, the others only if no verdict
-comes.
+A node on which a call has raised an undeclared exception is *in doubt*: it holds back all answers, reads, events and checkpoints.
+It asks the other nodes for their failed calls and their checksums, and proposes the verdict. The leader asks at once. A follower
+asks only if no verdict arrives in time.
 
-A node in doubt stops after the instance, and looks for the verdict in the later instances without applying them. So all nodes
-compare the same state. One verdict settles all calls that are in doubt. So a stream of failing calls cannot starve reads and
-checkpoints. The leader first applies all instances that it has, so one verdict covers many calls. Safety does not depend on
-where a node stops.
+A node in doubt pauses after the instance with the failed call. It searches the later instances for the verdict without applying
+them, so all nodes compare the same state. One verdict settles all calls that are in doubt, so a stream of failing calls cannot
+starve reads and checkpoints. The leader first applies its whole backlog, so that one verdict covers many calls. Safety does not
+depend on where a node pauses.
 """
 
 from __future__ import annotations
@@ -41,36 +41,36 @@ from paxos.machine.samples import LARGEST
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import Chosen, EngineEvent
 
-#: Seconds between two questions of a node in doubt.
+#: Seconds until a node that waits for a verdict asks the other nodes again.
 AGAIN: Final = 0.25
-#: The node applies the waiting instances once in this many questions. Otherwise they could fill its memory.
+#: The node applies its backlog of instances once per this many retries. Otherwise the backlog could fill its memory.
 CATCH_UP: Final = 8
-#: The node raises an alarm after this many questions.
+#: The node raises an alarm after this many retries without a verdict.
 OVERDUE: Final = 40
-#: A majority waits this many ns for the answer of a node that received calls from callers.
+#: Once a majority agrees, the verdict waits up to this many ns for answers from the nodes at which the calls were made.
 SILENT: Final = 3 * 10**9
-#: The time between two samples is at least this many times as long as a sample takes. The same holds for choosing one.
+#: The minimum interval between two samples, as a multiple of the time that a sample takes. Choosing a sample is spaced likewise.
 SPACING: Final = 40
-#: The same exception of the same method raises one alarm in this many ns.
+#: The same exception of the same method raises at most one alarm in this many ns.
 QUIET: Final = 60 * 10**9
 #: An upper bound on the size of one failure in a record, in bytes.
 EACH: Final = 150
 
 
 class _Round:
-    """The work for the verdict on the instance ``first``. At its beginning, ``chosen`` instances were known to be chosen."""
+    """The state of the vote on instance ``first``. When the vote began, ``chosen`` instances were known to be chosen."""
 
     def __init__(self, first: int, chosen: int, leads: bool) -> None:
         self.first, self.chosen = first, chosen
         #: The node applies the instances below this one, and then waits.
         self.goal = 0
         self.ticks = 0
-        #: Whether this node must ask next, and whether it first applies its whole backlog.
+        #: Whether this node must send a request at its next step, and whether it first applies its whole backlog.
         self.asks = self.catches_up = leads
         self.question: AskFailures | None = None
-        #: The checksums of this node, by their ends and samples.
+        #: The checksums of this node, keyed by (end instance, checksum of the samples).
         self.checksums: dict[tuple[int, int], Checksums] = {}
-        #: The newest answer of each node, also of this one.
+        #: The newest answer of each node, including this node.
         self.heard: dict[int, Failures] = {}
         #: The outcome on which a majority agrees, and the time at which this node learned of it.
         self.agreed: tuple[Verdict, int] | None = None
@@ -78,7 +78,7 @@ class _Round:
 
 
 class Verdicts:
-    """Ends the doubts of one group. Use it on the applying thread only.
+    """Obtains the verdicts on the failed calls of one group. Use it on the applying thread only.
 
     The functions in ``released`` resume work that waited for a verdict. The callbacks of ``background`` run between instances.
     """
@@ -106,15 +106,15 @@ class Verdicts:
         self._calls, self._results = applier.failed_calls, applier.machines.results
         self._reads = reads
         self._round: _Round | None = None
-        self._backlog: deque[Chosen] | None = None  # the instances that wait; an empty deque would be large
-        self._records: list[tuple[int, Check | Verdict]] = []  # those in the backlog, with their instances
+        self._backlog: deque[Chosen] | None = None  # the unapplied instances; None takes less memory than a deque
+        self._records: list[tuple[int, Check | Verdict]] = []  # (instance, record) for the records in the backlog
         self._read = 0  # `_records` is complete below this instance
-        self._questions: dict[int, AskFailures] = {}  # by node: those that this node cannot answer yet
+        self._questions: dict[int, AskFailures] = {}  # the requests that this node cannot answer yet, by sender
         self._sampled = 0  # the time at which this node has last asked for a sample
-        self._sample: tuple[Samples, int] = [], 0  # that sample, and the time until which it may be reused
+        self._sample: tuple[Samples, int] = [], 0  # the last chosen sample, and the time until which it may be reused
         self._alarmed: dict[str, int] = {}  # the time of the last alarm for each text
         self._replayed = engine.recovered().chosen
-        #: Whether all events must pass :meth:`next_event`. It is a flag, so that calls without an error pay nothing.
+        #: Whether all events must go through :meth:`next_event`. A plain flag, so that successful calls have no overhead.
         self.busy = False
         self._calls.watch(self._on_doubt)
         peers.on(AskFailures, self._on_question)
@@ -124,7 +124,7 @@ class Verdicts:
         """Runs in the middle of an instance, on the thread of the state machine."""
         self.busy = True
         if self._leadership.leader_id == self._applier.state.node_id and not self._applier.own_thread:
-            self._reads.prompt()  # so the others apply the instance at the same time
+            self._reads.prompt()  # triggers heartbeats, so the followers apply the instance at the same time
 
     def _has_work(self) -> bool:
         calls = self._calls
@@ -133,7 +133,7 @@ class Verdicts:
     # -- the order of events
 
     def next_event(self, events: deque[EngineEvent]) -> EngineEvent | None:
-        """Consumes ``events``, and returns the next event for the group. None: nothing, or the group must wait."""
+        """Consumes ``events``, and returns the next event for the group. None: there is no event, or the group must wait."""
         applier = self._applier
         while events:
             if type(event := events.popleft()) is not Chosen or not self._has_work():
@@ -152,14 +152,14 @@ class Verdicts:
             elif self._backlog and round_.goal <= self._backlog[0].instance == applier.applied + 1:
                 return None
             return self._backlog.popleft() if self._backlog else None
-        self.busy = applier.applying or self._has_work()  # a call may fail on another thread just now
+        self.busy = applier.applying or self._has_work()  # a call may be failing on another thread right now
         return None
 
     def _keep(self, event: Chosen) -> None:
         self._backlog = self._backlog or deque()
         self._backlog.append(event)
         applied = self._applier.applied
-        if event.instance == max(self._read, applied + 1):  # after a gap, a record may seem to be the first verdict
+        if event.instance == max(self._read, applied + 1):  # no gaps: the first verdict could be in a missing instance
             self._read = event.instance + 1
             if found := [(event.instance, record) for record in comparisons_in(event.runs)]:
                 self._records = [each for each in self._records if each[0] > applied] + found
@@ -172,7 +172,7 @@ class Verdicts:
         return self._round
 
     def _step(self, round_: _Round) -> bool:
-        """Does the next step of a node in doubt. Returns False if it needs an instance, a message or a timer first."""
+        """Does the next step of the vote. Returns False if the node must first wait for an instance, a message or a timer."""
         end = self._applier.applied + 1
         try:
             if (verdict := self._verdict_on(round_.first)) is not None:
@@ -190,7 +190,7 @@ class Verdicts:
         if any(each.end == end and self._computes(round_, each.samples) for each in questions):
             return True
         self._answer_questions()
-        if round_.asks and end >= round_.goal and max(self._read, end) >= round_.chosen:  # else a verdict may be logged
+        if round_.asks and end >= round_.goal and max(self._read, end) >= round_.chosen:  # the log may hold a verdict
             self._ask(round_, end)
             return True
         return False
@@ -213,7 +213,7 @@ class Verdicts:
     # -- a chosen verdict
 
     def _verdict_on(self, instance: int) -> Verdict | None:
-        """Returns the verdict on an instance, if the backlog has it. Raises OtherOutcome for an earlier instance."""
+        """Returns the verdict on ``instance`` from the backlog, or None. Raises OtherOutcome if an earlier verdict disagrees."""
         judged = self._calls.judged
         for at, record in self._records:
             if at > self._applier.applied and (verdict := as_verdict(record, judged)) is not None and verdict.end <= at:
@@ -223,7 +223,7 @@ class Verdicts:
         return None
 
     def _follow(self, round_: _Round, verdict: Verdict, end: int) -> bool:
-        """Ends the doubt, or raises OtherOutcome. Returns False if more instances must be applied first."""
+        """Accepts a verdict, or raises OtherOutcome on a mismatch. Returns False if more instances must be applied first."""
         if end < verdict.end and verdict.failures:
             return False
         self._calls.compare(verdict, end)
@@ -234,7 +234,7 @@ class Verdicts:
                 raise OtherOutcome(found[0], round_.first)
         self._calls.confirm(verdict.end)
         own = MembershipTable.decode(self._engine.membership()).find(self._engine.node.node_id) or NOBODY
-        # The node has joined ALPHA instances before `since`. For an observer, no leader fills these instances.
+        # This node joined ALPHA instances before `since`. When an observer joins, no leader fills those ALPHA instances.
         joining, new = own.incarnation != self._engine.node.incarnation, max(self._replayed, own.since - ALPHA)
         if joining or any([record is verdict and at < new for at, record in self._records]):
             self._calls.unreported.clear()  # neither a restart nor a new disk may repeat old alarms
@@ -273,7 +273,7 @@ class Verdicts:
     def _answer_questions(self) -> None:
         applier, calls = self._applier, self._calls
         if max(self._read, applier.applied + 1) < self._results.tail_end and not applier.stopped:
-            return  # after a crash, the log may not say yet that a verdict below the tail is chosen
+            return  # after a crash, this node may not know yet that a verdict from its last run is chosen
         for node, question in list(self._questions.items()):
             if question.first >= calls.judged:  # else the sender will find the verdict in the log
                 own = self._own_answer(question)
@@ -288,7 +288,7 @@ class Verdicts:
         calls, results, end = self._calls, self._results, self._applier.applied + 1
         compared = results.tail is not None and results.tail.revision == results.revision
         if compared and calls.sure(end) <= question.first < results.tail_end:
-            # The previous run was not in doubt when it stored its tail. So the call succeeded then, unless the log has a verdict.
+            # The last run awaited no verdict when it saved its checksums. So the call succeeded, unless the log has a verdict.
             return Failures(question.first, results.tail_end, results.tail_end, [], False, None, None)
         failures = [each.key for each in calls.open.values() if each.instance >= question.first]
         known = failures[MOST_FAILURES][0] if len(failures) > MOST_FAILURES else end
@@ -333,8 +333,8 @@ class Verdicts:
 
     def _ask(self, round_: _Round, end: int) -> None:
         if round_.question is None or round_.question.end != end:
-            if end > round_.first + 1 or self._applier.own_thread:  # else `_on_doubt` has done it
-                self._reads.prompt()  # otherwise the others hear only after some ms that the instance is chosen
+            if end > round_.first + 1 or self._applier.own_thread:  # otherwise `_on_doubt` has already called `prompt`
+                self._reads.prompt()  # otherwise the other nodes would learn some ms later that the instance is chosen
             round_.question = AskFailures(round_.first, end, self._due_sample())
         if not self._computes(round_, round_.question.samples):
             round_.asks = False
@@ -361,10 +361,10 @@ class Verdicts:
             if takers <= round_.heard.keys() or self._engine.now() - since >= SILENT:
                 self._propose(round_, verdict)
         elif answer.sure == round_.first and answer.end > round_.question.end and not answer.stopped:
-            round_.goal, round_.asks = max(round_.goal, answer.end), True  # that node cannot go back
+            round_.goal, round_.asks = max(round_.goal, answer.end), True  # that node cannot rewind, so catch up
 
     def _count(self, round_: _Round, question: AskFailures) -> None:
-        """Sets ``agreed`` if a majority has the outcome of this node. Stops this node if that has become impossible."""
+        """Sets ``agreed`` if a majority agrees with this node's outcome. Stops this node if such a majority is impossible."""
         voters = electorate(self._engine)
         majority, own = voters.majority, self._own_answer(question)
         failed = bool(self._calls.raised[round_.first].errors)
@@ -394,7 +394,7 @@ class Verdicts:
             except ValueTooLarge:  # max_value has no room for any verdict
                 self._applier.failures.overruled(self._applier.applied)
             except PaxosError as error:
-                round_.proposed.set_exception(error)  # the next answer tries again
+                round_.proposed.set_exception(error)  # the next answer triggers a retry
 
 
 def _has_succeeded(answer: Failures) -> bool:

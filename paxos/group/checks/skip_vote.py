@@ -4,15 +4,14 @@ A value is skipped by a chosen record; see :mod:`paxos.group.system.skip_list`. 
 steps:
 
 1. It asks the voters whether their state machines have failed at this value, until a majority has said yes.
-2. It asks the voters to agree. A node that agrees stores this in a file. From then on it never applies the value, also
+2. It asks the voters to agree. A node that agrees stores this in a file. From then on it never applies the value, even
    after a restart with other code. The record is proposed after a majority has agreed.
 
 So when the record is chosen, a majority has not applied the value. These nodes still have the log and a checkpoint
 below the value. Together they have all chosen values.
 
-A node can leave the value out only after a restart, because the object that has raised an
-exception is half applied, and may share data with other objects of the process. The alarm ``restart-needed`` says which
-nodes must be opened again.
+A node can skip the value only after a restart. The state machine that raised the exception has applied the value in part, and may
+share data with other objects of the process. The alarm ``restart-needed`` says which nodes must be reopened.
 
 If all nodes have failed, one of them leads, so that the record can be chosen: see :mod:`paxos.group.life_cycle.last_resort`.
 """
@@ -50,7 +49,7 @@ from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds until the nodes that have not answered are asked again.
 AGAIN: Final = 0.2
-#: Seconds between two questions of a node that has agreed, but knows no decision.
+#: Seconds between two polls by a node that has agreed to a skip, but has not learned the decision yet.
 ASK_FOR_DECISION: Final = 2.0
 RESTART: Final = "Restart this node: it then builds its state without the value"
 
@@ -92,7 +91,7 @@ class Skipping:
         self._checkpoints = checkpoints
         self._diverged = diverged
         self._node = applier.state.node_id
-        # The calls whose record is proposed. The record of another node may decide first, so `learn` ends these calls.
+        # The calls that have proposed their skip record. Another node's record may be chosen first, so `learn` completes them.
         self._proposed: dict[Future[None], ValueId] = {}
         peers.on(AskSkip, self._on_question)
 
@@ -102,7 +101,7 @@ class Skipping:
         self._engine.node.ensure_process()
         if self._applier.state.closed:
             raise self._applier.state.gone()
-        # These answers need no task. A task would have to wait while `apply` runs on its own thread.
+        # Answer the simple cases without a task, because a task would have to wait while `apply` runs on its own thread.
         failed = self._applier.machines.failed
         if self._is_skipped(value):
             complete(completion, None)
@@ -131,9 +130,9 @@ class Skipping:
                     self._tasks.start(self._ask_for_decision(value))
 
     async def _ask_for_decision(self, value: ValueId) -> None:
-        """Asks the other nodes, because they may delete the record from their logs before this node has seen it.
+        """Polls the other nodes for the decision, because they may trim the skip record before this node has seen it.
 
-        Without the instance of the record, this node would refuse all their checkpoints (rule 34).
+        Without knowing the instance of that record, this node would refuse all their checkpoints (rule 34).
         """
         while not self._is_skipped(value):
             deadline = self._peers.deadline(ASK_FOR_DECISION)
@@ -150,7 +149,7 @@ class Skipping:
             await self._win_majority(value, deadline, agree=True)
             if not self._is_skipped(value):
                 await self._decide(value, deadline)
-        except Refused as error:  # this error would promise that nothing has happened
+        except Refused as error:  # Refused would wrongly tell the caller that the call had no effect
             raise OutcomeUnknown(f"{error}. Some nodes may have agreed to skip the value: repeat the call") from error
 
     async def _decide(self, value: ValueId, deadline: int) -> None:
@@ -163,7 +162,7 @@ class Skipping:
             del self._proposed[decision]
 
     async def _win_majority(self, value: ValueId, deadline: int, *, agree: bool) -> None:
-        """Asks the voters until a majority has failed at the value, or until the cluster has skipped the value."""
+        """Asks the voters until a majority reports a failure at the value, or until the cluster has skipped the value."""
         question = self._question(value, agree)
         replies: dict[int, int] = {}
         ask_at = 0
@@ -199,7 +198,7 @@ class Skipping:
         skips = self._applier.machines.skips
         if self._is_skipped(value):
             return Reply.FAILED
-        # After a failure, a checkpoint beyond the value comes from another node. This node no longer has the log before it.
+        # If a failed node has a checkpoint beyond the value, it has fetched that checkpoint, and no longer has the earlier log.
         there = max(self._applier.sure, self._checkpoints.newest)
         if value != self._applier.machines.failed or value.instance < there:
             return Reply.APPLIED if value.instance < there else Reply.ELSEWHERE
@@ -238,9 +237,9 @@ class Skipping:
     def _note_decision(self, value: ValueId, instance: int) -> None:
         """Notes that the record in ``instance`` has decided to skip a value."""
         if not self._is_skipped(value):
-            # A repeated call may add a second record. The checkpoint of this node may have the first one.
+            # A retry may log a second skip record for the value. This node's checkpoint may already contain the first record.
             earlier = self._applier.machines.system.skipped
-            failed = value == self._applier.machines.failed  # a verdict stops a node after the instance (rule 64)
+            failed = value == self._applier.machines.failed  # with a verdict, a node stops after applying (rule 64)
             applied = value.instance <= self._applier.applied and value not in earlier and not failed
             instance = earlier.get(value, instance)
             self._applier.machines.skips.decide(value, instance, applied)

@@ -1,4 +1,4 @@
-"""The newest events of a group (rule 48). They are a part of the system state machine, so each checkpoint has them."""
+"""The newest events of a group (rule 48). They are a part of the system state machine, so each checkpoint contains them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from paxos.machine.context import Context
 #: The bytes of events that a group keeps.
 DEFAULT_LIMIT: Final = 4 << 20
 _HEAD: Final = struct.Struct("<QQqQ")  # `limit`, `end`, `dropped_at`, the count of kept events
-_SIZE: Final = struct.Struct("<I")  # of a piece
+_SIZE: Final = struct.Struct("<I")  # the size prefix of a piece
 _PIECE: Final = 1 << 20  # bytes; a piece ends with the event that passes this size
 _LARGEST_PIECE: Final = 2 * _PIECE
 _read_piece: Final = msgspec.msgpack.Decoder(list[Entry]).decode
@@ -24,7 +24,7 @@ _read_piece: Final = msgspec.msgpack.Decoder(list[Entry]).decode
 class EventLog:
     """Numbers the events of a group from 1 on, and keeps the newest ones. Use it only while no other thread applies values.
 
-    ``context`` has the present instance. Each event is also added to the checksum in ``tally``.
+    ``context`` supplies the current instance. Each event is also added to the checksum in ``tally``.
     """
 
     __slots__ = (
@@ -40,7 +40,7 @@ class EventLog:
         self.end = 0
         #: The instance of the newest event that is not kept any more.
         self.dropped_at = -1
-        # The kept events begin at the index `_first`. A list finds an event by its number at once, which a deque does not.
+        # The kept events begin at the index `_first`. Unlike a deque, a list allows an O(1) lookup by event number.
         self._entries: list[Entry] = []
         self._first = self._size = 0
         self._listener: Callable[[], object] | None = None
@@ -48,7 +48,7 @@ class EventLog:
 
     @property
     def begin(self) -> int:
-        """All events with higher numbers are kept."""
+        """The number just before the oldest kept event. All events with higher numbers are kept."""
         return self.end - (len(self._entries) - self._first)
 
     @property
@@ -93,20 +93,20 @@ class EventLog:
         return map(self._entries.__getitem__, range(count - (self.end - number), count))
 
     def end_before(self, instance: int) -> int | None:
-        """Returns the value that ``end`` had before an instance. None: some later events are not kept."""
+        """Returns the value that ``end`` had before an instance. None: some events since then were already dropped."""
         at = len(self._entries)
         while at > self._first and self._entries[at - 1][1] >= instance:
             at -= 1
         return None if self.dropped_at >= instance else self.end - (len(self._entries) - at)
 
-    # -- the news
+    # -- new events, for the publisher
 
     def listen(self, listener: Callable[[], object] | None) -> None:
         """Collects the new events from now on, and calls ``listener`` after the first one. None: stops collecting."""
         self._listener, self._news = listener, []
 
     def take_news(self) -> list[Entry] | None:
-        """Returns the events since the last call, even if they are not kept. None: a checkpoint has replaced the log."""
+        """Returns the events since the last call, even those already dropped. None: a checkpoint has replaced the event log."""
         news, self._news = self._news, []
         return news
 
@@ -143,7 +143,7 @@ class EventLog:
         self.withdraw_news()
 
     def withdraw_news(self) -> None:
-        """Makes the subscribers start again, without the events that they have not received yet."""
+        """Discards the events that are not published yet, and makes the subscribers reattach."""
         self._news = None
         if (listener := self._listener) is not None:
             listener()

@@ -1,4 +1,4 @@
-"""Feeds: the events that wait for one subscriber.
+"""Feeds: each feed buffers the events for one subscriber.
 
 A *source* fills a feed: the publisher of a group at a node, or a channel at a client. The subscriber attaches the feed to its
 source. The source detaches the feed when the feed is full, or after an error. The subscriber reattaches it after consuming all
@@ -18,11 +18,11 @@ from paxos.group.events.cursors import cursor_text, parse_cursor
 from paxos.group.tasks.completion import NOBODY, Completion, UserError, complete
 from paxos.group.tasks.runner import Future, run_call
 
-#: An event: its number, its instance, the id of its state machine, its topic, and its value. An empty value was refused.
+#: An event: (number, instance, id of its state machine, topic, value). An empty value means that the value was refused.
 Entry: TypeAlias = tuple[int, int, int, bytes, bytes]
 #: The overhead of an event in bytes: the memory for its objects, besides its topic and its value.
 EACH_EVENT: Final = 200
-#: A feed takes no more events while this many bytes wait in it.
+#: A feed is full while it buffers this many bytes.
 ROOM: Final = 1 << 20
 
 
@@ -40,7 +40,7 @@ class FeedSource(Protocol):
     number: int
     """Each caught-up feed of this source has received its events up to this number."""
     checks: int
-    """In a node, this number rises every second. A client watches its node in another way."""
+    """A liveness counter that rises every second in a node. A client monitors its node in another way."""
 
 
 class Feed:
@@ -70,9 +70,9 @@ class Feed:
         self.closed = False
         self.error: BaseException | None = None
         self.waiters: list[Completion] = []
-        self._request: Completion = NOBODY  # of the last `attach`
+        self._request: Completion = NOBODY  # the request of the last call of `attach`
         self._source: FeedSource | None = None
-        self._put = self._taken = 0  # bytes; each side writes only one of the two
+        self._put = self._taken = 0  # byte counters; the source writes `_put`, and the subscriber writes `_taken`
 
     @property
     def full(self) -> bool:
@@ -80,7 +80,7 @@ class Feed:
         return self._put - self._taken >= ROOM
 
     def checks(self) -> int | None:
-        """Returns ``checks`` of the source. None: the feed follows no source."""
+        """Returns the liveness counter of the source, or None if the feed is not receiving live events from a source."""
         source = self._source
         return None if source is None else source.checks
 
@@ -88,17 +88,16 @@ class Feed:
         """Returns the event number up to which the source has filled the feed."""
         source = self._source
         number = 0 if source is None else source.number
-        return max(
-            number if self._source is source else 0, self._number
-        )  # the source may have gone on without this feed
+        # Check `_source` again: meanwhile the source may have dropped this feed and advanced its number.
+        return max(number if self._source is source else 0, self._number)
 
     def wake(self) -> None:
-        """Wakes those who wait for a change of the feed."""
+        """Wakes all waiters after the feed has changed."""
         while self.waiters:
             try:
                 waiter = self.waiters.pop()
             except IndexError:
-                return  # the subscriber has just given up
+                return  # a race: the subscriber has just stopped waiting
             complete(waiter, None)
 
     # -- the side of the source; it calls `wake` after `put` and `follow`
@@ -115,16 +114,16 @@ class Feed:
         self._number = number
 
     def follow(self, source: FeedSource) -> None:
-        """Notes that the feed has all events of its source, and gets the next ones."""
+        """Notes that the feed has caught up with ``source``, and receives live events from now on."""
         self._source = source
 
     def unfollow(self) -> None:
-        """Notes that the source may go on without this feed."""
+        """Freezes the position of the feed, because the source may now advance without filling it."""
         self._number = self.reached()
         self._source = None
 
     def detach(self, error: BaseException | None = None) -> None:
-        """Gives the feed back to its subscriber, who gets ``error`` after the waiting events."""
+        """Detaches the feed from its source. The subscriber gets ``error`` after the buffered events."""
         self.unfollow()
         self.error = error
         self.attached = False
@@ -133,7 +132,7 @@ class Feed:
     # -- the side of the subscriber
 
     def attach(self, subscribe: Callable[[Completion, Feed], object]) -> None:
-        """Gives the feed to a source with the call ``subscribe``. If that call fails, the feed is detached with its error."""
+        """Attaches the feed to a source by calling ``subscribe``. If that call fails, the feed is detached with its error."""
         self.attached = True
         run_call(self._attach(subscribe), NOBODY)
 
@@ -144,7 +143,7 @@ class Feed:
             subscribe(request, self)
             await request
         except Exception as error:
-            self._request = NOBODY  # the request and the traceback would keep the subscriber alive in a cycle
+            self._request = NOBODY  # breaks a reference cycle (request, traceback) that would leak the subscriber
             self.detach(error.args[0] if type(error) is UserError else error.with_traceback(None))
 
     def close(self) -> None:
@@ -167,7 +166,7 @@ class Feed:
         return entry
 
     def take_all(self) -> list[Entry]:
-        """Returns all waiting events. Call this on the thread of the source."""
+        """Returns all buffered events. Call this on the thread of the source."""
         entries = [*self.entries]
         self.entries.clear()
         self._taken = self._put

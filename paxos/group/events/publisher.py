@@ -1,10 +1,10 @@
 """Hands the events of a group to the feeds of its subscribers on this node (rules 48 and 49).
 
-A feed begins after a linearizable read. So this node has reached the cursor of the feed, wherever that cursor comes from. The
-feed first gets the events that the log keeps, and then each new one. New events do not go through the log. So a feed of a quiet
-topic loses no events, however busy the other topics are.
+A feed starts only after a linearizable read. The read ensures that this node has reached the feed's cursor, even if another node
+issued that cursor. The feed first gets the past events from the event log, and then each new event. New events bypass the event
+log, so a feed of a quiet topic loses no events, however busy the other topics are.
 
-A group with waiting subscribers sends no message. It relies on the check that its leader is alive.
+Waiting subscribers cause no extra messages between the nodes. The group relies on the usual liveness check of its leader.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from paxos.machine.choice import Choice
 from paxos.native.engine._node_engine import GroupEngine
 
 _START_AGAIN: Final = "Read the state again with with_cursor=True, and subscribe after the cursor of that read"
-#: A feed that must search more events than this waits for its turn. After a restart, a thousand feeds may arrive at once.
+#: A feed that must scan more events than this is queued for a time slice. After a restart, a thousand feeds may arrive at once.
 _FEW: Final = 100
-#: One turn searches about this many events. The node then does its other work for `_PAUSE` seconds.
+#: One time slice scans about this many events. The node then does its other work for `_PAUSE` seconds.
 _SLICE: Final = 20_000
 _PAUSE: Final = 0.001
 #: Up to this many different prefix lengths, a publisher tries them all without first examining the topics.
@@ -89,16 +89,16 @@ class Publisher:
         self._log = applier.machines.system.events
         #: The feeds that get each new event, with the id of the state machine that they want.
         self.feeds: dict[Feed, int | None] = {}
-        #: These feeds have received their events up to this number.
+        #: All ``feeds`` have received their events up to this number.
         self.number = 0
         #: Rises every second, unless the applying thread is blocked.
         self.checks = 0
         self._by_prefix: dict[bytes, dict[Feed, int | None]] = {}
-        self._lengths: dict[int, int] = {}  # how many of these prefixes have each length
-        # The feeds that wait for a slice. None: `_run_slice` will not be called.
+        self._lengths: dict[int, int] = {}  # how many of the keys of `_by_prefix` have each length
+        # The feeds that wait for a time slice. None: no call of `_run_slice` is scheduled.
         self._late: deque[tuple[Feed, Future[None]]] | None = None
         self._in_doubt = False  # whether `_run_slice` waits for a verdict
-        self._history: object = None  # what `_origin` was made of
+        self._history: object = None  # the inputs from which `_origin` was computed
         self._origin = ""
         self._seen = -1  # the last applied instance at the last check
         self._stalled_since: int | None = None
@@ -140,7 +140,7 @@ class Publisher:
     ) -> None:
         """Begins to fill a feed. ``done`` gets None, or the error. Errors that are already certain are raised directly.
 
-        ``names`` has the name of the class of the state machine, if a client has asked for one.
+        ``names`` contains the class name of the state machine, if a client has specified a class.
         """
         if (refusal := self._state.refusal(None, "subscribe")) is not None:
             raise refusal
@@ -200,7 +200,7 @@ class Publisher:
                 if not admitted.done():
                     searched += _FEW + self._behind(feed)
                     admitted.set_result(None)
-        finally:  # the pause begins after the work; otherwise the next turn would be due at once
+        finally:  # the pause begins after the work; otherwise the next time slice would be due at once
             self._background.later(_PAUSE, self._run_slice)
 
     def _start(self, feed: Feed, machine: int | None, arrival: Arrival) -> None:
@@ -230,8 +230,8 @@ class Publisher:
     def _present_number(self, arrival: Arrival) -> int:
         """Returns the number after which a feed without a cursor begins. Raises EventsLost.
 
-        Starting at the read index excludes all commands that had returned. But a later write of this node may overtake the read,
-        and the writer expects its events. So after a write, the feed begins no later than ``arrival.chosen``.
+        Starting at the read index excludes all commands that returned before the subscription. But a later write of this node may
+        overtake the read, and the writer expects its events. So after a write, the feed begins no later than ``arrival.chosen``.
         """
         index = self._reads.index()
         has_written = self._engine.submitted() > arrival.ended
@@ -289,7 +289,7 @@ class Publisher:
         feed.detach(error)
 
     def update_wakeup_delay(self) -> None:
-        """Lets a follower apply the instances of a state on disk in longer runs, unless that would delay a subscriber."""
+        """Lets a follower apply instances to an on-disk state in larger batches, unless that would delay a subscriber."""
         if self._applier.marked is not None:
             self._engine.set_patient(not self.feeds)
 
@@ -297,13 +297,13 @@ class Publisher:
 
     def _publish(self) -> None:
         """Gives the new events to the feeds of their topics. The work for an event does not depend on feeds of other topics."""
-        if not self.feeds or not self._state.serves:  # after a failure, the log may have a part of an instance
+        if not self.feeds or not self._state.serves:  # after a failure, the event log may hold a half-applied instance
             return
         if self._applier.failed_calls.doubt is not None:
             return
         news = self._log.take_news()
         if news is None or next(iter(self.feeds)).origin != self.origin():
-            for feed in list(self.feeds):  # each starts again, and learns then whether it can go on
+            for feed in list(self.feeds):  # each subscriber reattaches, which validates its cursor again
                 self._remove(feed)
             return
         matched: dict[bytes, list[Entry]] = {}
@@ -326,7 +326,7 @@ class Publisher:
         self.number = end
 
     def _useful_lengths(self, news: list[Entry]) -> Iterable[int]:
-        """Returns the lengths of the prefixes that may match. A client could subscribe to thousands of longer ones."""
+        """Returns the prefix lengths that can match ``news``. A client could subscribe to thousands of overlong prefixes."""
         if len(self._lengths) <= _FEW_LENGTHS:
             return self._lengths
         return [n for n in range(max([len(entry[3]) for entry in news], default=0) + 1) if n in self._lengths]
@@ -334,7 +334,7 @@ class Publisher:
     # -- the end of feeds
 
     def check(self) -> None:
-        """Call this once a second while there are feeds. It removes closed ones, and notices that this node is cut off."""
+        """Call this once a second while there are feeds. It removes closed feeds, and detects whether this node is cut off."""
         now, applied = self._engine.now(), self._applier.applied
         follows_leader = self._leadership.now is not None and self._engine.backlog()[0] <= applied + 1
         if follows_leader or applied != self._seen:
@@ -347,7 +347,7 @@ class Publisher:
             self._remove(feed, self._cut_off())
 
     def end(self) -> None:
-        """Ends all feeds with an error. Call this when the group takes no calls any more."""
+        """Ends all feeds with an error. Call this when the group stops accepting calls."""
         for feed in list(self.feeds):
             self._remove(feed, self._state.refusal(None, "subscribe"))
         while self._late and (refusal := self._state.refusal(None, "subscribe")) is not None:

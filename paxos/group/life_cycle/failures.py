@@ -44,9 +44,9 @@ class FailureHandler:
             raise error
 
     def overruled(self, applied: int, error: OtherOutcome | None = None) -> None:
-        """Stops a node that differs from a verdict (rule 64). Without ``error``, no majority can confirm its failed call."""
+        """Stops a node that disagrees with a verdict (rule 64). No ``error`` means that no majority shares its failed call."""
         calls = self._machines.system.failed_calls
-        if error is not None and error.instance < calls.sure(applied + 1):  # its outcome may have left the node
+        if error is not None and error.instance < calls.sure(applied + 1):  # callers may have seen the outcome
             self._missed_failure(applied, error)
             return
         assert calls.doubt is not None
@@ -60,7 +60,7 @@ class FailureHandler:
         self.fail(instance, raised, applied + 1, self._machines.failed, why)
 
     def _began_otherwise(self, applied: int, instance: int, error: OtherOutcome | None) -> None:
-        """Stops a node whose initial attributes differ. The node has waited for the verdict, so nobody has seen this state."""
+        """Stops a node whose initial attributes differ from the group's. It awaited the verdict, so no caller saw this state."""
         if self._machines.table_at is None:
             self._machines.complete_table(applied, ())
         self._state.set_table_at(self._machines.table_at)
@@ -79,7 +79,7 @@ class FailureHandler:
     def _missed_failure(self, applied: int, error: OtherOutcome) -> None:
         """Handles a call that failed in the cluster, but has succeeded here.
 
-        Once the cause of the failure is gone, the call succeeds on every new node. So only a checkpoint helps.
+        Once the cause of the failure is gone, every replay of the call succeeds. So only a checkpoint can repair this node.
         """
         if any(each.instance > error.instance for each in CheckpointStore(self._engine.files()).list()):
             self.diverge(error.instance, self.explain(error))  # no other node may fetch that wrong checkpoint
@@ -94,7 +94,7 @@ class FailureHandler:
 
     def restore_failed(self, applied: int, checkpoint: int, error: BaseException) -> None:
         """Handles an error that was raised during a restore. ``checkpoint`` is the instance of the checkpoint."""
-        self._state.set_table_at(None)  # the table may be restored in part
+        self._state.set_table_at(None)  # the table of groups may be only partly restored
         retired = isinstance(error, UnknownVersion) and not self._is_too_old(error)
         resumes_from = checkpoint + 1 if retired else None
         if self._state.stopped and isinstance(error, UnknownVersion):
@@ -106,7 +106,7 @@ class FailureHandler:
             self.fail(applied + 1, error, resumes_from)
 
     def _is_too_old(self, error: BaseException) -> bool:
-        """Returns whether the code of this node lacks newer rules or formats. Then it can use no later checkpoint either."""
+        """Returns whether this node's code is too old for the rules or formats in use. If so, no later checkpoint can help."""
         agreed = self._machines.agreed
         return isinstance(error, SchemaDiffers) or (isinstance(error, UnknownVersion) and agreed.too_old)
 
@@ -134,11 +134,12 @@ class FailureHandler:
             )  # fmt: skip
             self._state.fail(error, str(error), resumes_from)
             return
-        if isinstance(error, WrongDirectory) and resumes_from is None:  # else `apply` has raised it
+        if isinstance(error, WrongDirectory) and resumes_from is None:  # otherwise the error came from `apply`
             self._foreign_state(instance, error)
             return
         if self._marked is not None and is_full_disk(error):
-            # Fetch no checkpoint: it needs more room. A replay uses a separate table of groups, so `table_at` is None then.
+            # Do not fetch a checkpoint, which needs even more space. During a replay, the table of groups is a separate object,
+            # and `table_at` is None.
             if self._state.table_at is not None:
                 self._state.set_table_at(self._marked.table_reached(instance - 1))
             cause, way_out = "the disk is full", "Free some space"
@@ -165,7 +166,7 @@ class FailureHandler:
         text = f"the state machine of this node raised at instance {instance}: {error_repr(error)}"
         self._state.fail(error, text, resumes_from)
 
-    # -- a state that is not that of the cluster
+    # -- a state that differs from the cluster's
 
     def explain(self, error: OtherResults) -> Diverged:
         """Returns the error for a node whose checksums are not the expected ones, with advice for the operator."""
@@ -186,7 +187,7 @@ class FailureHandler:
     def diverge(self, instance: int, error: Diverged, *, own: bool = False) -> None:
         """Stops a group whose values or results differ from those of the majority (rule 19).
 
-        ``own``: they only differ from those that this node has computed before its restart.
+        ``own`` means that the results differ only from those that this node itself computed before its restart.
         """
         if self._machines.stored() and (self._marked is not None or not own):
             self._note_wrong(f"this node was found to differ from others at instance {instance}")
@@ -212,14 +213,14 @@ class FailureHandler:
             self._foreign_state(applied, ConfigError(text))
 
     def _foreign_state(self, instance: int, error: BaseException) -> None:
-        """Stops a group whose state is not that of the cluster. No method has raised, and no checkpoint may replace the state."""
+        """Stops a group whose state is foreign to this cluster. No method has raised, and no checkpoint may replace the state."""
         self._alarms.sound(
             "apply-failed", "%s. This node applies no values, but still votes", error, instance=instance, error=error
         )
         self._state.fail(error, str(error), differs=True)
 
     def _note_wrong(self, why: str) -> None:
-        """Keeps the next start from using the stored states. Call this before the alarm, after which the program may end."""
+        """Prevents the next start from using the stored states. Call this before the alarm, which may make the program exit."""
         try:
             note_wrong(self._engine.files(), why)
         except OSError as failure:

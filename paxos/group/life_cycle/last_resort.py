@@ -1,6 +1,6 @@
 """Lets a node whose state machine has failed or hangs lead its group, as long as no other node does (rule 17).
 
-A group needs a leader for the records of the library, too: to change its members, to skip a value, and to be dropped. The
+Even a failed group needs a leader for the library's own records: to change its members, to skip a value, and to be dropped. The
 protocol does not need the state machine of the leader. So healthy nodes are preferred for better service, not for safety.
 """
 
@@ -52,12 +52,12 @@ class LastResort:
             self._task = self._tasks.start(self._stand_in_for_leaders())
 
     def _failed(self) -> bool:
-        # A node that differs from the others must not spread its values, and must not add any to a foreign state.
+        # A diverged node never leads: it must neither spread its own values nor add values to a foreign state.
         state = self._state
         return (state.error is not None or state.hangs) and not state.differs and not state.closed
 
     async def _stays(self, leader: int, max_wait: float | None = None) -> bool:
-        """Returns whether ``leader`` stays for ``max_wait`` seconds, and this node stays failed. The leader 0 is no leader."""
+        """Returns whether ``leader`` (0: none) is unchanged for ``max_wait`` seconds, while this node remains failed."""
         deadline = None if max_wait is None else self._peers.deadline(max_wait, ELECTION_TIMEOUTS)
         return not await self._changed.until(
             lambda: self._leadership.leader_id != leader or not self._failed(), deadline

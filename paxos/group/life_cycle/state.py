@@ -28,13 +28,13 @@ class State(enum.Enum):
     """The state of a group on one node. The node votes in each of them (rule 17)."""
 
     RUNNING = enum.auto()
-    #: The state machines need a checkpoint or a repair. The group takes calls, but does not lead.
+    #: The state machines need a checkpoint or a repair. The group accepts calls, but does not lead.
     RECOVERING = enum.auto()
-    #: The group applies only the records of the table of groups, takes no calls, and leads only as a last resort.
+    #: The group applies only the records of the table of groups, refuses calls, and leads only as a last resort.
     FAILED = enum.auto()
-    #: Its values or results are not those of the cluster (rules 16 and 19). It never leads, and takes no checkpoint.
+    #: The node's values or results differ from the cluster's (rules 16 and 19). It never leads, and accepts no checkpoint.
     DIVERGED = enum.auto()
-    #: The log has the tombstone of the group (rule 41). The group applies nothing, and takes no calls.
+    #: The log contains the tombstone of the group (rule 41). The group applies nothing, and refuses calls.
     DROPPED = enum.auto()
 
 
@@ -48,7 +48,7 @@ class StateChange(enum.Enum):
     RESUME = enum.auto()  # a checkpoint has replaced the failed state
     DIVERGE = enum.auto()
     DROP = enum.auto()
-    # These leave the state as it is; see GroupState.
+    # The following events change only a flag of GroupState, not its State.
     HANG = enum.auto()  # a hang begins or ends
     LEAVE = enum.auto()
     RETURN = enum.auto()
@@ -56,7 +56,7 @@ class StateChange(enum.Enum):
 
 
 _ENDS: Final = {StateChange.FAIL: State.FAILED, StateChange.DIVERGE: State.DIVERGED, StateChange.DROP: State.DROPPED}
-#: For each state: the allowed changes, and the states to which they lead. A change to the same state renews the cause.
+#: For each state: the allowed changes, and the states to which they lead. A change to the same state updates the cause.
 ALLOWED: Final = {
     State.RUNNING: {StateChange.LOSE_STATE: State.RECOVERING, **_ENDS},
     State.RECOVERING: {StateChange.RECOVER: State.RUNNING, **_ENDS},
@@ -75,20 +75,20 @@ ALLOWED: Final = {
 
 
 class Cause(NamedTuple):
-    """Why a group has failed or diverged. Without an ``error``, it has not."""
+    """Why a group has failed or diverged. ``error`` is None if it has done neither."""
 
     error: BaseException | None = None
-    #: The error message for the proposals that were under way.
+    #: The error message for the proposals that were in flight.
     text: str = ""
     #: The lowest instance of a checkpoint with which the group can continue. None: no checkpoint helps.
     resumes_from: int | None = None
-    #: Whether the values or results of this node are not those of the cluster.
+    #: Whether the values or results of this node differ from those of the cluster.
     differs: bool = False
-    #: Whether a comparison has shown the difference. No other node may then get a checkpoint of this node.
+    #: Whether a comparison of checksums found the divergence. If so, this node offers no checkpoints to other nodes.
     compared: bool = False
 
     def then(self, later: Cause) -> Cause:
-        """Returns the cause after a further failure. The first error stays, and so does a difference."""
+        """Merges this cause with a later failure. The first error is kept, and ``differs`` stays true once it is set."""
         first, differs = later if self.error is None else self, self.differs or later.differs
         resumes_from = None if differs else later.resumes_from
         return Cause(first.error, first.text, resumes_from, differs, self.compared or later.compared)
@@ -110,8 +110,8 @@ def dropped(name: str) -> UnknownGroup:
 class GroupState:
     """The state of one group, with its cause. Only ``change`` changes them. Any thread may read the attributes.
 
-    Three flags are separate, because they occur in any state. A failed node may be ``outside``, and return. A group may
-    fail while a method ``hangs``. And a ``closed`` group applies its last instances, which may still fail.
+    ``outside``, ``hangs`` and ``closed`` are separate flags, because they can be set in any state. A failed node may leave and
+    rejoin. A group may fail while a method hangs. And a closed group applies its last instances, which may still fail.
 
     The first group has no ``name``. ``machines`` are the ids of the user's state machines.
     """
@@ -131,7 +131,7 @@ class GroupState:
         self.value, self.cause = State.RUNNING, _NO_CAUSE
         #: Whether the group applies no more values.
         self.stopped = False
-        #: Whether the group takes proposals and reads.
+        #: Whether the group accepts proposals and reads.
         self.serves = True
         #: In a first group that has failed: the last instance that was applied to the table of groups. None: the table no longer
         #: advances, or the group has not failed.
@@ -140,17 +140,17 @@ class GroupState:
         self.outside: str | None = None
         #: A message that the group can never elect a leader again. None: no loss of the majority is known.
         self.lost_majority: str | None = None
-        #: A message that says what the group needs before it applies more values. None: it is not known to wait.
+        #: A message that says what the group needs before it applies more values. None: no obstacle is known.
         self.waits_for: str | None = None
         #: The chosen watermark after the tombstone, and its chain checksum. None: the engine has delivered no tombstone.
         self.log_end: tuple[int, int] | None = None
         self.closed = False
-        #: Whether the group is closed here because other nodes hold it. If it returns, this node builds it again.
+        #: Whether the group was closed here because it has moved to other nodes. If it moves back, this node rebuilds it.
         self.moved_away = False
         #: Whether a method of a state machine has run on its own thread for longer than ``stuck_limit``.
         self.hangs = False
         self._last_resort = self._awaits_checkpoint = False
-        self._may_lead = True  # what the engine was told last
+        self._may_lead = True  # the last value passed to `engine.allow_leading`
         #: Returns the error for calls after the group was closed.
         self.gone: Callable[[], PaxosError] = node_closed
 
@@ -186,7 +186,7 @@ class GroupState:
         """
         if (value := ALLOWED[self.value].get(change)) is None:
             return
-        if change in (StateChange.RETRY, StateChange.RESUME) and not self.differs:  # a dropped group may differ, too
+        if change in (StateChange.RETRY, StateChange.RESUME) and not self.differs:  # a dropped group may be diverged
             self.cause, self.table_at = _NO_CAUSE, None
         elif cause.error is not None:
             self.cause = self.cause.then(cause)
@@ -213,7 +213,7 @@ class GroupState:
             self._may_lead = may_lead
             self._engine.allow_leading(may_lead)
 
-    # -- facts beside the state
+    # -- flags and notes that are independent of the state
 
     def await_initial_checkpoint(self, waits: bool) -> None:
         """Keeps this node from leading. A leader that cannot fetch the initial checkpoint would block the group (rule 73)."""
@@ -249,7 +249,7 @@ class GroupState:
         self.log_end = self.log_end or (instance + 1, chain)
 
     def note_waiting(self, text: str | None) -> None:
-        """Sets ``waits_for``, for the errors of calls whose time limit ends."""
+        """Sets ``waits_for``, for the errors of calls that time out."""
         self.waits_for = text
 
     def move_away(self) -> None:
@@ -261,12 +261,12 @@ class GroupState:
         if not self.closed:
             self.gone, self.closed = gone, True
             self._announce(StateChange.CLOSE)
-            self._listeners = ()  # the listeners and this object would keep each other alive
+            self._listeners = ()  # breaks the reference cycle with the listeners
 
     # -- errors for callers
 
     def refusal(self, machine: int | None = None, do: str = "propose") -> PaxosError | None:
-        """Returns the error for a call of the state machine ``machine``, or None if this node takes the call.
+        """Returns the error for a call of the state machine ``machine``, or None if this node accepts the call.
 
         ``do`` is the verb for the message.
         """
@@ -288,13 +288,13 @@ class GroupState:
         return ConfigError(f"there is no state machine {machine} in this group; it has {sorted(self._machines)}")
 
     def failure(self) -> PaxosError:
-        """Returns the error for a proposal that was under way when the group failed."""
+        """Returns the error for a proposal that was in flight when the group failed."""
         error = self.explain(StateMachineFailed(self.cause.text))
         error.__cause__ = self.error
         return error
 
     def explain(self, error: E) -> E:
-        """Adds the name of the group to an error. If the group has lost its majority, also names the silent nodes."""
+        """Adds the name of the group to an error. If the group has lost its majority, also names the unreachable nodes."""
         if self.name:
             error.args = (f"group {self.name!r}: {error}{self._silent() if type(error) is NotAvailable else ''}",)
             if self.waits_for is not None and self.serves and isinstance(error, NotAvailable | OutcomeUnknown):

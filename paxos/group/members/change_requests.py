@@ -7,8 +7,8 @@ takes these steps:
 2. It gives the next table to the engine, which proposes the table.
 3. After each change of the table, it checks the request again, until the table contains the requested change.
 
-So a repeated request does no harm. A node repeats a request until it gets an answer, or until the time limit has
-passed. A leader that steps down forgets all requests.
+So requests are idempotent. A node retries a request until it gets an answer, or until the request times out. A leader that steps
+down forgets all requests.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds between two checks of the leader's requests. The leader must poll, because the other groups report no progress.
 EVERY: Final = 0.05
-#: Seconds after which a node sends an unanswered request again, or gives the engine an unchosen change again.
+#: Seconds until a node resends an unanswered request, or resubmits a change that is not chosen yet to the engine.
 AGAIN: Final = 0.25
 SECOND: Final = 1_000_000_000
 #: Maximum number of unfinished requests made at this node. Further requests are refused. A leader also stores at most
@@ -77,7 +77,7 @@ class _AcceptedRequest:
 
     change: MembershipChange
     deadline: int
-    seen: bool  # whether the node that is to leave has been among the members
+    seen: bool  # whether the node to be removed is known to have been a member
 
 
 class OtherGroups(Protocol):
@@ -87,25 +87,25 @@ class OtherGroups(Protocol):
         """Whether there are other groups, or may be soon."""
 
     def waits_for(self, node: int, given_up: Collection[str]) -> list[str]:
-        """Returns sentences that say what the changes of the members wait for. ``node`` is to leave; 0: none."""
+        """Returns sentences that explain what membership changes are waiting for. ``node`` is the leaving node, or 0."""
 
     def hold(self, node: int, given_up: Collection[str]) -> bool:
-        """Whether a node votes in other groups than those ``given_up``. If so, asks the groups to do without it."""
+        """Whether ``node`` still votes in any group that is not in ``given_up``. If so, asks the groups to remove it."""
 
     def overdue(self, node: int) -> bool:
-        """Whether the first group has waited long enough for the other groups to do without a node."""
+        """Whether the first group has waited long enough for the other groups to remove ``node``."""
 
     def successor(self, node: int) -> int | None:
         """Returns the node that takes the place of ``node``. 0: none does. None: ``node`` is not leaving."""
 
     def leave(self, node: int, instead: int) -> bool:
-        """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
+        """Records in the log that ``instead`` replaces ``node`` in all groups. Returns whether the record is chosen yet."""
 
     def removed(self, as_of: int) -> Collection[int] | None:
         """Returns the ids that were removed, or None if this node has not applied all instances below ``as_of``."""
 
     def note_removal(self, node: int) -> bool:
-        """Notes that a node is removed. Returns whether this is chosen."""
+        """Records in the log that ``node`` is removed. Returns whether the record is chosen yet."""
 
     def forgotten(self, node: int) -> bool:
         """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""
@@ -134,7 +134,7 @@ class MembershipChanges:
         self._engine = engine
         self._peers = peers
         self._tasks = tasks
-        self._node_tasks = node_tasks  # these enforce the time limits, even while `apply` runs on its own thread
+        self._node_tasks = node_tasks  # these tasks enforce the timeouts, even while `apply` runs on its own thread
         self._leadership = leadership
         self._members = members
         self._own_membership = own_membership
@@ -181,7 +181,7 @@ class MembershipChanges:
         if self._own_membership.outside is not None:
             raise NotAvailable(f"{self._own_membership.outside}, so it is not a member: ask at another node")
         with self._lock:
-            # The task of a cancelled request may have ended before its first step, and has then not removed the request.
+            # Purge finished requests: a task that is cancelled before its first step never removes its own request.
             self._own = {number: each for number, each in self._own.items() if not each.completion.done()}
             if len(self._own) >= MOST:
                 raise Overloaded(f"{MOST} changes of the members are under way at this node, which is the limit")
@@ -198,7 +198,7 @@ class MembershipChanges:
             if isinstance(answer, ChangeRefused):
                 raise answer
             if answer is not None:
-                # The caller should find the change in `members()` of this node.
+                # Wait until `members()` on this node shows the change, so that the caller can read its own write.
                 await request.news.until(
                     lambda: self._knows(change, answer) or own_membership.outside, request.deadline
                 )
@@ -214,7 +214,7 @@ class MembershipChanges:
                 self._own.pop(number, None)
 
     def _refuse_voter_as_replacement(self, change: MembershipChange) -> None:
-        """Refuses to replace a voter by a node that votes already.
+        """Refuses to replace a voter with a node that is already a voter.
 
         The leader cannot check this: if there are other groups, both nodes vote for a while during any replacement.
         """
@@ -263,13 +263,13 @@ class MembershipChanges:
         request.news.notify()
 
     def _knows(self, change: MembershipChange, answer: Members) -> bool:
-        """Returns whether the members at this node are as new as the leader's answer, and lack a node that was removed."""
+        """Returns whether this node's member list has caught up with the leader's answer, including a requested removal."""
         members = self._members.now
         gone = not change.removes or members.get(change.node_id) is None
         return members.version >= answer.version and gone
 
     def _outcome_outside(self, change: MembershipChange) -> Members:
-        """This node has left the cluster, so no answer will come. The outcome is known only if the request removed this node."""
+        """Ends a request after this node has left the cluster. The outcome is known only if the request removed this node."""
         if self._own_membership.removed and change.removes and change.node_id == self._node_id:
             left = tuple(member for member in self._members.now.members if member.node_id != self._node_id)
             return dataclasses.replace(self._members.now, members=left)
@@ -289,7 +289,7 @@ class MembershipChanges:
     def remove_as_leader(self, node: int) -> None:
         """Tries for a second to remove a node, as long as this node is the leader.
 
-        This request never goes to the next leader. There it could remove a new member with the same id.
+        The request is never forwarded to the next leader, where it could remove a new member with the same id.
         """
         change = MembershipChange.checked(ChangeKind.REMOVE, node, 0, "")
         self._accept(self._node_id, 0, change, self._peers.deadline(1), True)  # no program's request has the number 0
@@ -308,7 +308,7 @@ class MembershipChanges:
             self._accept(node, request.number, change, self._engine.now() + request.left * 1_000_000, request.seen)
 
     def _accept(self, node: int, number: int, change: MembershipChange, deadline: int, seen: bool) -> None:
-        """Takes a new or repeated request of a node."""
+        """Registers a new or retried request from ``node``."""
         earlier = self._accepted.get((node, number))
         self._accepted[node, number] = _AcceptedRequest(
             change, deadline, seen or (earlier is not None and earlier.seen)
@@ -329,7 +329,7 @@ class MembershipChanges:
 
     def _check_requests(self, now: int) -> None:
         """Answers the requests that are done or refused. Gives the first possible change to the engine."""
-        chosen = self._engine.chosen()  # read this first, so that the table is never older
+        chosen = self._engine.chosen()  # read the watermark first, so that the table is at least as new
         data = self._engine.membership()
         table = MembershipTable.decode(data)
         reached = {self._node_id, *(node for node, up in self._engine.node.peers().items() if up)}
@@ -345,13 +345,13 @@ class MembershipChanges:
             removed = self._groups.removed(true_from(data)) if unknown else ()
             if removed is None:
                 continue  # the engine may know of a removal whose record is not applied yet
-            request.seen |= change.goes in removed  # a finished change may be repeated
+            request.seen |= change.goes in removed  # the request may be a retry of a finished removal
             comes = not change.removes if row is None else row.departing and change.kind is ChangeKind.PROMOTE
             if comes and not self._groups.forgotten(change.node_id):
                 continue  # otherwise the groups would remove the new member, too
             in_steps = change.kind is ChangeKind.REPLACE and change.other in table.voters and self._groups.any()
             if in_steps:
-                # The old node still votes in the other groups. So the new one is added, and the old one goes later.
+                # The old node still votes in the other groups. So add the new node now, and remove the old node later.
                 change = MembershipChange(ChangeKind.ADD, change.node_id, 0, change.address)
             try:
                 wanted = judge(table, change, ClusterView(self._addresses, reached, request.seen, removed))
@@ -376,7 +376,7 @@ class MembershipChanges:
     def _order(self, wanted: MembershipTable, change: MembershipChange, now: int) -> None:
         """Gives a change to the engine, and repeats this every ``AGAIN`` seconds until the change is chosen.
 
-        The repetition is necessary because the engine may ignore a change without a report.
+        The retries are necessary because the engine may silently ignore a change.
         """
         # A failed node leads only because no other node can take over (rule 17). So it removes itself without a hand-over.
         if change.removes and change.node_id == self._node_id and not self._failed():

@@ -19,7 +19,7 @@ NO_MEMBERS = Members(0, (), False)
 
 @lru_cache(maxsize=256)
 def _members(table: MembershipTable, pending: bool) -> Members:
-    """Cached, because the regular work asks for the members of each active group, and members seldom change."""
+    """Returns the members in a table. Cached, because periodic work reads them for each active group, and they seldom change."""
     return table.members(0 if pending else table.in_force + 1)
 
 
@@ -40,7 +40,7 @@ class KnownMembers:
         self._subscriptions: Subscriptions[Members] = Subscriptions("members", alarms)
         self._checks: tuple[Callable[[], object], ...] = ()
         self._changed = False  # whether the engine has reported a new table that `refresh` has not read yet
-        self._in_force = 0  # the instance that ends `now.pending`
+        self._in_force = 0  # the instance at which the pending change takes effect
         #: The members that were last reported to the subscribers. At first, these are the members in the log.
         self.now = self.present() if engine.recovered().formed else NO_MEMBERS
         peers.on(AskMembers, self._send_table)
@@ -48,11 +48,10 @@ class KnownMembers:
 
     def read(self) -> tuple[MembershipTable, int]:
         """Returns the table of members and the chosen watermark."""
-        chosen = self._engine.chosen()  # read this first, so that the table is never older
+        chosen = self._engine.chosen()  # read the watermark first, so that the table is at least as new
         data = self._engine.membership()
-        return MembershipTable.decode(
-            data
-        ) if data else MembershipTable(), chosen  # a group that was just made has no table yet
+        # A newly created group has no table yet.
+        return MembershipTable.decode(data) if data else MembershipTable(), chosen
 
     def present(self) -> Members:
         """Returns the members that the engine knows at this moment."""
@@ -64,7 +63,7 @@ class KnownMembers:
         return self._subscriptions.add(call, ended)
 
     def after_each_read(self, check: Callable[[], object]) -> None:
-        """Calls ``check`` before the subscribers, and also if the members are the same as before.
+        """Calls ``check`` whenever ``refresh`` reads the table, before the subscribers, even if the members are unchanged.
 
         The engine reports the same table again when it learns that this node was replaced.
         """

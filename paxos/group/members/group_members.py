@@ -1,6 +1,6 @@
-"""The members of a group follow the members of the cluster.
+"""Keeps the members of each group in line with the members of the cluster.
 
-An operator adds, removes and replaces nodes once, in the first group. The votes in each other group change only by a
+An operator adds, removes and replaces nodes once, in the first group. The voters of any other group change only through a
 value in its own log (rule 7). So the leader of each group compares the members of its group with those of the cluster,
 and proposes the next step, until both match. A new incarnation of a member needs no step here: it asks to rejoin by itself
 (rule 10).
@@ -21,7 +21,7 @@ ENOUGH: Final = 3
 
 
 def staying_voters(cluster: Members, leaving: Mapping[int, int]) -> frozenset[int]:
-    """Returns the voters of the cluster that may hold groups.
+    """Returns the voters of the cluster that may host groups.
 
     ``leaving`` maps each leaving node to its successor (0: none). The old node keeps its groups until
     the new one votes in the cluster. A replacement that began before there were groups does not wait for any group.
@@ -32,7 +32,7 @@ def staying_voters(cluster: Members, leaving: Mapping[int, int]) -> frozenset[in
 
 
 def wanted_everywhere(cluster: Members, leaving: Mapping[int, int]) -> int:
-    """Returns the number of voters that a group on all nodes wants."""
+    """Returns the target number of voters for a group that runs on all nodes."""
     return len(staying_voters(cluster, leaving)) + sum(member.replaces is not None for member in cluster.members)
 
 
@@ -44,10 +44,10 @@ def wanted_hosts(
     down: Collection[int] = (),
     successors: Collection[int] = (),
 ) -> frozenset[int]:
-    """Returns the nodes that should hold a group that wants ``count`` voters, or fewer if too few nodes are ``staying``.
+    """Returns the nodes that should host a group: ``count`` nodes, or fewer if too few nodes are ``staying``.
 
-    The group keeps those of its ``hosts`` that stay. For each vacancy, it takes one of the ``successors`` of the other
-    hosts, or else the node with the lowest ``load``. Nodes that are ``down`` come last, because the group would wait for them.
+    The group keeps those of its ``hosts`` that stay. Each vacancy goes to one of the ``successors`` of the leaving hosts, or else
+    to the node with the lowest ``load``. Nodes that are ``down`` are picked last, because the group would have to wait for them.
     """
     stay = frozenset(staying).intersection(hosts)
     free = sorted(set(staying) - stay, key=lambda node: (node in down, node not in successors, load.get(node, 0), node))
@@ -64,7 +64,7 @@ def wanted_voters(group: MembershipTable, cluster: MembershipTable, leaving: Map
 
 
 def dispensable(voters: Collection[int], leaving: Mapping[int, int], down: Collection[int]) -> int:
-    """Returns the voter of a group that need not wait for a successor that is down, or 0.
+    """Returns a voter that may leave the group even though its successor is down, or 0 if there is none.
 
     This voter is being removed and is down itself, so its vote does not help the group. If it waited, two dead nodes could
     each be the successor of the other, and neither could leave.
@@ -104,10 +104,10 @@ def next_members(
     spare: int = 0,
     down: Collection[int] = (),
 ) -> MembershipTable | None:
-    """Returns the next table of members of a group, or None if the group has the ``wanted`` voters and the observers
-    ``following``. If ``following`` is None, the group must have no observers.
+    """Returns the next table of members of a group, or None if the group already has the ``wanted`` voters and the observers
+    in ``following``. If ``following`` is None, the group must have no observers.
 
-    New voters come first, each in place of a voter that must go. So the group never has fewer voters than before.
+    New voters are added first, each replacing a voter that must leave. So the group never has fewer voters than before.
     The voter ``spare`` does not wait for its successor: see :func:`dispensable`. A voter stays as long as too many of the other
     voters are ``down`` to form a majority.
     """
@@ -125,14 +125,14 @@ def next_members(
         if (there is None or there.role == OBSERVER) and known is not None and known.incarnation:
             instead = next((row.node for row in unwanted if row.role == VOTER and row.node not in replaced), 0)
             return group.put(Row(node, LEARNER, known.inc_hi, known.inc_lo, instead=instead))
-    if needless := group.learners.difference(wanted):  # their removal must not wait for a learner that is down
+    if needless := group.learners.difference(wanted):  # remove unwanted learners even while a learner is down
         return group.without(min(needless))
     if group.learners:
         if spare and _keeps_majority(group, cluster, spare, down):
             return group.without(spare)
         if not (group.learners.issubset(down) and len(group.voters) > ENOUGH):
             return None  # the next step comes after the learner has caught up, and has become a voter
-        unwanted = [row for row in unwanted if row.node not in replaced]  # only these need not wait for a dead learner
+        unwanted = [row for row in unwanted if row.node not in replaced]  # a replaced voter waits for its learner
     for row in unwanted:
         if _keeps_majority(group, cluster, row.node, down):
             return group.without(row.node)

@@ -1,4 +1,4 @@
-"""Answers the nodes that ask this member to add them, because they have the option ``join``."""
+"""Answers the join requests of nodes that were started with the option ``join``."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from paxos.group.tasks.runner import Future, Tasks
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 
-#: Seconds for which a member waits for the leader. The node that asks waits a little longer, and then asks again.
+#: Seconds for which a member waits for the leader. The joining node waits a little longer, and then retries.
 WITHIN: Final = 3.0
-#: The engine sends the messages for this id to all nodes that ask to join.
+#: A pseudo node id. The engine sends messages with this destination to all nodes that are asking to join.
 ASKING: Final = 0
 
 
 def admit_nodes(
     engine: GroupEngine, peers: Peers, tasks: Tasks, changes: MembershipChanges, configured: Mapping[int, str]
 ) -> None:
-    """Passes each question to the leader, as a change of the members. ``configured`` are the addresses in ``cluster=``."""
+    """Forwards each join request to the leader as a membership change. ``configured`` are the addresses in ``cluster=``."""
 
     async def answer(node: int, address: str) -> None:
         changed: Future[Members] = Future()

@@ -46,7 +46,7 @@ class Leadership:
         self._chosen: Leader | None = None
         #: The node whose heartbeats arrive here; 0: none.
         self.leader_id = 0
-        #: Whether that node has completed its takeover.
+        #: Whether the node ``leader_id`` has completed its takeover.
         self.settled = False
         self._lock = threading.Lock()
         self._subscriptions: Subscriptions[Leader | None] = Subscriptions("leader", alarms)
@@ -64,7 +64,7 @@ class Leadership:
         self._update()
 
     def _update(self) -> None:
-        # The chosen leadership and the heartbeats must name the same node. Otherwise the version could belong to
+        # The chosen leadership and the heartbeats must name the same node. Otherwise the leadership version could belong to
         # another leader.
         heard = self.leader_id if self.settled else 0
         now = self._chosen if self._chosen is not None and self._chosen.node_id == heard != 0 else None
@@ -83,7 +83,7 @@ class Leadership:
         return self._subscriptions.add(call, ended)
 
     def _answer(self, wait: _Wait) -> bool:
-        """Returns whether the caller has its answer, or does not wait any more."""
+        """Completes a wait if its outcome is known. Returns whether the wait is over, which includes cancellation."""
         if wait.reached(self):
             complete(wait.completion, self.now)
         elif self.now is not None and self.now != wait.leader:
@@ -100,8 +100,8 @@ class Leadership:
         """Calls ``reached`` after every change of the leadership, until it returns True. ``completion`` then receives the
         present leader.
 
-        Only ``leader`` can do what the caller wants. So if there is a new leader before that, ``completion`` receives the
-        error that ``ended`` returns for the new leader.
+        Only ``leader`` can fulfill the caller's request. So if the leader changes before ``reached`` returns True, ``completion``
+        receives the error that ``ended`` returns for the new leader.
         """
         wait = _Wait(completion, leader, reached, ended)
         with self._lock:
@@ -136,7 +136,7 @@ def not_taken_over(node_id: int, timeout: float) -> NotAvailable:
 
 
 def lease_not_chosen(timeout: float) -> OutcomeUnknown:
-    """Returns the error for a new length of leases that was not chosen in time."""
+    """Returns the error for a new lease duration that was not chosen in time."""
     return OutcomeUnknown(
         f"the length of leases was not chosen within {timeout} s, but may still be chosen. Check that a majority is up"
     )

@@ -30,7 +30,7 @@ VOTER, LEARNER, OBSERVER, LEAVING = range(4)
 ALPHA: Final = 64
 #: The longest name of a group or kind, in bytes of UTF-8.
 MAX_NAME: Final = 128
-#: One removal gives up at most this many groups, so that its request fits into a message.
+#: The maximum number of groups in ``give_up=`` of one removal, so that the request fits into a message.
 MOST_GIVEN_UP: Final = 4096
 
 #: The fields of an encoded membership that come before its rows: version, number of rows, alpha (0: ALPHA),
@@ -124,7 +124,7 @@ class Row(Struct, frozen=True):
 
     @property
     def departing(self) -> bool:
-        """Whether the member has given up its vote here, and stays only for other groups in which it still votes."""
+        """Whether the member has given up its vote in this group, and stays only for other groups in which it still votes."""
         return self.role == OBSERVER and self.instead == self.node
 
     @property
@@ -149,7 +149,7 @@ class MembershipTable(Struct, frozen=True):
     rows: tuple[Row, ...] = ()
 
     @classmethod
-    @functools.lru_cache(maxsize=64)  # the regular work reads the same few tables again and again
+    @functools.lru_cache(maxsize=64)  # periodic work reads the same few tables again and again
     def decode(cls, data: bytes) -> MembershipTable:
         """Decodes the engine's membership. Raises ValueError if the bytes are not valid."""
         try:
@@ -173,13 +173,13 @@ class MembershipTable(Struct, frozen=True):
     def first(self, start: int = 0) -> bytes:
         """Encodes this table as the first members of a new group. All members must be voters.
 
-        ``start`` is the instance of an initial checkpoint. Its leadership replaces any that the empty group chose (rule 73).
+        ``start`` is the instance of an initial checkpoint. Its leadership overrides any chosen in the empty group (rule 73).
         """
         voters = (1 << len(self.rows)) - 1
         return HEAD.pack(self.version, len(self.rows), 0, start, start, 0, 0, 0, 0, voters) + self._encoded()
 
     def change(self) -> bytes:
-        """Encodes this table as a change that replaces the chosen table with the number ``version``."""
+        """Encodes this table as a change that replaces the chosen table whose version is ``version``."""
         return CHANGE.pack(self.version, len(self.rows)) + self._encoded()
 
     def _encoded(self) -> bytes:
@@ -217,7 +217,7 @@ class MembershipTable(Struct, frozen=True):
         return bool(self.in_force) and chosen <= self.in_force
 
     def members(self, chosen: int) -> Members:
-        """Returns the members in the form that programs get. ``chosen`` is the chosen watermark."""
+        """Returns the members in the form of the public API. ``chosen`` is the chosen watermark."""
         found = [
             Member(
                 row.node, row.public_role, row.address, row.incarnation, None if row.departing else row.instead or None
@@ -264,7 +264,7 @@ class MembershipTable(Struct, frozen=True):
 
 
 def true_from(data: bytes) -> int:
-    """Returns the lowest watermark for which the engine's membership is correct.
+    """Returns the lowest chosen watermark at which the encoded membership ``data`` is valid.
 
     For a lower watermark, the membership may be too new.
     """
@@ -291,7 +291,7 @@ class ChangeKind(enum.IntEnum):
 class MembershipChange(Struct, frozen=True):
     """A requested change. ``other`` is the node that ``node_id`` replaces, or 0.
 
-    A removal does not wait for the groups with the names ``given_up``.
+    A removal does not wait for the groups named in ``given_up``.
     """
 
     kind: ChangeKind
@@ -377,7 +377,7 @@ class ClusterView(Struct, frozen=True):
     """The ids that were removed at any time."""
 
     def address(self, row: Row) -> str:
-        """Returns the address at which the leader looks for a member, or ""."""
+        """Returns the address that the leader uses to connect to a member, or ""."""
         return row.address or self.addresses.get(row.node, "")
 
 
@@ -414,7 +414,7 @@ def _unknown(table: MembershipTable, node: int) -> ChangeRefused:
 
 
 def _usable_address(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> None:
-    """Refuses the address of another member, and an address where the other members cannot find the node."""
+    """Refuses an address that another member already uses, or that the other members cannot reach."""
     node, address = change.node_id, change.address
     for row in table.rows:
         there = situation.address(row)

@@ -21,7 +21,7 @@ async def keep_copy(engine: GroupEngine, known: KnownMembers, tasks: Tasks) -> N
     known.watch(lambda members: changed.notify())
     while True:
         members, status, again = known.now, engine.status(), None
-        # If this log was never that of a member, nobody relies on it.
+        # Skip the copy if this node has never been a member with this log, because no other node relies on the log then.
         if members.members and (status.replaced or not status.outsider):
             error = await tasks.submit(partial(keep, files, engine.membership())).error()
             if error is not None:

@@ -34,7 +34,7 @@ class OwnMembership:
         self._members = members
         self._leave = leave
         self._node_id, self._incarnation = engine.node.node_id, engine.node.incarnation
-        self._led_since: int | None = None  # time since when this process has followed a leader without a break
+        self._led_since: int | None = None  # since when this process has continuously known a leader
         self._served = False  # whether this process was a member for `SERVED` ns, so that any replacement is recent
         #: Why this node no longer belongs to the cluster. None: the node still belongs to the cluster.
         self.outside: str | None = None
@@ -93,8 +93,8 @@ class OwnMembership:
         """Another data directory has taken the place of this node while this node was down.
 
         For example, the node was once started without its volume. The old votes of this log never count again. So the
-        next start sets the log aside, and joins as a new incarnation (rule 10). The other nodes admit it once the
-        other process is silent.
+        next start sets the log aside, and joins as a new incarnation (rule 10). The other nodes admit the new incarnation once
+        the process with the other directory has stopped responding.
         """
         why = f"another data directory has taken the place of node {self._node_id}"
         self._lose(why)

@@ -1,4 +1,4 @@
-"""Says what the changes of the members wait for. Errors and the command line show these sentences."""
+"""Explains what pending membership changes are waiting for. Errors and the command line show these sentences."""
 
 from __future__ import annotations
 
@@ -55,6 +55,6 @@ def group_waits_for(group: GroupInfo, reached: Collection[int]) -> str:
 
 
 def _missing_majority(voters: Collection[int], reached: Collection[int]) -> list[int]:
-    """Returns the voters that are not reached, if the others are not a majority."""
+    """Returns the unreachable voters if the reachable voters are not a majority, and otherwise an empty list."""
     down = [node for node in voters if node not in reached]
     return down if 2 * len(down) >= len(voters) else []

@@ -1,1 +1,1 @@
-"""The state that the library keeps in the log, and the applying of instances to all state machines."""
+"""The state that the library keeps in the log, and the code that applies instances to all state machines."""

@@ -16,9 +16,9 @@ from paxos.group.system import answers
 cdef enum:
     NUMBERS = 4096
     AT_ONCE = 16                    # a batch checks at most this many callers for expiry
-    PARTS = 8                       # a user leaves 1/PARTS of the room to the others. Operators get 1/PARTS extra
-    PREFIX = 5                      # the bytes of a name before the id: the role, and a checksum of the user
-    EACH = 48                       # the bytes that a result takes besides its content
+    PARTS = 8                       # a user must leave 1/PARTS of the capacity to others. Operators get 1/PARTS extra
+    PREFIX = 5                      # bytes before the id in a caller's name: the role, and a checksum of the user
+    EACH = 48                       # the overhead of a stored result, in bytes
 
 cdef enum:
     NODE, USER, OPERATOR            # the roles
@@ -33,7 +33,7 @@ cdef Py_ssize_t MAX_RESULT = answers.MAX_RESULT
 
 
 cdef object _stored(result):
-    """Returns a copy of a result, or NOT_KEPT if a later attempt would not get the same result."""
+    """Returns the stored form of a result, or NOT_KEPT if the result cannot be reproduced exactly for a retry."""
     if result is None or (type(result) is bytes and len(<bytes>result) <= MAX_RESULT):
         return result
     if result is FENCED:
@@ -111,7 +111,7 @@ cdef class CallerStore:
     cdef list queue                 # a heap with (due, id) of each caller
     cdef list entered
     # With many groups, each object that a batch visits causes a cache miss. These two fields save seven misses.
-    cdef uint64_t first_due         # no caller is due before this time
+    cdef uint64_t first_due         # no caller needs an expiry check before this time
     cdef Caller last                # the caller of the last batch, or None
 
     def __cinit__(self):
@@ -174,7 +174,7 @@ cdef class CallerStore:
 
     @cython.final
     cdef inline int count(self, Caller caller, Py_ssize_t batches, Py_ssize_t size) except -1:
-        """Notes that a caller has this many more batches, and bytes of results."""
+        """Adds `batches` and `size` (bytes of results) to the counters of a caller, of its user, and of the table."""
         caller.size += size
         caller.share.size += size
         self.size += size
@@ -215,7 +215,7 @@ cdef class CallerStore:
         return 0
 
     cdef int drop_results(self) except -1:
-        """Drops the results of the highest-ranked caller of the user with the most bytes. A stale rank is only corrected."""
+        """Evicts the results of the largest user's highest-ranked caller. If that caller's rank is stale, only corrects it."""
         cdef _Share share, largest = None
         cdef CallerBatch batch
         for share in self.shares.values():
@@ -297,7 +297,7 @@ cdef class CallerStore:
         for i in range(len(found)):
             if type(found[i]) is _Entered:
                 entered = found[i]
-                if entered.answer is None:          # else this is a second copy
+                if entered.answer is None:          # otherwise this is a duplicate of the same batch
                     own = results[entered.start:entered.end]
                     self.keep(entered.batch, own)
                     entered.answer = Answer(DONE, own)

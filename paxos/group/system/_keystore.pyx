@@ -1,8 +1,8 @@
 # cython: language_level=3
-"""The memory of the table of keys. See the stub _keystore.pyi. The rules are in keys.py.
+"""The in-memory storage for the table of keys. See the stub _keystore.pyi. The rules are in keys.py.
 
-Four arrays have one item for each key: entries, their users, the buckets of a hash table, and a heap. They lie in small pages,
-and grow and shrink by one item at a time (linear hashing). So no step copies or rehashes the table.
+Four arrays have one item for each key: entries, their users, the buckets of a hash table, and a heap. The arrays are split into
+small pages, and grow and shrink by one item at a time (linear hashing). So no step copies or rehashes the whole table.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -14,22 +14,22 @@ from paxos.native.engine._prefetch cimport prefetch
 import os
 
 cdef enum:
-    PAGE = 64               # keys
-    SINGLE = 320            # pages that are allocated one by one
-    SLAB = 32               # later pages that are allocated together. Small blocks would waste a fifth in gaps
+    PAGE = 64               # keys per page
+    SINGLE = 320            # the first SINGLE pages are allocated one by one
+    SLAB = 32               # later pages are allocated this many at once. Small blocks would lose a fifth to fragmentation
     DIGEST = 16             # bytes of a key, and of a fingerprint
-    PAIR = 32               # bytes of both
-    INLINE = 14             # bytes of the longest result that lies in its entry
-    APART = 255             # the `size` of an entry whose result has memory of its own
-    LONGEST = 4096          # bytes of a result
+    PAIR = 32               # bytes of a key plus its fingerprint
+    INLINE = 14             # the maximum size of a result that is stored inline in its entry, in bytes
+    APART = 255             # the `size` of an entry whose result is allocated separately
+    LONGEST = 4096          # the maximum size of a result, in bytes
     OVERHEAD = 48           # extra bytes that a separately allocated result takes
     SAVED = 56              # bytes at the beginning of an entry that a checkpoint stores
-    ROW = 60                # these bytes, and the user
-    PARTS = 16              # a user leaves 1/PARTS of its room to the others
+    ROW = 60                # bytes per key in a checkpoint: SAVED, plus the user
+    PARTS = 16              # a user must leave 1/PARTS of the capacity available to it to other users
     RESERVE = 64            # 1/RESERVE of the limit is reserved for the user 0
     PIECE = 4096            # entries that are written or read at once
-    AHEAD = 4               # keys between two steps of loading memory in advance
-    MOST = 0x7FFF0000       # keys
+    AHEAD = 4               # the distance between two prefetch stages, in keys
+    MOST = 0x7FFF0000       # the maximum number of keys
 
 cdef uint32_t NOBODY = 0xFFFFFFFFU
 
@@ -49,7 +49,7 @@ cdef struct Page:
     uint32_t buckets[PAGE]
     uint32_t heap[PAGE]
 
-# The bytes of the result follow.
+# The header of a separately allocated result. The bytes of the result follow it in memory.
 cdef struct Result:
     Result *older
     Result *newer
@@ -107,7 +107,7 @@ cdef class KeyStore:
     cdef size_t budget
     cdef readonly size_t result_bytes
     cdef uint32_t user, own     # the selected user, and the number of its keys
-    cdef dict shares            # this number for each other user that has keys
+    cdef dict shares            # the key count of every other user that has keys
 
     def __cinit__(self, size_t budget):
         self.budget, self.shares = budget, {}
@@ -139,7 +139,7 @@ cdef class KeyStore:
     # -- the shares
 
     cdef inline int select(self, uint32_t user) except -1:
-        """Caches the key count of `user`. The keys of a batch come and go together, so most keys need no look-up."""
+        """Caches the key count of `user`. The keys of a batch are added and removed together, so most keys need no look-up."""
         if user != self.user:
             if self.own:
                 self.shares[self.user] = self.own
@@ -171,12 +171,12 @@ cdef class KeyStore:
         return self.link(key)[0] if self.count else NOBODY
 
     cdef inline void load_entry(self, uint32_t index, int steps) noexcept:
-        """Begins to load the entry that lies `steps` links after `index` in its bucket."""
+        """Prefetches the entry that is `steps` links after `index` in its bucket."""
         while steps and index != NOBODY:
             index = self.entry(index).next
             steps -= 1
         if index != NOBODY:
-            prefetch(self.entry(index), 2 * sizeof(Entry))      # an entry may lie in two cache lines
+            prefetch(self.entry(index), 2 * sizeof(Entry))      # an entry may span two cache lines
 
     cdef void look_ahead(self, const uint8_t *pairs, size_t left) noexcept:
         """Prefetches the buckets of the next new keys, and the buckets that adding them will split. `left` keys are at `pairs`.
@@ -279,7 +279,7 @@ cdef class KeyStore:
     # -- the heap
 
     cdef inline bint before(self, uint32_t one, uint32_t other) noexcept:
-        """The order depends only on the content. So all nodes forget the same keys, whatever their history."""
+        """Compares two entries by content only, so that all nodes expire the same keys, whatever their history."""
         cdef Entry *a = self.entry(one)
         cdef Entry *b = self.entry(other)
         return a.until < b.until or (a.until == b.until and memcmp(a.key, b.key, DIGEST) < 0)
@@ -416,7 +416,7 @@ cdef class KeyStore:
             if type(result) is not bytes:
                 others.append(at)
             elif len(<bytes>result) <= LONGEST:
-                # New keys usually lie one after the other.
+                # New keys usually have consecutive entries, so try the next index before a hash lookup.
                 if index >= self.count or memcmp(self.entry(index).key, pairs + PAIR * at, DIGEST) != 0:
                     index = self.index_of(pairs + PAIR * at)
                 if index == NOBODY:

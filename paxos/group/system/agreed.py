@@ -45,9 +45,9 @@ from paxos.native.engine._timeline import SAVED_BYTES, Timeline
 
 __all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp", "saved_position", "wall_of"]
 
-#: A timestamp with this version wakes no state machine. Its leader lacks the code in force, and waits for the upgrade.
+#: A timestamp with this version fires no timers. A leader uses it while it lacks the code in force and waits for an upgrade.
 PAUSED: Final = NEWEST
-_LONGEST: Final = 1 << 28  # bytes of the JSON text in a snapshot
+_LONGEST: Final = 1 << 28  # the maximum size of the JSON text in a snapshot, in bytes
 
 
 class _Saved(msgspec.Struct, omit_defaults=True):
@@ -75,7 +75,7 @@ def _read_saved(take: Callable[[int], bytes]) -> _Saved:
 
 
 def saved_position(take: Callable[[int], bytes]) -> tuple[int, int]:
-    """Returns the version in force and ``times.wall`` from the head of a snapshot. The version is 0 if no code has begun."""
+    """Returns the version in force and ``times.wall`` from a snapshot's header. The version is 0 if none is in force yet."""
     saved, times = _read_saved(take), Timeline(Context())
     times.restore(take(SAVED_BYTES))
     return saved.in_force if saved.begun and saved.instance >= 0 else 0, times.wall
@@ -100,12 +100,12 @@ def _has_timers(machine: StateMachine) -> bool:
 class Agreed:
     """The agreed state of one group. It keeps the context of the ``machines`` up to date, and calls their ``wake``.
 
-    ``last`` has the last instance that each state machine has stored itself. ``first``: whether this is the first group.
+    ``last`` maps each state machine to the last instance in its own storage. ``first``: whether this is the first group.
     Other threads may read the attributes.
     """
 
     def __init__(self, machines: Mapping[int, StateMachine], last: Mapping[int, int], *, first: bool = False) -> None:
-        # The simulator wraps state machines, to check their results. The order of the ids is the order of their events.
+        # Remove the wrappers with which the simulator checks results. Sort by id, because that determines the order of events.
         bare = {id_: unwrapped(machines[id_]) for id_ in sorted(machines)}
         self.classes: dict[int, type] = {id_: type(machine) for id_, machine in bare.items()}
         #: The versions that the code of this process knows.
@@ -136,10 +136,10 @@ class Agreed:
         self.versions = VersionTable(lambda: self.in_force)
         # The signature of a cluster, and those of its ancestors. Other threads must see both change together.
         self._descent: tuple[str, tuple[str, ...]] = "", ()
-        #: Whether this is a first group with typed state machines that has no schema yet. It must get no values.
+        #: Whether this is a first group with typed state machines but no schema yet. No values may be proposed to it meanwhile.
         self.unbound = first and bool(self.code.name)
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
-        #: The classes that serve the typed state machines.
+        #: Selects the live or frozen class that runs each typed state machine.
         self.typed = CodeInForce(bare, self.code, self._applies, self.versions if first else None)
 
     @property
@@ -169,7 +169,7 @@ class Agreed:
         self._context.epoch = max(least, self.epoch + 1)
 
     def begin_again(self, record: NewEpoch) -> None:
-        """Applies the record that follows the kept instances of a restored or recovered group."""
+        """Applies a NewEpoch record. In a restored or recovered group, it comes right after the instances that were kept."""
         self.raise_epoch(record.least)
         self._context.paused |= record.paused
         self._descent = record.cluster, (*self._descent[1], record.parent) if record.parent else ()
@@ -185,7 +185,7 @@ class Agreed:
         return ancestors if cluster == signature else ()
 
     def follow(self, kind: str, schemas: Callable[[], Schemas], group: int = 0) -> None:
-        """Tells the group its kind, its id, and the versions that the node has heard of. Call this before anything else."""
+        """Sets the group's kind, its id, and the source of the versions known to the node. Call this before anything else."""
         self.typed.follow(kind, schemas, group)
 
     def _find_timers(self) -> None:
@@ -205,7 +205,7 @@ class Agreed:
             f"{span_text(self.known)}. Start this node with code that knows version {self._context.version}"
         )
 
-    # -- an instance: begin, the records, check_values, the values, end
+    # -- applying an instance, in this order: `begin`, the records, `check_values`, the values, `end`
 
     def unheard(self, runs: Runs) -> int:
         """Returns the version that an instance brings into force, if the node has not heard of its schema yet. Otherwise 0."""
@@ -224,7 +224,7 @@ class Agreed:
             return
         if (version := self.times.take(instance, stamp)) == PAUSED:
             return
-        # After the first group has a schema, only a record raises its version, because the record binds the next schema.
+        # Once the first group has a schema, timestamps cannot raise its version. That needs a record, which binds the schema.
         if (version or not self.typed.begun) and not (self.unbound or FIRST in self.versions.schemas.bound):
             self._next = max(self.in_force, version)
             self._put_in_force()
@@ -236,7 +236,7 @@ class Agreed:
         return self.due is not None and self.due <= self.times.steady + 1000  # `due` is rounded
 
     def pass_time(self, steady: int) -> None:
-        """Forgets old keys, and wakes the state machines whose time has come. Call this with each timestamp, in ns."""
+        """Expires old keys, and wakes the state machines whose timers are due. Call this with each timestamp, in ns."""
         self._instance = self._context.instance  # the fast path does not call `begin`
         self.keys.forget(steady)
         for id_, machine in self._with_timers.items():
@@ -258,7 +258,7 @@ class Agreed:
             if self._context.version > self.known[1]:
                 raise self._unknown(what)
             self.typed.move_to(version, self._instance)
-            self._timers.pauses.clear()  # the new code may have the correction
+            self._timers.pauses.clear()  # retry paused timers: the new code may have fixed them
         self._find_timers()
 
     def _set_version(self, version: int) -> None:
@@ -278,7 +278,7 @@ class Agreed:
         return not self.typed.has_missed and self._context.version >= self.known[0]
 
     def rehearse_upgrade(self, instance: int) -> None:
-        """Brings the live code into force, as ``instance`` might. Only for a copy outside of any node."""
+        """Simulates an upgrade to the live code at ``instance``. Use this only on a copy of the state outside of any node."""
         self.begin(instance, [])
         self._next = self.known[1]
         if self.code.name:
@@ -298,7 +298,7 @@ class Agreed:
             raise self.typed.missing(newest, "the new group needs")
 
     def applies(self, machine: int) -> bool:
-        """Returns whether the results of the present instance are known. A state machine may have stored it already."""
+        """Returns whether the current instance yields results. It does not if ``machine`` has stored it without marks."""
         return self._instance > self._last.get(machine, -1) or has_marks(self._machines[machine])
 
     def _applies(self, machine: int) -> bool:
@@ -319,10 +319,10 @@ class Agreed:
         elif isinstance(change, Rollback):
             self._next = max(self._next, self.versions.roll_back(change).get(FIRST, 0))
         elif isinstance(change, ResetTime):
-            self._resets_time = True  # all values of an instance have the same time
+            self._resets_time = True  # deferred to `end`, so that all values of an instance see the same time
         elif isinstance(change, Resume):
             if self._context.paused and self.typed.lacking:
-                self.due = 0  # only the missing code knows the timers that have waited
+                self.due = 0  # assume that a timer is due: only the missing code could tell
             self._context.paused = False
         elif isinstance(change, Quota):
             self._context.quota = change.size
@@ -367,18 +367,18 @@ class Agreed:
         if self._resets_time:
             self._resets_time = False
             self.times.reset_time()
-        # Ask no timers while a stored state is ahead of the replay: that state may be of a later version than the context shows.
+        # Do not query timers while an on-disk state is ahead of the replay: its version may be later than the context shows.
         if self._with_timers and self._context.instance >= max(self._last.values(), default=-1):
             self.plan_wake()
 
     def plan_wake(self, *_instance: object) -> None:
-        """Sets ``due``. Call this after each instance of a group with timers. It needs no arguments."""
+        """Sets ``due``. Call this after each instance of a group with timers. Any arguments are ignored."""
         first = NEVER
         for id_, machine in self._with_timers.items():
             if (at := self._timers.due(id_, machine)) < first:
                 first = at
         due = int(max(first, 0) * 1e9) if first < NEVER else None
-        if due != self.due and not self.typed.lacking:  # else only the checkpoint knows the timer
+        if due != self.due and not self.typed.lacking:  # while code is missing, keep the `due` from the checkpoint
             self.due, self.news = due, True
 
     # -- the schemas in the first group
@@ -396,7 +396,7 @@ class Agreed:
             self._check_schemas()
 
     def note_use(self) -> None:
-        """Call this at a value or a record that a node with typed state machines proposes only after the schema is bound."""
+        """Call this for each value or record that a node with typed state machines proposes only after binding the schema."""
         if self.unbound:
             self._check_schemas(used=True)
 
@@ -446,7 +446,7 @@ class Agreed:
     def restore(self, take: Callable[[int], bytes]) -> None:
         """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid.
 
-        Raises SchemaPending, and changes nothing, if the node must first hear of the schema.
+        Raises SchemaPending, and changes nothing, if the node has not learned the checkpoint's schema yet.
         """
         saved = _read_saved(take)
         if self.typed.heard is not None and self.typed.heard() < saved.in_force:
@@ -456,9 +456,8 @@ class Agreed:
         self._set_version(saved.in_force)
         self._next, self.due = saved.in_force, saved.due
         self.typed.note_begun(saved.begun and saved.instance >= 0)
-        self.unbound |= saved.unbound and bool(
-            self.code.name
-        )  # the repair of a stored state may rewind to before the binding
+        # The repair of a stored state may rewind to a point before the schema was bound.
+        self.unbound |= saved.unbound and bool(self.code.name)
         self._check_schemas(used=not saved.unbound)
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch

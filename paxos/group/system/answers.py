@@ -1,4 +1,4 @@
-"""The answers to system records, and how a record that contains a value gets the result of this value."""
+"""The answers to system records. If a record wraps a value, this module routes the value's result back to the record."""
 
 from __future__ import annotations
 
@@ -46,18 +46,18 @@ class AnswerCode(enum.IntEnum):
     MALFORMED = 9
     """The record is not valid. Nothing was applied."""
     TAKEN = 10
-    """The part of a large value waits for the other parts."""
+    """This part of a large value was stored, and waits for the other parts."""
     LOST = 11
     """Parts of the large value are missing. It was not applied, and never will be."""
     OTHER_VALUE = 12
-    """The key belongs to another value. Nothing was applied."""
+    """The key was already used for a different value. Nothing was applied."""
     OTHER_VERSION = 13
     """The value with a key was not checked for the version of the rules that is in force. Nothing was applied."""
     ABANDONED = 20
     """The key was abandoned. No value with this key was applied, and none will be."""
 
 
-# Each batch makes an Answer. A struct is made ten times faster than a frozen dataclass.
+# An Answer is created for every batch, and a struct is ten times faster to create than a frozen dataclass.
 class Answer(msgspec.Struct, frozen=True):
     """The result for the caller that proposed a record."""
 
@@ -115,7 +115,7 @@ class _Batches(msgspec.Struct):
     answers: dict[int, Answer | Given | GivenMany]
 
     def index(self, run: int, position: int) -> int | None:
-        """Returns the index in this run of a value that was given, or None."""
+        """Maps the value at ``position`` of ``Step.runs[run]`` back to its index in this run. None: it is not from this run."""
         for at, given in self.answers.items():
             if (
                 isinstance(given, GivenMany)
@@ -158,7 +158,7 @@ class Step:
         return step
 
     def position(self, machine: int, index: int) -> int:
-        """Returns the index in the whole instance of a value. ``index`` counts only the values for ``machine``."""
+        """Converts ``index``, which counts only the values for ``machine``, to an index among all values of the instance."""
         run = -1
         for run, (id_, values) in enumerate(self.runs):  # noqa: B007
             if id_ == machine and index < len(values):
@@ -189,7 +189,7 @@ class Step:
         self._own = False
 
     def add_answers(self, answers: list[object]) -> None:
-        """Adds the answers to a run of records. :meth:`wrap` replaces each :class:`Given` among them."""
+        """Adds the answers to a run of records. :meth:`wrap` later replaces each :class:`Given` with its final answer."""
         self._parts.append(answers)
 
     def add_batches(self, size: int, answers: dict[int, Answer | Given | GivenMany]) -> None:
@@ -199,7 +199,7 @@ class Step:
     def give_many(
         self, machine: int, values: list[bytes], offsets: Sequence[int], keep: Callable[[list[object]], Answer]
     ) -> GivenMany:
-        """Adds the values of a batch. There may be none. For the other parameters, see :class:`GivenMany`."""
+        """Adds the values of a batch, which may be empty. For the other parameters, see :class:`GivenMany`."""
         if not values:
             self._many.append(given := GivenMany(-1, 0, (), keep))
             return given

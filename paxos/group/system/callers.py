@@ -6,8 +6,9 @@ table keeps the batches from the watermark on, and applies no batch below it.
 A forgotten caller would look like a new one. So each record has an expiry, after which it has no effect, and the table keeps a
 caller until all its applied batches have expired.
 
-A full table therefore refuses new callers. Each user has a share of the table, so a record names both user and id. Only the id
-identifies a caller, because a client may connect to its next node as another user. No decision depends on a result.
+So a full table cannot evict callers, and refuses new ones instead. Each user has a share of the table, so a record names both the
+user and the caller's id. Only the id identifies a caller, because a client may reconnect to another node as a different user.
+Whether a batch is applied never depends on a stored result.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ __all__ = ["LEFT_OUT", "NODES", "WINDOW", "CallerTable", "client_name"]
 
 #: A group keeps this many bytes of results. Above that, it drops the results of the largest callers of the largest user.
 BUDGET: Final = 64 << 20
-#: The slots for callers, and for the batches that they have not acknowledged. Both are part of the format.
+#: The maximum numbers of callers, and of unacknowledged batches. Both limits are part of the format.
 MOST_CALLERS: Final = 1 << 17
 MOST_BATCHES: Final = 1 << 19
 
@@ -41,7 +42,7 @@ class _LeftOut(bytes):
     """The type of ``LEFT_OUT``."""
 
 
-#: Stands for a value of a batch that the cluster has skipped.
+#: The placeholder in a batch for a value that the cluster has skipped.
 LEFT_OUT: Final = _LeftOut()
 
 #: See ``CallerBatch.stored``.
@@ -113,7 +114,7 @@ class CallerTable(CallerStore):
         return answer
 
     def repeat(self, stored: list[_Stored] | None, count: int) -> Answer:
-        """Returns the answer to a late copy of a batch."""
+        """Returns the answer to a duplicate of an already applied batch."""
         return answer_of([AnswerCode.NOT_KEPT] * count if stored is None else list(map(_result, stored)))
 
     # -- checkpoints
@@ -156,7 +157,7 @@ def _of_one(keep: Callable[[list[object]], Answer], result: object, machine: Sta
 def _restored(data: bytes) -> list[_Stored]:
     try:
         stored: list[_Stored] = _decode_stored(data)
-        list(map(_result, stored))  # a bad result must not stop the node later, when a caller asks for it
+        list(map(_result, stored))  # validate now, so that a bad result cannot stop the node later, on a retry
     except (msgspec.DecodeError, IndexError, RecursionError) as error:
         raise ValueError(f"the callers in the checkpoint have results that are not valid: {error}") from error
     return stored

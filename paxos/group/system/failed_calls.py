@@ -1,8 +1,8 @@
 """Compares the calls that have raised an undeclared exception here with the verdicts in the log (rule 64).
 
-A :class:`paxos.group.system.records.Verdict` names all failed calls of some instances. Only the first verdict on an instance has
-an effect. :mod:`paxos.group.checks.failed_call_vote` writes these records. This module applies them, in a node, a mirror and a
-replay alike.
+A :class:`paxos.group.system.records.Verdict` names all failed calls in a range of instances. Only the first verdict on an
+instance has an effect. :mod:`paxos.group.checks.failed_call_vote` writes these records. This module applies them, in a node, a
+mirror and a replay alike.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from paxos.machine.statemachine import StateMachine, stores_state, unwrapped
 from paxos.native.protocol._codec import checksum
 
 _BEGINNINGS: Final = Check.BEGINNING, Verdict.BEGINNING
-_LONGEST: Final = 1 << 28  # bytes of the JSON text in a snapshot
-_LONGEST_NAME: Final = 100  # bytes of `Failure.what`
+_LONGEST: Final = 1 << 28  # the maximum size of the JSON text in a snapshot, in bytes
+_LONGEST_NAME: Final = 100  # the maximum size of `Failure.what`, in bytes
 _NO_FAILURE: Final = Failure(0, 0, "no call has failed")
 
 
@@ -38,22 +38,22 @@ class OtherOutcome(OtherResults):
 
 
 class OtherInitial(OtherOutcome):
-    """``__init__`` has given an attribute another value here."""
+    """``__init__`` has given an attribute a different value on this node than in the rest of the group."""
 
 
 @dataclass(slots=True)
 class LocalFailures:
-    """The exceptions that this process has met in one instance. Empty if only initial attributes need the verdict."""
+    """The exceptions that this process has caught in one instance. Empty if only initial attributes need the verdict."""
 
     #: The first exception for each text such as "Bank.pay has raised KeyError".
     errors: dict[str, Exception] = field(default_factory=dict)
-    #: The first failed command, as (state machine, index in its batch), and as an operator names it for a skip.
+    #: The first failed command. ``position`` is (state machine, index in its batch). ``value`` is its id for an operator's skip.
     position: tuple[int, int] | None = None
     value: ValueId | None = None
 
 
 def comparisons_in(runs: Runs) -> list[Check | Verdict]:
-    """Returns the records of an instance that judge earlier instances."""
+    """Returns the Check and Verdict records of an instance. Both refer to earlier instances."""
     found = []
     for id_, run in runs:
         for data in run if id_ == SYSTEM else ():
@@ -63,7 +63,7 @@ def comparisons_in(runs: Runs) -> list[Check | Verdict]:
 
 
 def as_verdict(record: Check | Verdict, judged: int) -> Verdict | None:
-    """Returns what a record decides, if the instances below ``judged`` have their verdicts. None: nothing."""
+    """Returns the new verdict that a record implies, or None. The instances below ``judged`` already have their verdicts."""
     if isinstance(record, Verdict):
         return record if judged <= record.first < record.end else None
     # No node sends a checksum while it waits for a verdict. So a Check implies that no further call failed on a majority.
@@ -87,21 +87,20 @@ class FailedCalls:
     def __init__(self, machines: Mapping[int, StateMachine], agreed: Agreed, revision: int | None) -> None:
         self._agreed = agreed
         self._revision = revision
-        #: The applied records have decided about all instances below this one.
+        #: The verdicts applied so far cover all instances below this one.
         self.judged = 0
-        #: The failures of the later instances. A node may know their verdict already, because it reads ahead in the log.
+        #: The failures from instance ``judged`` on. A node may know their verdict already, because it reads ahead in the log.
         self.open: dict[int, Failure] = {}
         #: The instances in ``open`` whose verdict is not known.
         self.raised: dict[int, LocalFailures] = {}
-        #: The first of these instances. Unless it is None, nothing of the state may leave the node.
+        #: The first instance in ``raised``, or None. While it is set, the node must not reveal anything about its state.
         self.doubt: int | None = None
-        #: The instance and the exception for each text of ``LocalFailures.errors`` that has a verdict. The node removes them.
+        #: (instance, exception) for each text of ``LocalFailures.errors`` that has a verdict. Removed when the node reports it.
         self.unreported: dict[str, tuple[int, Exception]] = {}
         self._watcher: Callable[[], object] = int
         self._reports = []
-        if not any(
-            map(stores_state, machines.values())
-        ):  # a state on disk would commit the instance before its verdict
+        # Only in-memory states use verdicts, because a state on disk would commit the instance before its verdict.
+        if not any(map(stores_state, machines.values())):
             agreed.typed.watch(partial(self._note_initial, machines))
             for id_, machine in machines.items():
                 root = unwrapped(machine)
@@ -110,7 +109,7 @@ class FailedCalls:
                     self._reports.append(report)
 
     def watch(self, call: Callable[[], object]) -> None:
-        """Calls ``call`` whenever a doubt begins, on the thread of the state machine."""
+        """Calls ``call`` whenever the node starts to wait for a verdict, on the thread of the state machine."""
         self._watcher = call
 
     def _begin_doubt(self, instance: int) -> Failure:
@@ -150,7 +149,7 @@ class FailedCalls:
         return next(((at, *error) for at, each in self.raised.items() for error in each.errors.items()), None)
 
     def sure(self, end: int) -> int:
-        """Returns the number of instances whose outcomes may leave the node. ``end`` is the next instance."""
+        """Returns the number of instances whose outcomes the node may reveal. ``end`` is the next instance."""
         return end if self.doubt is None else self.doubt
 
     def compare(self, verdict: Verdict, end: int) -> None:
@@ -172,7 +171,7 @@ class FailedCalls:
                 raise OtherOutcome(what, instance)
 
     def confirm(self, end: int) -> None:
-        """Ends the doubt about the instances below ``end``, whose verdict has passed :meth:`compare`."""
+        """Marks the failures below instance ``end`` as settled. Their verdict must have passed :meth:`compare`."""
         for instance in [instance for instance in self.raised if instance < end]:
             for what, error in self.raised.pop(instance).errors.items():
                 self.unreported[what] = instance, error
@@ -202,4 +201,4 @@ class FailedCalls:
         text = take_sized(take, _LONGEST, "failed calls")
         self.judged, failures = msgspec.json.decode(text, type=tuple[int, list[Failure]])
         self.open = {each.instance: each for each in failures}
-        self.raised, self.doubt = {}, None  # no node makes a checkpoint while it is in doubt
+        self.raised, self.doubt = {}, None  # no node makes a checkpoint while it waits for a verdict

@@ -4,7 +4,7 @@ state/<machine>/              a state machine of the first group
 group-<id>/state/<machine>/   a state machine of a named group
 .../<machine>.restoring       says that the folder beside it holds no state, because a restore has not ended
 .../<machine>.ahead           says that the state beside it has values that the log lacks, so that no restore deletes it
-.../<machine>.lease           shows the lease of this node to other processes that read the folder (rule 69)
+.../<machine>.lease           publishes the lease of this node to other processes that read the folder (rule 69)
 .../<machine>.room            exists for a moment, to find out whether a full disk has room again
 set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
 .../<number>/replaced         says that a repair has built all of that state again, so the next repair may delete it
@@ -59,7 +59,7 @@ class Folders:
     def __init__(self, root: Path, hurried: Callable[[], bool] = bool) -> None:
         self.root = root
         self._hurried = hurried
-        #: Grows while a large folder is emptied.
+        #: A progress counter that increases while a large folder is being emptied.
         self.steps = 0
 
     def _freeing(self) -> bool:
@@ -73,7 +73,7 @@ class Folders:
     def prepare(self, folder: Path) -> None:
         """Makes sure that a folder exists. Removes the leftovers of an interrupted restore."""
         if _flag(folder).exists():
-            remove_tree(folder, lambda: True)  # the other groups wait for the start of this one
+            remove_tree(folder, lambda: True)  # delete at full speed, because other groups wait for this group to start
             self.empty(folder)
         self._make(folder)
 
@@ -101,7 +101,7 @@ class Folders:
         sync_path(folder.parent)
 
     def is_ahead(self, folder: Path) -> bool:
-        """Returns what ``note_ahead`` has noted last."""
+        """Returns whether the state in a folder is flagged as having values that the log lacks; see ``note_ahead``."""
         return _flag(folder, "ahead").exists()
 
     def note_ahead(self, folder: Path, ahead: bool) -> None:
@@ -122,14 +122,14 @@ class Folders:
         return _flag(folder, "lease")
 
     def revoke_lease(self, folder: Path) -> None:
-        """Ends the lease that an earlier process has shown, also for readers that have the file open."""
+        """Revokes the lease that an earlier process has published, even for readers that still have the file open."""
         with contextlib.suppress(FileNotFoundError):
             with _flag(folder, "lease").open("r+b") as file:
                 file.write(_NO_LEASE[: os.fstat(file.fileno()).st_size])  # a full disk may have left it empty
             _flag(folder, "lease").unlink()
 
     def has_room(self, folder: Path) -> bool:
-        """Returns whether files can grow beside a folder. Writes a probe, as free space ignores quotas. Files may be open."""
+        """Returns whether the folder's disk has room. Writes a probe, since free space ignores quotas. The files may be open."""
         probe = folder.with_name(f"{folder.name}.room")
         try:
             try:
@@ -161,19 +161,19 @@ class Folders:
         for aside in [note.parent for note in self.root.glob(f"{SET_ASIDE}/*/replaced")]:
             with suppress(FileNotFoundError):  # an operator or another group is deleting it
                 if (aside / "why.txt").read_text("utf-8", "replace").startswith(f"{folder.relative_to(self.root)}: "):
-                    remove_tree(aside / "state", self._freeing)  # first, so that a crash leaves the note
+                    remove_tree(aside / "state", self._freeing)  # first, so that the marker file survives a crash
                     remove_tree(aside, self._freeing)
 
     def discard(self, folder: Path) -> None:
-        """Moves a folder to the directory that is deleted later. To delete it here would take too long."""
+        """Moves a folder to the directory that is deleted later. Deleting it now would take too long."""
         folder.rename(self._new_folder(DISCARDED) / "state")
-        sync_path(folder.parent)  # the deletion must not reach the disk first
+        sync_path(folder.parent)  # the rename must be durable before the deletion
 
     def _new_folder(self, name: str) -> Path:
         top = self.root / name
         self._make(top)
         number = max([int(each) for each in os.listdir(top) if each.isdecimal()], default=0)
-        while True:  # the thread of another group may take a number
+        while True:  # retry, because the thread of another group may claim the same number
             number += 1
             try:
                 (target := top / f"{number:03d}").mkdir(0o700)

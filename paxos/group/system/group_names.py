@@ -1,4 +1,4 @@
-"""Clients load this part of :mod:`paxos.group.system.group_table`, but not the table and its files."""
+"""The part of :mod:`paxos.group.system.group_table` that clients need. It is separate, so they need not import the table."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 from paxos.errors import ConfigError
 from paxos.group.members.member_table import MAX_NAME
 
-#: A call without a time limit waits this many seconds for the table, if its node does not know its group yet.
+#: If a node does not know a call's group yet, a call without a timeout waits this many seconds for the table of groups.
 FIND_GROUP: Final = 10.0
 
 

@@ -41,7 +41,7 @@ class GroupRow(msgspec.Struct, frozen=True):
     name: str
     kind: str
     made: int
-    """The instance of the first group that has made this group."""
+    """The instance of the first group at which this group was created."""
     members: tuple[tuple[int, str], ...]
     """The first voters of the group: node id and incarnation (32 hexadecimal digits), ordered by id."""
     everywhere: bool
@@ -61,12 +61,12 @@ class GroupRow(msgspec.Struct, frozen=True):
     owner: str = ""
     """The user to whose share the group is charged. Empty: an operator or the process of a node has made the group."""
     start: int = 0
-    """The instance of the checkpoint from which the group was restored. Earlier instances mean nothing (rule 73)."""
+    """The instance of the checkpoint from which the group was restored. Earlier instances are ignored (rule 73)."""
     restoring: bool = False
-    """Whether the group takes no calls yet, because a majority may lack that checkpoint."""
+    """Whether the group still refuses calls, because a majority may lack its initial checkpoint."""
 
     def taken(self) -> str:
-        """Says why a restore cannot have the name of this group, or why the group takes no calls."""
+        """Returns the error text for a restore that would reuse this group's name, or for a call during its restore."""
         if self.restoring:
             return f"it is being restored. If that restore was broken off, use `paxos admin drop {self.name}`"
         return "it exists already, and a restore overwrites nothing. Choose another name"
@@ -87,7 +87,7 @@ class GroupAnswer(msgspec.Struct, frozen=True):
     group: GroupRow | None = None
     refusal: str = ""
     missing: tuple[int, ...] = ()
-    """The nodes that do not know the kind yet, leave the cluster, or must finish a drop. The same call may succeed later."""
+    """The nodes that do not know the kind yet, are leaving, or must finish a drop. The same call may succeed later."""
 
 
 def files_of_group(files: Files, group: int) -> Files:
@@ -116,12 +116,12 @@ class _Saved(msgspec.Struct):
     removed: list[int] = []
 
 
-#: Gets a kind without groups, the voters of its first group, all nodes that know the kind, and the node that makes the group.
+#: A callback with the arguments: a kind without groups, the new group's voters, all nodes that know the kind, the creating node.
 BeginKind = Callable[[str, Sequence[r.Incarnation], Sequence[int], int], None]
 
 
 class TableListener(Protocol):
-    """Learns the changes of the table of groups while the table applies them. A restored checkpoint causes no calls."""
+    """Is notified of each change as the table of groups applies it. Restoring a checkpoint causes no calls."""
 
     def made(self, row: GroupRow, /) -> None:
         """The group is new, or it has other hosts now."""
@@ -141,14 +141,14 @@ class GroupTable:
         self.kinds: dict[int, tuple[str, ...]] = {}
         #: The nodes that are to leave the cluster, each with the node that takes its place (0: none).
         self.leaving: dict[int, int] = {}
-        #: The ids whose removal has begun at any time. Only an operator can add these ids again.
+        #: The ids of all nodes whose removal has ever begun. Only an operator can add these ids again.
         self.removed: set[int] = set()
         #: The id of the next group. All groups with lower ids were made, and perhaps dropped.
         self.next_id = 1
         #: For each group whose voters have changed: the version of its table of members, as its leader has last reported.
         self.versions: dict[int, int] = {}
-        #: By group: the nodes that may have a vote before the leader reports it. Each node maps to the membership version to
-        #: which the group may add the node.
+        #: By group: the joining nodes, which may become voters before the leader reports them. Each node maps to the version of
+        #: the group's membership to which it may be added.
         self.joining: dict[int, dict[int, int]] = {}
         #: The ids of the groups that are being dropped, as an ordered set.
         self.dropping: dict[int, None] = {}
@@ -165,11 +165,11 @@ class GroupTable:
         return self.rows.get(self.names.get(name, 0))
 
     def has_groups(self, kind: str) -> bool:
-        """Returns whether a group has this kind. The first group has the empty kind, and so have its restored copies."""
+        """Returns whether any group has this kind. The first group and its restored copies have the empty kind."""
         return not kind or any(row.kind == kind for row in reversed(self.rows.values()))
 
     def lacks_room(self, owner: str) -> str:
-        """Returns why this owner may have no further group, or an empty text."""
+        """Returns why this owner may not create another group, or an empty string."""
         count, own = len(self.rows), self._owned[owner]
         if count >= MAX_GROUPS:
             return f"there are {MAX_GROUPS} groups already, which is the limit"
@@ -182,7 +182,7 @@ class GroupTable:
     def _room_of_user(self, own: int) -> int:
         """Returns how many more groups a user with ``own`` groups may make."""
         free = min(USER_GROUPS + self._owned[""], MAX_GROUPS - RESERVED) - len(self.rows)
-        return max(free - (free + own) // 4, 0)  # each user leaves a quarter of its room to the others
+        return max(free - (free + own) // 4, 0)  # a user must leave a quarter of its available slots to other users
 
     def limits(self) -> list[tuple[str, int, int]]:
         """Returns (name, used, allowed) for each limit. The users' limit is reached as soon as any user would be refused."""
@@ -212,11 +212,11 @@ class GroupTable:
         return 0 < group <= self.newest and group not in self.rows
 
     def outdated(self, dropped: int) -> bool:
-        """Returns whether the table has, or will first get, only dropped groups: those with ids up to ``dropped``."""
+        """Returns whether the table lags behind the point at which all groups with ids up to ``dropped`` had been dropped."""
         return self.newest < dropped or (self.newest == dropped and bool(self.rows))
 
     def change(self, instance: int, record: r.TableRecord, begin_kind: BeginKind | None = None) -> GroupAnswer:
-        """Applies a record. Calls ``begin_kind`` before a kind without groups gets one."""
+        """Applies a record. Calls ``begin_kind`` before it creates a group of a kind that has no groups."""
         self.revision += 1
         match record:
             case r.CreateGroup():
@@ -269,12 +269,12 @@ class GroupTable:
         if (unknown := self._check_kind(kind, [node for node, _ in voters])) is not None:
             return unknown
         if leaving := tuple(node for node, _ in voters if self.leaving.get(node) == 0):
-            # A node that waits for its successor may get the group: its removal has not begun, and will wait for this group.
+            # A node that awaits its successor may still host the group: its removal has not begun, and will wait for the group.
             return GroupAnswer(refusal=f"the nodes {list(leaving)} are leaving the cluster", missing=leaving)
         if seen is not None and seen < self._left:
             # A voter may have left, and come back with another disk. The old incarnation of that voter would never vote.
             return GroupAnswer(refusal="the members have changed meanwhile", missing=tuple(node for node, _ in voters))
-        # A restore (no creator) ignores the shares: they allowed these groups once, but might not in another order.
+        # A restore (no creator) ignores the user quotas. Its groups fitted once, but might not fit if created in another order.
         if why := self.lacks_room(record.owner if record.creator else ""):
             return GroupAnswer(refusal=why)
         ids = tuple(node for node, _ in voters)
@@ -313,7 +313,7 @@ class GroupTable:
 
     def _drop(self, name: str, group: int) -> GroupAnswer:
         row = self.find(name)
-        if row is None or group not in (0, row.id):  # each node of a group proposes the record, and some are late
+        if row is None or group not in (0, row.id):  # a late duplicate: every node of the group proposes the drop
             return GroupAnswer(refusal=f"there is no group {name!r}")
         del self.rows[row.id], self.names[name]
         self._owned[row.owner] -= 1

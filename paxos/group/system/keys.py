@@ -3,7 +3,7 @@
 The table forgets a key after some steady time. A forgotten key would look like a new one. So each record has an expiry,
 after which it has no effect, and the table keeps a key at least until the expiry of each record that has named it.
 
-No decision depends on a result, because a node whose state machine stores its own state does not learn old results again.
+Whether a value is applied never depends on a stored result, because a node with an on-disk state does not recompute old results.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ LIMIT: Final = 2_500_000
 LIFETIME: Final = 3600 * 10**9
 #: An instance forgets at most this many keys. Otherwise the first instance after a quiet hour could take seconds.
 AT_ONCE: Final = 4096
-#: The bytes for all results of a group that do not fit into the entry of their key.
+#: The memory budget of a group, in bytes, for results that are too large to be stored inline with their keys.
 RESULT_BUDGET: Final = 64 << 20
 #: The fingerprint of an abandoned key.
 NO_FINGERPRINT: Final = bytes(16)
@@ -58,7 +58,7 @@ class KeyTable:
     def __init__(self) -> None:
         self.lifetime = LIFETIME
         self.limit = LIMIT
-        self._old_expiry = 0  # no call that has begun under an earlier lifetime expires later
+        self._old_expiry = 0  # the latest possible expiry of calls that began under an earlier lifetime setting
         self._store = KeyStore(RESULT_BUDGET)
         self._asked: _Asked = {}
 
@@ -135,7 +135,7 @@ class KeyTable:
         return step.give_many(record.machine, values, offsets, keep)
 
     def abandon(self, record: AbandonKey, time: int, step: Step) -> Answer | GivenMany:
-        """Answers as for a batch of one call. If the key has no outcome, no value with it is applied from now on."""
+        """Abandons a key without an outcome, so that no value with it is applied from now on. Answers like a one-call batch."""
         # A call expires at most one lifetime after the latest time that its node has seen. So the key outlives all earlier calls.
         key, until = record.key, max(self._end(time, record.lifetime_start), self._old_expiry)
         entry = self._store.get(key)
@@ -151,9 +151,8 @@ class KeyTable:
         return answer_of([AnswerCode.ABANDONED])
 
     def _end(self, time: int, lifetime_start: int) -> int:
-        end = (
-            time if time > lifetime_start else lifetime_start
-        ) + self.lifetime  # `max` and `min` would slow down each lone call
+        # Use conditional expressions, because `max` and `min` would slow down each unbatched call.
+        end = (time if time > lifetime_start else lifetime_start) + self.lifetime
         return end if end < _NEVER else _NEVER
 
     def _outcome(self, key: bytes, state: int, result: bytes) -> object:
@@ -182,7 +181,7 @@ class KeyTable:
             if not others and not asked:
                 return Answer(AnswerCode.DONE, results)
         outcomes = dict(zip(offsets, results if known else [AnswerCode.NOT_KEPT] * len(results), strict=True))
-        if asked:  # a later call with the same key in this instance gets even a result that cannot be kept
+        if asked:  # a duplicate call in the same instance gets the result even if the result cannot be stored
             self._asked = {}
             asked |= {key: result for at, result in outcomes.items() if (key := _key_at(digests, at)) in asked}
         for at, outcome in others.items():

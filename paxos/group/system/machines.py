@@ -61,7 +61,7 @@ class Machines(Storage):
         #: The value that a state machine could not apply. None: there is none, or it is not known.
         self.failed: ValueId | None = None
         self._failed_at: tuple[int, int] | None = None  # the same value as (state machine, index in its batch)
-        #: The instance that has failed, if there is a table of groups and it has all records of this instance.
+        #: The failed instance, if all its records were still applied to the table of groups. Otherwise None.
         self.table_at: int | None = None
 
     @property
@@ -110,7 +110,7 @@ class Machines(Storage):
         return self.results.until(end, samples, self._comparable(end))
 
     def own_check(self, end: int, samples: Samples) -> Check:
-        """Returns all checksums that the log does not have, for :meth:`compare` at another copy of this state."""
+        """Returns all checksums that are not in the log yet, to be passed to :meth:`compare` on another copy of this state."""
         self.checksums(end, samples)
         return Check(self.results.first, self.results.revision or 0, samples, self.results.computed())
 
@@ -119,7 +119,7 @@ class Machines(Storage):
         self.results.compare(end, check, self._comparable(end), own=True)
 
     def contradicts(self, tail: Checksums, samples: Samples, end: int) -> str | None:
-        """Returns the name of a checksum in the tail of another node that differs here. ``end`` is the next instance."""
+        """Returns the name of a checksum in another node's ``tail`` that differs from ours. ``end`` is the next instance."""
         return self.results.contradicts(tail, samples, end, self._comparable(tail.end) and self._comparable(end))
 
     def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
@@ -128,7 +128,7 @@ class Machines(Storage):
             if instance in self.skips.instances:
                 runs = self._without_skipped(instance, runs)
             agreed.begin(instance, runs)
-            # A timestamp alone is no work for the system state machine. The fast path must give the same state as this method.
+            # A lone timestamp bypasses the system state machine. The fast path must produce the same state as this method.
             stamped = bool(runs) and runs[-1][0] == SYSTEM and len(runs[-1][1]) == 1 and is_stamp(runs[-1][1][0])
             values = runs[:-1] if stamped else runs
             for id_, _ in values:
@@ -186,7 +186,7 @@ class Machines(Storage):
 
     def _apply_runs(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Calls ``apply_batch`` once per state machine. Returns the results for each entry of ``runs``."""
-        values: dict[int, list[bytes]] = {id_: [] for id_ in sorted(self._machines)}  # the order of their events
+        values: dict[int, list[bytes]] = {id_: [] for id_ in sorted(self._machines)}  # events are emitted in id order
         spans = []
         for id_, run in runs:
             if id_ not in values and id_ != SKIPS:
@@ -198,9 +198,8 @@ class Machines(Storage):
             batch += run
         skipped = values.pop(SKIPS, [])
         for record in skipped:
-            if (
-                record and (value := skipped_by(record)) is not None
-            ):  # an empty record stands for a value that was left out
+            # An empty record is the placeholder for a skipped value.
+            if record and (value := skipped_by(record)) is not None:
                 self.system.skipped.setdefault(value, instance)
         results = {id_: self._apply_one(id_, instance, batch) for id_, batch in values.items()}
         results[SKIPS] = [None] * len(skipped)

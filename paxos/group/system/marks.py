@@ -1,12 +1,12 @@
-"""Marks bind a state on disk to its history, and bring the system state back after a restart (rules 56, 57 and 58).
+"""Marks bind a state on disk to its history, and recover the system state after a restart (rules 56, 57 and 58).
 
 A state machine with ``open_files`` stores a mark with each instance. It never applies a marked instance again. But the system
-state is in memory, and has to replay the log. The mark then takes the place of the state machine: it has the results and the
-events of its instance.
+state is in memory, and has to replay the log. During that replay, the marks stand in for the state machine: each mark supplies
+the results and the events of its instance.
 
-Now and then a mark also has the whole system state before its instance. The replay then begins there. A group with several
-state machines never stores the system state in marks, because each may have lost different instances. Its replay begins at a
-checkpoint.
+Periodically, a mark also contains the whole system state before its instance, and the replay begins at that mark. A group with
+several state machines never stores the system state in marks, because each state machine may have lost different instances. The
+replay of such a group begins at a checkpoint.
 """
 
 from __future__ import annotations
@@ -49,14 +49,14 @@ WHOLE_AFTER = 4 << 20
 EACH_INSTANCE: Final = 1024
 #: The largest system state in a mark, since writes wait while it is stored. Above this size, the replay begins at a checkpoint.
 LARGEST_WHOLE = 32 << 20
-#: A group rebuilds a damaged state at most REPAIRS times in REPAIRS_WITHIN ns. More damage has a cause outside the files.
+#: A group rebuilds a damaged state at most REPAIRS times in REPAIRS_WITHIN ns. Beyond that, the files are not the cause.
 REPAIRS: Final = 3
 REPAIRS_WITHIN: Final = 3600 * 10**9
 #: The node reads back this many marks of a new state, so that a bug in storing them shows now, not at the next start.
 READ_BACK: Final = 2
 NEVER_COMPARED: Final = "it has values that the log of this node lacks, and no other node can confirm them any more"
 
-#: A result as the system state keeps it: itself, a list with its MessagePack, or 0 if it is not kept.
+#: The stored form of a result: the result itself, a one-item list with its MessagePack encoding, or 0 if it is not kept.
 _Stored = bytes | list[bytes] | int | None
 #: The number, the topic and the value of an event.
 _Event = tuple[int, bytes, bytes]
@@ -76,10 +76,10 @@ class Mark(msgspec.Struct, array_like=True, omit_defaults=True):
     chain: int
     """The chain checksum after the instance."""
     results: list[_Stored] | None = None
-    """None in the mark of a restore."""
+    """None if the mark was written by a restore."""
     revision: int | None = None
     total: int | None = None
-    """The share of the results in the checksum of rule 19, under ``revision``. None: it was not computed."""
+    """The contribution of the results to the checksum of rule 19, under ``revision``. None: it was not computed."""
     events: list[_Event] = []
     system: bytes = b""
     """The system state before the instance, followed by the table of groups."""
@@ -106,16 +106,16 @@ class _Files:
     def __init__(self, machine: StateMachine, folder: Path, shared: SharedFolder | None) -> None:
         self.machine, self.folder, self._shared = machine, folder, shared
         self.is_open = False
-        #: The file that shows the lease.
+        #: The file that publishes this node's lease to other processes.
         self.lease: Path | None = None
         self.openings = 0
         #: The marks passed to a new state. None: the state is not new, or enough marks were read back.
         self.given: dict[int, bytes] | None = None
         #: The events of the present instance.
         self.events: list[_Event] = []
-        #: The newest mark that the starting node has found, until the log or a checkpoint has reached it.
+        #: The newest mark found at startup. It is reset to None once the log or a checkpoint has reached its instance.
         self.unproven: Mark | None = None
-        #: Whether the log lacks values of that mark. Then the state may be their last copy.
+        #: Whether the log lacks some values up to the mark ``unproven``. If so, the state may be the last copy of these values.
         self.ahead = False
         #: The path of the state that the present repair has set aside, if the log had confirmed all of it.
         self.aside: Path | None = None
@@ -123,7 +123,7 @@ class _Files:
     def open(self) -> None:
         self.openings += 1
         self.given = None
-        self.is_open = True  # it may have opened a part of its files when it raises
+        self.is_open = True  # set first: `open_files` may raise after it has opened some of its files
         self.machine.open_files(self.folder)
         if self._shared is not None:
             self._shared.show(self.folder, share_hook(self.machine))
@@ -146,7 +146,7 @@ class _Files:
         for pair in found if isinstance(found, Iterable) else [found]:
             try:
                 instance, mark = pair
-                # A damaged database may give any type for a mark. That is then a mark with a wrong checksum.
+                # A damaged database may return any type for a mark. Treat a wrong type like a wrong checksum.
                 marks[operator.index(instance)] = (
                     bytes(mark) if isinstance(mark, bytes | bytearray | memoryview) else b""
                 )
@@ -198,21 +198,20 @@ class MarkedMachines(Machines):
             id_: _Files(each, folders.of(engine.id, id_), shared) for id_, each in machines.items() if has_marks(each)
         }
         self._signature, self._incarnation = b"", bytes.fromhex(engine.node.incarnation)
-        self._stored: dict[int, dict[int, Mark]] = {
-            id_: {} for id_ in self._files
-        }  # the marks that wait for the replay
+        # The stored marks that the replay has not reached yet.
+        self._stored: dict[int, dict[int, Mark]] = {id_: {} for id_ in self._files}
         self._present: dict[int, Mark] = {}  # the marks of the present instance, stored or new
-        self._due_events: deque[tuple[_Event, int]] = deque()  # those of its stored marks, with their state machines
+        self._due_events: deque[tuple[_Event, int]] = deque()  # (event, machine) from stored marks, to re-emit
         self._oldest = 0  # the first instance whose mark a replay may need
         self._until_whole = self._whole_after = whole_after or WHOLE_AFTER  # bytes
         self._too_large = len(machines) > 1  # whether only checkpoints have the system state
         self._table = table
         self._new_system = self._system_state(io.BytesIO())
         self._system_to_load = b""
-        #: The times at which the last damages were found.
+        #: The times at which damage was recently found.
         self.repairs: tuple[int, ...] = ()
         self._rebuilds = False  # whether the replay is building the state again
-        self._lacks_checkpoint = False  # whether the state machines in memory have yet to go back
+        self._lacks_checkpoint = False  # whether the in-memory state machines must still be rewound to a checkpoint
         self._lock = threading.Lock()  # protects the next two fields
         self._holders = 0
         self._closed = False
@@ -224,14 +223,14 @@ class MarkedMachines(Machines):
     # -- startup
 
     def open_all(self, wrong: str | None) -> None:
-        """Opens the files, and sets ``last``. Sets a state aside that does not belong here, or that is ``wrong``."""
+        """Opens the files, and sets ``last``. Sets a state aside if its marks do not fit, or if ``wrong`` gives a reason."""
         log = self._engine.recovered()
         self._signature = bytes.fromhex(log.signature) if log.formed else b""
         for id_, files in self._files.items():
             self._folders.prepare(files.folder)
             if files.lease is None:  # this node may be elected again before its old lease is over
                 self._folders.revoke_lease(files.folder)
-            files.ahead |= self._folders.is_ahead(files.folder)  # a full disk may have refused the note
+            files.ahead |= self._folders.is_ahead(files.folder)  # on a full disk, the flag may exist only in memory
             try:
                 files.open()
                 marks = self._read_marks(id_)
@@ -252,7 +251,7 @@ class MarkedMachines(Machines):
                 self._until_whole = max(self._whole_after, 2 * len(whole[-1].system))
 
     def share_lease(self) -> None:
-        """Shows the lease beside the first folder. Another thread may apply meanwhile."""
+        """Publishes the lease in a file beside the first folder. Safe while another thread applies values."""
         files = self._files[min(self._files)]
         try:
             if files.lease is None:
@@ -278,7 +277,7 @@ class MarkedMachines(Machines):
                 self._note_ahead(files)
 
     def log_has(self, instance: int, chain: int) -> None:
-        """Receives the chain checksum of the chosen and accepted values in the log. Another thread may apply meanwhile.
+        """Receives the chain checksum of the chosen and accepted values in the log. Safe while another thread applies.
 
         Accepted values are included, because after a crash the log rarely says that its last values were chosen.
         """
@@ -288,7 +287,7 @@ class MarkedMachines(Machines):
                 self._note_ahead(files)
 
     def _end_doubt(self, files: _Files) -> None:
-        """Call this when a state has proved to be a part of the history, or has left its folder."""
+        """Call this when a stored state is confirmed to match the log, or has been removed from its folder."""
         files.unproven = None
         if files.ahead:
             files.ahead = False
@@ -381,7 +380,7 @@ class MarkedMachines(Machines):
         present, last = self._present, self._last
         self._prepare_marks()
         for id_, files in self._files.items():
-            files.events = []  # a failed instance may have left some
+            files.events = []  # a failed instance may have left stale events
             if instance > last[id_]:
                 present[id_] = self._new_mark(id_, instance, chain, [])
             else:
@@ -452,7 +451,7 @@ class MarkedMachines(Machines):
         return len(data)
 
     def _whole(self) -> bytes:
-        """Returns the system state for a mark, or nothing if no mark can have it."""
+        """Returns the system state for a mark, or no bytes if it is too large or there are several state machines."""
         whole = b""
         if len(self._machines) == 1:
             with suppress(_TooLarge):
@@ -479,7 +478,7 @@ class MarkedMachines(Machines):
 
     def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         results = super()._apply(instance, runs)
-        # `apply` may compare the checksum of the results next, which covers the events.
+        # Emit the stored events now: `apply` may next compare the checksum of the results, which covers the events.
         if self._due_events:
             self._emit_stored()
             if self._due_events:
@@ -516,7 +515,7 @@ class MarkedMachines(Machines):
             files.events.append((self.system.events.end, topic, data))
 
     def _emit_stored(self) -> None:
-        """Adds the stored events whose turn has come. Other state machines may emit between them."""
+        """Adds the stored events that are next by number. Events of other state machines may be interleaved with them."""
         due, log = self._due_events, self.system.events
         while due and due[0][0][0] == log.end + 1:
             (_, topic, data), id_ = due.popleft()
@@ -573,7 +572,7 @@ class MarkedMachines(Machines):
         self.note_broken_off(error)
 
     def note_broken_off(self, error: BaseException) -> None:
-        """Sets ``damage``, unless a repair waits already. After a full disk, a repair calls ``reopen`` and ``load_system``."""
+        """Sets ``damage``, unless a repair is pending. After a full disk, a repair calls ``reopen`` and ``load_system``."""
         self.damage = self.damage or error
         self.system.events.withdraw_news()  # the events may come from an instance that was not committed
         self.results.void()
@@ -585,13 +584,13 @@ class MarkedMachines(Machines):
             self._replace(id_, error, keep=not self._rebuilds, confirmed=self.goal < 0)
 
     def start_again(self, applied: int) -> None:
-        """Goes back to the time before instance 0. State machines in memory must then restore a checkpoint."""
-        # Reads have seen the instances up to `applied`. The table of groups may also have the one that has failed.
+        """Rewinds the group to before instance 0. In-memory state machines must then restore a checkpoint."""
+        # Reads have seen the instances up to `applied`. The table of groups may also include the failed instance.
         begun = [mark.instance for mark in self._present.values()]
         self.goal = max(applied, *begun, self.goal if self._rebuilds else 0)
         self.damage, self._rebuilds, self._lacks_checkpoint = None, True, self.has_memory
         if self._table is not None:
-            self.system.use_table(GroupTable())  # the other groups go on, so their table must not go back
+            self.system.use_table(GroupTable())  # replay into a scratch table: other groups still use the real one
         self._last.update({id_: machine.last_applied() for id_, machine in self.machines.items()})
         self._system_to_load, self._oldest, self._until_whole = self._new_system, 0, 0
         self._due_events.clear()
@@ -614,7 +613,7 @@ class MarkedMachines(Machines):
         self.damage = None
 
     def table_reached(self, applied: int) -> int | None:
-        """Returns the last instance whose records the table of groups has. None: the table cannot advance without the state."""
+        """Returns the last instance applied to the table of groups. None: the table cannot advance without the state."""
         if self._table is None or self.system.table is not self._table or self.system.torn:
             return None
         return applied if self.table_at is None else self.table_at
@@ -652,12 +651,12 @@ class MarkedMachines(Machines):
                 self._close_files()
 
     def leave_open(self) -> None:
-        """Never closes the files, because a thread that was left behind may still use them."""
+        """Keeps the files open forever, because an abandoned thread may still use them."""
         with self._lock:
             self._holders += 1
 
     def discard(self) -> None:
-        """Gives the folders up. The files must be closed."""
+        """Moves the folders away for later deletion. The files must be closed."""
         for files in self._files.values():
             self._folders.discard(files.folder)
 
@@ -672,7 +671,7 @@ class MarkedMachines(Machines):
         for files in self._files.values():
             try:
                 files.close()
-            except Exception as error:  # the node must still close all else
+            except Exception as error:  # the node must still close everything else
                 self._alarms.log(logging.ERROR, "close_files() has raised %r", error)
         self.ended = True
 
@@ -690,7 +689,7 @@ def apply_watched(machine: StateMachine, instance: int, values: Sequence[bytes])
 
 
 def computed(method: Callable[..., Sequence[object]], *arguments: object) -> list[object]:
-    """Returns the results of a method as a list. Another sequence, or a generator, may run code of the state machine later."""
+    """Returns the results of a method as a list. A lazy sequence or a generator could run the state machine's code later."""
     results = method(*arguments)
     return results if type(results) is list else list(results)
 
@@ -710,7 +709,7 @@ def _error_on_a_thread(function: Callable[[], object]) -> Exception | None:
             errors.append(error)
 
     thread = threading.Thread(target=call, name="paxos-marks", daemon=True)
-    with suppress(RuntimeError):  # the system has refused a thread. That must not stop the group
+    with suppress(RuntimeError):  # if no thread can be started, skip the check rather than stop the group
         thread.start()
         thread.join()
     return errors[0] if errors else None

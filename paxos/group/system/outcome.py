@@ -1,4 +1,4 @@
-"""Clients load this part of :mod:`paxos.group.system.keys`, but not the table of keys."""
+"""The part of :mod:`paxos.group.system.keys` that clients need. It is separate so that they need not import the key table."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The parts of large values that wait for the record that joins them.
+"""Buffers the parts of large values until a ``JoinParts`` record joins them.
 
 A large value travels in parts, so that a log write of one group never delays the other groups for long; see
 :mod:`paxos.group.calls.large_values`. All nodes apply the whole value at the position of its ``JoinParts`` record, which also
@@ -30,7 +30,7 @@ _PIECE: Final = struct.Struct("<II")  # index, size
 
 @dataclass(slots=True)
 class _Waiting:
-    """The parts of one value. ``size`` includes the heads of their records.
+    """The parts of one value. ``size`` includes the headers of their records.
 
     Copying a whole value at its ``JoinParts`` record would hold up all groups for milliseconds. So each part is copied when it
     arrives, to the offset that it most likely has in the value.
@@ -43,7 +43,7 @@ class _Waiting:
     size: int = 0
 
     def put(self, index: int, part: bytes | memoryview) -> None:
-        # The beginning of the value comes last. It is usually as long as the first part.
+        # Leave room for the beginning of the value, which arrives last and is usually as long as the first part.
         start = self.data.tell() if self.parts else self.data.seek(len(part))
         self.parts[index] = slice(start, start + self.data.write(part))
 
@@ -70,7 +70,7 @@ class PartTable:
 
     def expire(self, instance: int) -> None:
         """Drops the parts of values that nobody will join any more, because their node has failed."""
-        if not self._waiting:  # the usual case; each call with a key comes here
+        if not self._waiting:  # the usual case; this method runs for every call with a key
             return
         for node in [node for node, waiting in self._waiting.items() if instance - waiting.used > LIFETIME]:
             del self._waiting[node]

@@ -96,7 +96,7 @@ def _prefix(kind: int) -> bytes:
 
 
 class _Fixed(msgspec.Struct, gc=False):
-    """A record with a fixed layout. Its last field has all bytes after the layout."""
+    """A record with a fixed layout. Its last field holds all bytes after the layout."""
 
     PREFIX: ClassVar[bytes]
     #: The prefix, and all fields except the last one.
@@ -119,9 +119,9 @@ class Stamp(_Fixed):
     time: int = 0
     """The time that the wall clocks of a majority of the voters have reached, in ns since 1970."""
     clock: int = 0
-    """Names the steady clock of the leader. 0: the timestamp has no times."""
+    """Identifies the steady clock of the leader. 0: the timestamp carries no time values."""
     reading: int = 0
-    """This clock in ns, when the leader made the batch."""
+    """The reading of the leader's steady clock in ns when it created the batch."""
     learned: int = 0
     """When its clock showed ``learned_at``, the leader knew that all instances below this one were chosen."""
     learned_at: int = 0
@@ -148,14 +148,14 @@ class KeyedCalls(_Fixed):
     machine: int
     count: int
     version: int
-    """The version of the rules for which the proposer has checked the commands. An empty value stands for a command that does
-    not fit. Under another version no value is applied, and no key is used up. 0: the values are valid in any version."""
+    """The version against which the proposer validated the commands. An empty value stands for an invalid command. If another
+    version is in force, no value is applied and no key is used up. 0: the values are valid in any version."""
     lifetime_start: int
     """The time at which the lifetime of the keys begins."""
     expiry: int
     """After this time the record has no effect."""
     user: int
-    """A checksum of the user to whose share new keys are charged. 0: a node or an operator."""
+    """A checksum that identifies the user whose key quota is charged for new keys. 0: a node or an operator."""
     rest: bytes
     """For each call: the checksum of the key, and the fingerprint of the request. If ``count`` is 0, the value follows."""
 
@@ -174,7 +174,7 @@ class Calls(_Fixed):
     caller: bytes
     number: int
     watermark: int
-    """The caller makes no more attempts for the batches below this number."""
+    """The caller will not retry batches below this number."""
     expiry: int
     """After this steady time in ns the record has no effect."""
     value: bytes
@@ -250,8 +250,8 @@ class Knows(_Tagged, frozen=True):
     incarnation: str
     spans: dict[str, Span]
     codes: dict[str, str] = {}
-    """By kind: the name of the live code. A kind that takes bytes has no entry. A kind whose factory has raised an exception has
-    an empty one."""
+    """The name of the live code, by kind. A kind whose values are raw bytes has no entry. The name is empty if the kind's factory
+    raised an exception."""
     copies: list[str] = []
     """The checksums of the frozen copies."""
     texts: dict[str, GroupSchema] = {}
@@ -259,7 +259,7 @@ class Knows(_Tagged, frozen=True):
 
 
 class Bind(_Tagged, frozen=True):
-    """Gives the first group its first code (rule 38)."""
+    """Sets the initial code of the first group (rule 38)."""
 
     instance: int
     """The record has an effect only in this instance. The proposer has seen that no earlier instance has a value."""
@@ -302,7 +302,7 @@ class KeyLimit(_Tagged, frozen=True):
 
 
 class EventLimit(_Tagged, frozen=True):
-    """Sets the bytes of events that a group keeps."""
+    """Sets how many bytes of events a group retains."""
 
     size: Annotated[int, msgspec.Meta(ge=EVENT_LIMITS[0], le=EVENT_LIMITS[1])]
 
@@ -334,7 +334,7 @@ class ResetTime(_Tagged, frozen=True):
 
 
 class Check(_Tagged, frozen=True):
-    """Ends a range of instances before its own instance, and has checksums on which a majority has agreed (rule 19)."""
+    """Closes a range of instances just before its own instance, and carries checksums that a majority agreed on (rule 19)."""
 
     BEGINNING: ClassVar[bytes] = RARE + b'{"type":"Check",'
 
@@ -345,11 +345,11 @@ class Check(_Tagged, frozen=True):
     samples: Samples
     """Each copy of the state takes these samples before the instance of this record."""
     checksums: list[Checksums]
-    """For the range before this one, for this one, or for both."""
+    """The checksums of the previous range, of this range, or of both."""
 
 
 class CheckAgain(_Tagged, frozen=True):
-    """Makes the nodes compare their states soon, even if no value has come since the last check (rule 75)."""
+    """Makes the nodes compare their states soon, even if no value was applied since the last check (rule 75)."""
 
 
 class Verdict(_Tagged, frozen=True, omit_defaults=True):
@@ -358,7 +358,7 @@ class Verdict(_Tagged, frozen=True, omit_defaults=True):
     BEGINNING: ClassVar[bytes] = RARE + b'{"type":"Verdict",'
 
     first: int
-    """If this instance has a verdict already, the record has no effect."""
+    """If an earlier verdict already covers the instance ``first``, the record has no effect."""
     end: int
     failures: list[Failure] = []
     revision: _Unsigned32 | None = None
@@ -451,7 +451,7 @@ class NodeLeaving(TableRecord, frozen=True):
 
 
 class NodeRemoved(TableRecord, frozen=True):
-    """Comes before the change that removes or replaces a node. From now on, only an operator can add this id."""
+    """Precedes the membership change that removes or replaces a node. Afterwards, only an operator can add this node id."""
 
     node: int
 
@@ -466,7 +466,7 @@ class SetHosts(TableRecord, frozen=True):
 
 
 class SetVoters(TableRecord, frozen=True):
-    """An operator names the voters of a group, and with them their number."""
+    """Sets the voters of a group, and thus also their number, at an operator's request."""
 
     group: int
     voters: list[int] | None
@@ -546,7 +546,7 @@ def sized(text: bytes) -> bytes:
 
 
 def take_sized(take: Callable[[int], bytes], limit: int, what: str) -> bytes:
-    """Reads what :func:`sized` has made. Raises ValueError if it has more than ``limit`` bytes."""
+    """Reads a part written by :func:`sized`. Raises ValueError if the part is longer than ``limit`` bytes."""
     (size,) = struct.unpack("<I", take(4))
     if size > limit:
         raise ValueError(f"the {what} in the checkpoint have {size} bytes; the limit is {limit}")

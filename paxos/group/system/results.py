@@ -70,7 +70,7 @@ def difference(own: Iterable[Checksums], others: Iterable[Checksums]) -> tuple[s
 
 
 def ways_on(revision: int) -> str:
-    """Returns what an operator can do after the code has changed."""
+    """Returns advice for an operator on how to proceed after a code change."""
     return (
         "If the code or its settings have changed, start the node with the old ones, and make the change as a new "
         f"version. If you know that the change is harmless, give each node results_revision={revision + 1} together "
@@ -96,7 +96,7 @@ class Results:
         self._machines = machines
         self.revision = revision
         self._now = now
-        #: The open range begins with this instance, which has the last record.
+        #: The first instance of the open range. It contains the most recent ``Check`` record.
         self.first = 0
         #: The results of the open range.
         self.tally = Tally(revision is not None)
@@ -109,10 +109,10 @@ class Results:
         #: Whether the replay has computed checksums that differ from ``tail``.
         self.objects = False
         #: The results of the open range around the restart, by ``first`` and ``end``.
-        #: The shutdown checksums of other nodes may end there.
+        #: The checksums that other nodes saved at shutdown may end at one of these instances.
         self.kept: dict[tuple[int, int], int] = {}
         self._near_restart = range(0)  # the instances after which the checksum is kept
-        self._changed = 0  # of these, no instance from this one on has changed the state
+        self._changed = 0  # within _near_restart, the state has not changed from this instance on
         #: The ns that the last samples took.
         self.cost = 0
         #: Whether a checkpoint waits for the next sample.
@@ -120,7 +120,7 @@ class Results:
         self._newest: Checksums | None = None  # avoids sampling the same state twice
         self._sampled = 0  # the end of the last range whose sample a record has confirmed
         self._unsampled = False  # whether the last range with values has ended without a sample
-        self._failed = False  # whether no majority could take the last sample
+        self._failed = False  # whether the last sample failed to produce a majority checksum
         self._warned = False
         self._damage: DamagedState | None = None
 
@@ -146,12 +146,12 @@ class Results:
         return end <= self.first and not any([samples.has_samples(unwrapped(each)) for each in self._machines.values()])
 
     def totals(self, end: int) -> tuple[int | None, int | None, int | None]:
-        """Returns the checksums that no record has: of the closed range and its sample, and of the open range up to ``end``."""
+        """Returns the unrecorded checksums: of the closed range, of its sample, and of the open range up to ``end``."""
         closed, total = self.closed, self.tally.total_before(end)  # another thread may apply meanwhile
         return (None, None, total) if closed is None else (closed.results, closed.state, total)
 
     def want_sample(self) -> None:
-        """Makes a check with a sample due, even if no value has come since the last check."""
+        """Requests a check with a sample, even if no value was applied since the last check."""
         self.sample_wanted = True
         self.add_total(0)
 
@@ -172,7 +172,7 @@ class Results:
     # -- samples
 
     def choose(self, seed: int, room: int = samples.LARGEST) -> Samples:
-        """Chooses a sample for each state machine that has one, as far as they fit into ``room`` bytes."""
+        """Chooses a sample for each state machine that supports sampling, up to a total of ``room`` bytes."""
         chosen: Samples = []
         ids = sorted(self._machines)
         for turn in range(len(ids)):
@@ -220,7 +220,7 @@ class Results:
     def until(self, end: int, chosen: Samples, comparable: bool) -> Checksums:
         """Returns the checksums of the open range. The state machines must have applied exactly the instances below ``end``.
 
-        Unless the state is ``comparable``, takes no sample.
+        Samples the state only if ``comparable`` is true.
         """
         key = self.first, end, checksum_of(chosen)
         if self._newest is None or self._newest.key != key:
@@ -246,7 +246,7 @@ class Results:
         return [each for each in (self.closed, self._newest) if each is not None]
 
     def compare(self, end: int, check: Check, comparable: bool, *, own: bool = False) -> None:
-        """Raises OtherResults if ``check`` has other checksums. For ``end`` and ``comparable``, see :meth:`until`."""
+        """Raises OtherResults if the checksums in ``check`` differ. For ``end`` and ``comparable``, see :meth:`until`."""
         self.until(end, check.samples, comparable)
         if check.revision == self.revision and (found := difference(self.computed(), check.checksums)) is not None:
             raise OtherResults(*found, own=own)
@@ -254,7 +254,7 @@ class Results:
     def apply(self, instance: int, record: Check, comparable: bool) -> None:
         """Applies a record, before everything else in its instance. Raises OtherResults."""
         if record.first != self.first or instance == self.first:
-            return  # its leader did not know the last record, so the checksums of that range would never be recorded
+            return  # the proposer had missed the previous record, so that range's checksums would never be recorded
         self.compare(instance, record, comparable)
         self._compare_tail()  # if done later, this node could send the leader a checksum that it then finds wrong
         if any([each.end == instance and each.results is not None for each in record.checksums]):
@@ -291,7 +291,7 @@ class Results:
     # -- the instances around a restart
 
     def expect(self, tail: Check | None, chosen: int) -> None:
-        """Sets ``tail``. The log has ``chosen`` instances at the start."""
+        """Sets ``tail``. ``chosen`` is the number of instances in the log at startup."""
         self.tail = tail
         if chosen and self.revision is not None:
             self._near_restart = range(max(chosen - NEAR_RESTART, 0), chosen + NEAR_RESTART)
@@ -303,7 +303,7 @@ class Results:
         return 0 if self.tail is None else self.tail.checksums[-1].end
 
     def jump_to(self, end: int) -> None:
-        """Call this if the next instance is ``end``, because the state machines have the earlier ones."""
+        """Call this when skipping ahead to instance ``end``, because the state machines already contain all earlier ones."""
         self._changed = max(end, self._near_restart.start)
         self._plan(end)
 
@@ -329,11 +329,11 @@ class Results:
             return
         if (found := difference(self.computed(), self.tail.checksums)) is not None:
             self.objects = True
-            self.closed = self._newest = None  # they must not become the checksums of a majority
+            self.closed = self._newest = None  # these suspect checksums must not contribute to a majority
             raise OtherResults(*found, own=True)
 
     def contradicts(self, tail: Checksums, chosen: Samples, end: int, comparable: bool) -> str | None:
-        """Returns the name of a checksum in the tail of another node that differs here. ``end`` is the next instance."""
+        """Names a checksum in another node's ``tail`` that differs from the local one, if any. ``end`` is the next instance."""
         if tail.results is not None and self.kept.get((tail.first, tail.end), tail.results) != tail.results:
             return describe(tail, "results")
         unchanged = end - 1 in self._near_restart and self._changed <= tail.end <= end

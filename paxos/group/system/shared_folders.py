@@ -1,4 +1,4 @@
-"""The folders of the option ``share``. Each shows one database to one Unix group, and nothing else of the node.
+"""The folders of the option ``share``. Each exposes one database to one Unix group, and nothing else of the node.
 
 PATH.share/<name>/                     the group can only enter it, so no lock on it can hold up a start
 PATH.share/<name>/sock                 see :class:`paxos.remote.server.endpoint.ShareGate`
@@ -36,13 +36,13 @@ class SharedFolder:
         self._shown: Path | None = None  # a dropped group may close its files after its successor has opened its own
 
     def make(self, folder: Path, mode: int) -> None:
-        """Makes a folder for the group, or keeps it."""
+        """Creates the folder if it is missing, and sets its Unix group and mode."""
         folder.mkdir(0o700, exist_ok=True)
         os.chown(folder, -1, self.gid)
         folder.chmod(mode)
 
     def show(self, state: Path, files: Callable[[Path], list[Path]]) -> None:
-        """Replaces all links by those to the files of the state machine that has the folder ``state``."""
+        """Replaces all links with links to the files of the state machine whose folder is ``state``."""
         with self._lock:
             try:
                 _remove_links(self.path)
@@ -88,7 +88,7 @@ def _is_own_folder(path: Path) -> bool:
 
 
 def shared_folders(data: str | os.PathLike[str], share: Mapping[str, str | int] | None) -> dict[str, SharedFolder]:
-    """Returns the folders by name, and touches no file. Raises ConfigError if this machine cannot have them."""
+    """Returns the folders by name, without touching any file. Raises ConfigError if ``share`` cannot work on this host."""
     folders = {}
     for name, group in (share or {}).items():
         try:
@@ -110,12 +110,12 @@ def shared_folders(data: str | os.PathLike[str], share: Mapping[str, str | int] 
 
 
 def prepare_shared(data: str | os.PathLike[str], folders: Mapping[str, SharedFolder]) -> None:
-    """Makes the folders, and removes what an earlier process has left. The caller must have locked the data directory."""
+    """Makes the folders, and removes the leftovers of an earlier process. The caller must have locked the data directory."""
     top = _top(data)
     try:
         if folders:
             top.mkdir(exist_ok=True)
-        if not _is_own_folder(top):  # another user may have put links there, whose targets the node would give away
+        if not _is_own_folder(top):  # another user may have planted links, and the node would expose their targets
             if folders:
                 raise ConfigError(f"option share: {top} is a link, or belongs to another user. Move it away")
             return

@@ -186,7 +186,7 @@ class SkipList:
         return any([i < instance <= at for i, values in self.instances.items() for at in values.values()])
 
     def voids(self, instance: int) -> bool:
-        """Whether the results of this instance may differ between executions, because only some have applied a skipped value."""
+        """Whether executions may disagree on this instance's results, because only some of them applied a skipped value."""
         return any([i <= instance <= at for i, values in self.instances.items() for at in values.values()])
 
     def first_without_skipped(self, instance: int) -> int | None:
@@ -201,7 +201,7 @@ class SkipList:
         return instance
 
     def stored_in(self, last: int) -> str | None:
-        """Says which skipped value this node has applied to a state that ends with the instance ``last``. None: none."""
+        """Describes a skipped value that this node applied at or before instance ``last``. Returns None if there is none."""
         for value in self._applied:
             if last >= value.instance:
                 return f"it has the effects of a value that the cluster has skipped (instance {value.instance})"

@@ -14,13 +14,13 @@ class Storage:
 
     #: The state must not be used before this instance is applied. Until then, it is unverified or has been rewound.
     goal = -1
-    #: Why the state must be built again, or only opened again after a full disk. None: no repair is waiting to begin.
+    #: The error that requires rebuilding the state, or just reopening it after a full disk. None: no repair is pending.
     damage: BaseException | None = None
 
     def load_system(self) -> bool:
-        """Gives the system state machine the state with which the replay begins. Returns whether the table has changed.
+        """Loads the system state from which the replay starts. Returns whether the table of groups has changed.
 
-        Raises SchemaPending, and changes nothing, if the node must first hear of the schema.
+        Raises SchemaPending, and changes nothing, if the node does not know the schema yet.
         """
         return False
 
@@ -38,15 +38,15 @@ class Storage:
     def restoring(
         self, ids: Container[int], instance: int, chain: int, signature: bytes
     ) -> AbstractContextManager[None]:
-        """Surrounds the restore of some state machines from a checkpoint that ends with ``instance``."""
+        """Returns a context manager for restoring some state machines from a checkpoint that ends with ``instance``."""
         return nullcontext()
 
     def openings(self) -> int:
-        """Returns how often ``open_files`` was called."""
+        """Returns how many times ``open_files`` was called."""
         return 0
 
     def covered(self, instance: int) -> None:
-        """Notes that a checkpoint has the system state before this instance. May be called on any thread."""
+        """Notes that a checkpoint contains the system state before this instance. May be called on any thread."""
 
     def freeing_steps(self) -> int:
         """Returns a number that grows while the node empties a large folder. May be called on any thread."""

@@ -52,7 +52,7 @@ def position_in(reader: SnapshotReader) -> tuple[int, int]:
 
 
 def _add_writes(tally: Tally, machine: int, instance: int, checksum: int) -> None:
-    tally.add(instance, machine, [checksum >> 1], False)  # a number of 63 bits is the fastest
+    tally.add(instance, machine, [checksum >> 1], False)  # 63-bit numbers are the fastest to checksum
 
 
 class SystemMachine(StateMachine):
@@ -117,7 +117,7 @@ class SystemMachine(StateMachine):
         return step
 
     def _take_batches(self, run: list[bytes], step: Step) -> None:
-        """Takes the values for the id ``CALLS``: each record is followed by the values of its batch."""
+        """Processes the values for the id ``CALLS``: each record is followed by the values of its batch."""
         answers: dict[int, Answer | Given | GivenMany] = {}
         at, agreed = 0, self.agreed
         while at < len(run):
@@ -137,11 +137,11 @@ class SystemMachine(StateMachine):
         """Applies only the records about the groups and the code of the nodes. Returns the answers for each entry of ``runs``.
 
         These records depend on no state machine of the user. So a first group that has failed still applies them (rule 17).
-        Afterwards this state fits no checkpoint. A record that this build does not know sets ``torn``.
+        Afterwards this state must not be checkpointed. A record that this build does not know sets ``torn``.
         """
         results: list[Sequence[object]] = []
         self.torn = True
-        with contextlib.suppress(UnknownVersion):  # the caller stops following the records, because `torn` stays set
+        with contextlib.suppress(UnknownVersion):  # `torn` stays set, so the caller stops applying records
             if runs and runs[-1][0] == r.SYSTEM and is_stamp(stamp := runs[-1][1][-1]):
                 self.agreed.times.take(instance, stamp)
             for id_, values in runs:
@@ -189,7 +189,7 @@ class SystemMachine(StateMachine):
                 self.results.want_sample()
                 return DONE
             case r.Check() | r.Verdict():
-                return DONE  # Machines.apply has applied it, because it concerns the state before the instance
+                return DONE  # Machines.apply already applied this record, which concerns the state before the instance
             case r.Bind() if self.table is not None:
                 self.agreed.bind(instance, record)
                 return DONE
@@ -206,7 +206,7 @@ class SystemMachine(StateMachine):
         value = self.parts.join(record)
         if value is None:
             return LOST
-        if record.machine == r.SYSTEM:  # a large value with a key, or of a caller
+        if record.machine == r.SYSTEM:  # a large value wrapped in a KeyedCalls or Calls record
             return self._dispatch(instance, r.decode(value), step)
         return step.give(record.machine, value) if record.machine < RESERVED else MALFORMED
 

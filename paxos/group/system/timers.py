@@ -12,7 +12,7 @@ from paxos.machine.replicated import serving, wake
 from paxos.machine.statemachine import StateMachine
 
 NEVER: Final = 9e9  # seconds; later times do not fit into a timestamp
-#: Seconds of steady time after the first exception of a timer. Each later pause is twice as long, up to ``LONGEST_PAUSE``.
+#: The pause after a timer's first exception, in seconds of steady time. Each later pause doubles, up to ``LONGEST_PAUSE``.
 FIRST_PAUSE: Final = 1.0
 LONGEST_PAUSE: Final = 300.0
 
@@ -36,7 +36,7 @@ def _recipes(machine: StateMachine) -> tuple[type, ...]:
 
 
 def _upkeep(machine: StateMachine) -> list[type]:
-    """Returns the bases whose timers also run in a paused group. They only free what has expired, such as a lock (rule 43)."""
+    """Returns the bases whose timers run even in a paused group. These timers only free expired locks and the like (rule 43)."""
     return [each for each in type(serving(machine)).__mro__ if "_paxos_upkeep" in vars(each)]
 
 
@@ -88,7 +88,7 @@ class Timers:
                 self.pauses[id_].pop(recipe.__name__, None)
 
     def _run(self, id_: int, root: StateMachine, name: str, recipe: Any) -> bool:
-        """Runs one timer. Returns False if it pauses."""
+        """Runs one timer. Returns False if the timer is paused after an exception."""
         if id_ in self.pauses and self._context.steady < self.pauses[id_].get(name, _NO_PAUSE)[0]:
             return False
         machine = serving(root)

@@ -1,4 +1,4 @@
-"""Remembers across restarts that the stored states of a group are not those of the other nodes (rule 56).
+"""Remembers across restarts that the stored states of a group differ from those of the other nodes (rule 56).
 
 A restart discards a wrong state in memory. A stored state would outlive the restart, and no replay would show the difference
 again. So the node writes the file ``wrong-state`` beside its checkpoints, with the reason.
@@ -32,7 +32,7 @@ def why_wrong(files: Files) -> str | None:
 def refuse_if_wrong(files: Files, last: Mapping[int, int]) -> None:
     """Raises StorageError if a state machine still has its wrong state. Otherwise removes the file.
 
-    ``last`` has the last instance that each state machine has stored.
+    ``last`` maps each state machine to the last instance that it has stored.
     """
     if (why := why_wrong(files)) is None:
         return

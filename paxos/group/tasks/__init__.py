@@ -1,1 +1,1 @@
-"""Work that takes time: futures, timers, background threads and callbacks."""
+"""Asynchronous work: futures, timers, background threads and callbacks."""

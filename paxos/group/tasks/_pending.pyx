@@ -1,7 +1,7 @@
 # cython: language_level=3, auto_pickle=False
-"""The return value of a call that begins at once: a future that ``asyncio.create_task`` also accepts.
+"""The return value of an eagerly started call: a future that ``asyncio.create_task`` also accepts.
 
-``create_task`` refuses a plain future with TypeError, but by then the value is proposed. A subclass of ``asyncio.Future``
+``create_task`` refuses a plain future with TypeError, but by then the value is already proposed. A subclass of ``asyncio.Future``
 would slow down every ``await``, because tasks have a fast path for the exact class. So a small proxy stands in front of
 a plain future. ``await`` goes straight to that future, and the rest of the library never sees the proxy.
 """
@@ -35,8 +35,8 @@ cdef class _Proxy:
         return iter(self.future)
 
     def __hash__(self):
-        # asyncio.wait refuses whatever create_task takes, and both decide by the class. But wait puts its arguments into a
-        # set first. So a call in a set stops being a coroutine. Both classes are static, and have the same fields.
+        # asyncio.wait rejects coroutines and create_task requires one; both check the class. But wait first hashes its arguments,
+        # so hashing turns a Pending into a plain _Proxy. Both classes are static, and have the same fields.
         Py_SET_TYPE(<PyObject *>self, <PyTypeObject *>_Proxy)
         return hash(self.future)
 
@@ -47,7 +47,7 @@ cdef class _Proxy:
         return repr(self.future)
 
     def __getattr__(self, name):
-        if name in ("send", "throw", "close"):      # for a task that was made before the call came into a set
+        if name in ("send", "throw", "close"):      # for a task created before __hash__ changed this object's class
             return getattr(pending(self.future), name)
         return getattr(self.future, name)
 
@@ -126,10 +126,10 @@ cdef class FutureMaker:
     def __call__(self, timeout, late=None, /):
         if type(timeout) is not float:
             nanoseconds(timeout)    # a wrong timeout must fail before the call begins
-        # To ask for the running loop costs a system call in Python 3.11. The loops of asyncio note the thread that runs them.
+        # Getting the running loop costs a system call in Python 3.11, so check the thread id that asyncio loops record.
         thread = self.loop._thread_id if self.names_thread else None
         if thread is None or <unsigned long>thread != PyThread_get_thread_ident():
-            if is_foreign(self.loop) and os.getpid() == self.process:       # in a forked child, the call has a better error
+            if is_foreign(self.loop) and os.getpid() == self.process:       # a forked child gets a clearer error later
                 raise RuntimeError(
                     "this node or client belongs to another event loop, so the call has done nothing. Await it in an `async def` "
                     "function, and give that to asyncio.run_coroutine_threadsafe(). Or use a SyncNode or a SyncClient"

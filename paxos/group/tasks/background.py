@@ -5,7 +5,7 @@ The simulator has its own version of the class ``Threads``.
 
 from __future__ import annotations
 
-import concurrent.futures  # its ThreadPoolExecutor cannot be loaded after the main thread has ended, but a client can
+import concurrent.futures  # loads ThreadPoolExecutor lazily: that import fails after the main thread ends
 import heapq
 import threading
 import time
@@ -20,7 +20,7 @@ from paxos.logger import logger
 
 T = TypeVar("T")
 
-#: A mirror occupies one thread. The checkpoints of small groups mostly wait for the disk, which syncs several files at once.
+#: A mirror occupies one thread. Checkpoints of small groups are I/O-bound, and the disk can sync several files in parallel.
 WORKERS: Final = 6
 
 
@@ -31,21 +31,21 @@ class Background(Protocol):
         """Runs ``work``. Afterwards, ``deliver`` calls ``done(result, None)`` or ``done(None, error)``."""
 
     def soon(self, call: Callable[[], object]) -> None:
-        """``deliver`` runs ``call`` soon, after the earlier calls of this method. May be called on any thread."""
+        """Schedules ``call`` for the next ``deliver``, in FIFO order. May be called on any thread."""
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
         """Schedules ``call``: after at least ``seconds``, ``deliver`` runs it on the applying thread."""
 
     def watch(self, seconds: float, call: Callable[[], object]) -> Callable[[], object]:
-        """Returns a function that ends a watch. If it is not called within ``seconds``, runs ``call`` on another
-        thread, because the applying thread is blocked."""
+        """Starts a watchdog timer, and returns a function that cancels it. If the timer expires after ``seconds``, ``call`` runs
+        on another thread, because the applying thread is blocked."""
 
     def close(self) -> None:
         """Waits until the running work has ended. Drops all work and callbacks that have not started."""
 
 
 class NodeBackground(Background, Protocol):
-    """The background of a node. The backgrounds of its groups use it."""
+    """The background executor of a node. The executors of the node's groups delegate to it."""
 
     def deliver(self) -> None:
         """Runs all callbacks that are due. Use this method on the applying thread only."""
@@ -61,7 +61,7 @@ class Workers(Protocol):
         """Waits up to ``seconds`` for the methods that are running."""
 
     def run_all(self, calls: Sequence[Callable[[], object]], seconds: float) -> None:
-        """Runs calls at the same time, also after ``close``. Waits up to ``seconds`` for them, and begins none later."""
+        """Runs calls concurrently, even after ``close``. Waits up to ``seconds``, and starts no call after that timeout."""
 
 
 class Guard:
@@ -91,7 +91,7 @@ class Guard:
 
 
 class _Watch:
-    """A timer that does not wait for the applying thread. Most watches are cancelled, so only a due one gets a thread."""
+    """A watchdog timer, independent of the applying thread. Most are cancelled, so it starts a thread only when it fires."""
 
     def __init__(self, call: Callable[[], object]) -> None:
         self._call: Callable[[], object] | None = call
@@ -103,7 +103,7 @@ class _Watch:
         if (call := self._call) is not None:
             try:
                 threading.Thread(target=call, name="paxos-watch", daemon=True).start()
-            except RuntimeError as error:  # the thread for timers must go on
+            except RuntimeError as error:  # the timer thread must keep running
                 logger.error(
                     "the applying thread is blocked, and no thread could be started to report where: %s", error
                 )
@@ -121,7 +121,7 @@ class Threads:
         self._timers: list[tuple[float, int, Callable[[], object]]] = []  # a heap of (time, number, callback)
         self._number = 0
         self._late: list[threading.Thread] = []
-        self._clock: threading.Thread | None = None  # the thread for timers runs from the first timer on
+        self._clock: threading.Thread | None = None  # the timer thread; started with the first timer
         self._closed = False
 
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
@@ -242,7 +242,7 @@ class Serial:
 
 
 class Shared:
-    """The background of a group, which shares the threads of its node.
+    """The background executor of a group. It shares the threads of the node.
 
     ``when_idle`` runs a callback as soon as no method of the group's state machines runs.
     """

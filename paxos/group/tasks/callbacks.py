@@ -11,10 +11,10 @@ from paxos.group.tasks.completion import Completion
 
 T = TypeVar("T")
 
-#: A caller gets this object in place of the next change, if there will be none.
+#: A sentinel that tells a waiting caller that there will be no more changes.
 ENDED: Final = object()
-#: ``next_change(done, known)`` gives ``done`` the value of a thing as soon as it differs from ``known``, or ``ENDED``. It
-#: returns a function, which the caller calls when it waits no longer.
+#: ``next_change(done, known)`` completes ``done`` with the watched value as soon as it differs from ``known``, or with ``ENDED``.
+#: It returns a function that cancels the wait.
 NextChange: TypeAlias = Callable[[Completion, object], Callable[[], None]]
 
 
@@ -29,7 +29,7 @@ def checked_callback(call: Callable[[T], object]) -> Callable[[T], object]:
 
 
 class Subscriptions(Generic[T]):
-    """The callbacks for changes of one thing, such as the leader. Log messages call this thing ``what``.
+    """The callbacks for changes of one value, such as the leader. ``what`` names the value in log messages.
 
     ``add`` may be called on any thread. Only one thread at a time may call ``tell``.
     """
@@ -57,7 +57,7 @@ class Subscriptions(Generic[T]):
             self._alarms.run_callback(f"a callback for changes of the {self._what}", call, now)
 
     def clear(self) -> None:
-        """Removes all callbacks, and tells their owners."""
+        """Removes all subscriptions, and calls their ``ended`` callbacks."""
         for key in list(self._calls):
             if (calls := self._calls.pop(key, None)) is not None:
                 calls[1]()

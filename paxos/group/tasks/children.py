@@ -33,7 +33,7 @@ def environment() -> dict[str, str]:
 def open_standard_streams() -> None:
     """Opens /dev/null in place of stdin, stdout and stderr if they are closed.
 
-    Otherwise the next files would get their numbers, and a message on stderr could overwrite the log.
+    Otherwise newly opened files would reuse descriptors 0 to 2, and a message on stderr could overwrite the log.
     """
     while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
         os.set_inheritable(descriptor, True)

@@ -29,7 +29,7 @@ FOREVER = 10**17  # a time in ns that is longer than any time limit, but easily 
 
 
 def nanoseconds(timeout: float) -> int:
-    """A time limit in s, which may be infinite, as the ns that the engine takes."""
+    """Converts a timeout in seconds, which may be infinite, to ns for the engine."""
     try:
         return int(max(min(timeout * 1e9, FOREVER), -FOREVER))
     except TypeError:
@@ -63,7 +63,7 @@ NOBODY: Final = _Nobody()
 
 
 class UserError(Exception):
-    """Carries the exception of :func:`complete_raised` through coroutines, so that none takes it for an error of the call."""
+    """Wraps an exception from :func:`complete_raised`, so that no coroutine mistakes it for a failure of the call itself."""
 
 
 def complete(completion: Completion, result: object) -> None:
@@ -92,8 +92,8 @@ def complete_with(completion: Completion, error: BaseException) -> None:
 def complete_raised(completion: Completion, error: BaseException) -> None:
     """Gives a completion an exception that the user's code has raised for the caller.
 
-    Such an exception may have any class, even one of this library. It says nothing about the call, and must cause no retry. So
-    a completion that looks at errors has the method ``set_raised``. So does one for threads, which accept any exception.
+    The exception may be of any class, even one of this library, but it is not a failure of the call and must not cause a retry.
+    So completions that inspect errors define ``set_raised``. So do futures for threads, which can receive any exception.
     """
     set_raised = getattr(completion, "set_raised", None)
     if set_raised is None:
@@ -104,7 +104,7 @@ def complete_raised(completion: Completion, error: BaseException) -> None:
 
 
 class ThreadFuture(concurrent.futures.Future[T]):
-    """A future for threads that raises every exception. The base class returns None if ``bool(exception)`` is False."""
+    """A future for threads whose ``result`` raises even a falsy exception, for which the base class would return None."""
 
     def set_raised(self, error: BaseException, /) -> None:
         self.set_exception(error)
@@ -116,7 +116,7 @@ class ThreadFuture(concurrent.futures.Future[T]):
         try:
             raise error
         finally:
-            del error, self  # otherwise the error and this frame would keep each other alive
+            del error, self  # break the reference cycle between the error and this frame
 
 
 class Then:
@@ -149,7 +149,7 @@ class Then:
 
 
 class ThenEach:
-    """Like :class:`Then`, for ``propose_many``. ``forms`` has an item for each value. None keeps its result as it is."""
+    """Like :class:`Then`, for ``propose_many``. ``forms`` has one function per value, or None to leave that result as is."""
 
     __slots__ = ("_completion", "_forms")
 
@@ -245,13 +245,13 @@ class Many:
 
 
 class BatchRefused(Exception):
-    """No value of a batch was proposed. ``args`` has the error of each bad value, and None for each other one."""
+    """No value of a batch was proposed. ``args`` has one item per value: its error, or None if the value is valid."""
 
 
 async def in_batches(
     values: list[bytes], ends: list[int], send: Callable[[list[bytes]], Awaitable[Sequence[object]]]
 ) -> list[object]:
-    """Sends the batches of an ``execute_many`` call, each after the outcome of the one before. Returns all results.
+    """Sends the batches of an ``execute_many`` call one at a time, waiting for each outcome. Returns all results.
 
     ``ends`` divides the values; see :func:`cuts`. ``send`` raises PartialOutcome if an applied batch lacks some results.
     """
@@ -272,7 +272,7 @@ async def in_batches(
             outcomes += [error or unsent for error in refusal.args] + [unsent] * (len(values) - end)
         except Exception as error:
             if not outcomes and (len(ends) == 1 or isinstance(error, Refused | ConfigError | TypeError)):
-                raise  # it is the outcome of all values
+                raise  # this error applies to all values
             unsent = NotAvailable("an earlier value of the call has no outcome, so this value was not executed")
             outcomes += [error] * (end - len(outcomes)) + [unsent] * (len(values) - end)
         partial = True
@@ -292,7 +292,7 @@ def copied(error: BaseException) -> BaseException:
 
 
 def fail(entry: Completion | ChunkCompletion | None, error: PaxosError) -> None:
-    """Ends a proposal with an error. None: no caller waits for it."""
+    """Fails a proposal with an error. ``entry`` is None if no caller is waiting."""
     if isinstance(entry, ChunkCompletion):
         entry.many.fail(entry.start, entry.count, error)
     elif entry is not None:

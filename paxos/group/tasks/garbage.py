@@ -9,10 +9,10 @@ from typing import Final
 
 from paxos.kernel import available_memory, peak_memory
 
-#: The survivors of a full collection are frozen if it has taken this many seconds of processor time.
+#: If a full collection takes at least this many CPU seconds, the surviving objects are frozen with ``gc.freeze``.
 SLOW: Final = 0.01
-#: Commands may drop frozen cycles, and only a walk of all objects finds them. Once the process uses this share of its available
-#: memory, such a walk runs whenever the number of objects has doubled.
+#: Frozen reference cycles may become garbage, which only a scan of all objects finds. Once the process uses this fraction of its
+#: available memory, all objects are scanned whenever their number has doubled.
 SCARCE: Final = 1 / 16
 #: For this many seconds, the node may still refer to a state that it has dropped.
 CLEANUP: Final = 10.0

@@ -1,7 +1,7 @@
 """An event loop for a process in which gevent has replaced the threads by greenlets.
 
-asyncio keeps the running loop and its task for each thread of the system, and all greenlets share one such thread. So other
-greenlets would take our loop for theirs. Django would then refuse to work, and no second loop could start.
+asyncio tracks the running loop and task per OS thread, and all greenlets share one OS thread. So other greenlets would mistake
+our loop for their own. Django would then refuse to work, and no second loop could start.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ def greenlet_loop() -> asyncio.AbstractEventLoop:
     def select_in_this_process(timeout: float | None = None) -> Any:
         events = select(timeout)
         if os.getpid() != pid:
-            # A greenlet survives a fork, but this one must not take the events of the parent. It cannot end either, because
-            # the module threading has forgotten it.
+            # This greenlet survived a fork, and must not consume the parent's events. It cannot exit either, because the
+            # threading module no longer tracks it. So it blocks forever.
             selector.close()
             Event().wait()
         return events
@@ -74,7 +74,7 @@ def _exchange(new: _Running) -> _Running:
 
 
 class _Tracer:
-    """Is called at each switch between the greenlets of one thread. A loop may switch anywhere, for example in a logger."""
+    """Runs at each greenlet switch in one thread. A loop's greenlet may be switched out anywhere, for example while logging."""
 
     def __init__(self) -> None:
         import greenlet
@@ -84,7 +84,7 @@ class _Tracer:
         self._earlier = greenlet.settrace(self)
 
     def __call__(self, event: str, greenlets: tuple[object, object]) -> None:
-        for one in greenlets:  # first the one that stops, then the one that goes on
+        for one in greenlets:  # first the origin of the switch, then its target
             if one in self.others:
                 self.others[one] = _exchange(self.others[one])
         if self._earlier is not None:
@@ -93,5 +93,5 @@ class _Tracer:
 
 @functools.cache
 def _tracer(hub: object) -> _Tracer:
-    """Each thread of the system has one hub, and gets one tracer."""
+    """Returns the tracer of an OS thread. Each thread has one gevent hub, which is the cache key."""
     return _Tracer()

@@ -39,7 +39,7 @@ class LoopThread:
             self._running.discard(future)
 
     def close(self) -> None:
-        """Ends the thread. First waits for the coroutines of ``run``, because their callers would wait for ever."""
+        """Stops the thread. First waits for the coroutines passed to ``run``, whose callers would otherwise hang."""
         concurrent.futures.wait(self._running.copy())
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()

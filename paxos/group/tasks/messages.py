@@ -43,7 +43,7 @@ class AnswerMessage(Message, frozen=True):
 class AskOffer(Message, frozen=True):
     """Asks for the newest checkpoint of a node."""
 
-    number: U32  # how often the sender has asked in a row, from 1 on; 0: the receiver shall not make a checkpoint
+    number: U32  # numbers the sender's consecutive requests, from 1; 0: the receiver must not make a checkpoint
     needed: U64  # the lowest instance of a checkpoint that the sender can use
 
 
@@ -79,7 +79,7 @@ class Piece(AnswerMessage, frozen=True):
 
 
 class AskCopy(Message, frozen=True):
-    """Asks for a part of the file with copied values that has this instance; see group/checkpoints/unapplied_transfer.py."""
+    """Asks for a part of the file with copied values that contains ``instance``; see group/checkpoints/unapplied_transfer.py."""
 
     instance: U64
     part: U32
@@ -88,7 +88,7 @@ class AskCopy(Message, frozen=True):
 class CopyPart(AnswerMessage, frozen=True):
     question: AskCopy
     first: U64  # the first instance of the file
-    end: U64  # the instance after its last one; 0: the sender has no such file
+    end: U64  # one past the file's last instance; 0: the sender has no such file
     size: U64  # the bytes of the file without its first block
     data: Data
 
@@ -124,9 +124,9 @@ class ResultChecksums(Message, frozen=True):
 
 
 class AskResults(ResultChecksums, frozen=True):
-    """Has the checksums of the leader, and asks each member to send its own to all members."""
+    """Carries the checksums of the leader, and asks each member to send its own to all members."""
 
-    end: U64  # not 0: the group is idle, and a node that has applied exactly the instances below this one takes the samples
+    end: U64  # nonzero if the group is idle: a node then takes the samples if it has applied exactly the instances below `end`
     samples: _Samples
 
 
@@ -145,7 +145,7 @@ class LatestChecksums(Message, frozen=True):
 
     revision: U32
     groups: Annotated[list[GroupChecksums], Meta(max_length=MOST_CHECKSUMS)]
-    #: The groups in which the sender has heard other checksums than its own.
+    #: The groups for which the sender has received checksums that differ from its own.
     differing: Annotated[list[U32], Meta(max_length=MOST_CHECKSUMS)]
 
 
@@ -156,7 +156,7 @@ MOST_FAILURES: Final = 1024
 
 
 class AskFailures(Message, frozen=True):
-    """A call of the instance ``first`` has failed at the sender. It has applied the instances below ``end``."""
+    """Reports that a call in instance ``first`` failed at the sender, which has applied all instances below ``end``."""
 
     first: U64
     end: U64
@@ -166,11 +166,11 @@ class AskFailures(Message, frozen=True):
 class Failures(Message, frozen=True):
     first: U64  # as in the question
     sure: U64  # the sender may have acknowledged the instances below this one
-    end: U64  # it has applied the instances below this one
+    end: U64  # the sender has applied the instances below this one
     failures: Annotated[list[tuple[U64, U32]], Meta(max_length=MOST_FAILURES)]  # from `first` on; see `records.Failure`
-    stopped: bool  # whether it applies no more values
-    revision: U32 | None  # its option results_revision
-    checksums: _Checksums | None  # for the end and the samples of the question
+    stopped: bool  # whether the sender has stopped applying values
+    revision: U32 | None  # the sender's option results_revision
+    checksums: _Checksums | None  # computed for the `end` and `samples` of AskFailures
     initial: Annotated[tuple[tuple[Text, U32], ...], Meta(max_length=1 << 16)] = ()  # of the instance `first`
 
 
@@ -178,7 +178,7 @@ class Failures(Message, frozen=True):
 
 
 class AskSkip(Message, frozen=True):
-    """Asks whether a node has failed at a value. With ``agree``, also asks the node never to apply the value."""
+    """Asks whether a node failed to apply a value. With ``agree``, also asks the node never to apply the value."""
 
     agree: bool
     instance: U64
@@ -229,7 +229,7 @@ class JoinAnswer(Message, frozen=True):
     node: U32
     address: Text
     reason: Data  # why the node was refused; empty: it is a member. UTF-8; show it only through ``text_of_peer``
-    final: bool  # whether the same question would get the same answer
+    final: bool  # whether a retry would get the same answer
     signature: Annotated[str, Meta(pattern=r"\A([0-9a-f]{32})?\Z")] = ""
     version: U32 = 0  # of the members
     addresses: Annotated[dict[U32, Text], Meta(max_length=31)] = {}
@@ -260,16 +260,16 @@ class Report(Message, frozen=True):
     serves: Annotated[dict[Text, U32], Meta(max_length=1 << 16)]
     #: The kinds whose code in force the sender lacks, and for which its groups are not ready for an upgrade.
     unready: Annotated[list[Text], Meta(max_length=1 << 16)]
-    #: By kind that was rolled back: names the groups that have no checkpoint since then.
+    #: For each kind that was rolled back: the names of the groups without a checkpoint since the rollback.
     unsaved: Annotated[dict[Text, Text], Meta(max_length=1 << 16)]
 
 
 class AskReport(Report, frozen=True):
-    """Asks for a report, and contains that of the sender."""
+    """Requests the receiver's report, and carries the sender's own."""
 
 
 class Closes(Message, frozen=True):
-    """The sender has begun to close, so its votes may end at any moment."""
+    """The sender is shutting down, so it may stop voting at any moment."""
 
 
 class SpareMe(Message, frozen=True):
@@ -284,12 +284,12 @@ class Appointed(Message, frozen=True):
 
 
 class Delays(Message, frozen=True):
-    """Tells how well the sender is suited to lead."""
+    """Reports the sender's priority and latencies, which show how suitable it is as a leader."""
 
     priority: U32
     round_trips: Annotated[dict[U32, Seconds], Meta(max_length=1 << 8)]  # by connected node
-    log_write: Seconds | None  # None: it has not written in the last seconds
-    #: The sets of voters whose groups it does not want to lead.
+    log_write: Seconds | None  # None: the sender has not written to its log in the last few seconds
+    #: The sender declines to lead any group that has one of these sets of voters.
     declines: Annotated[list[Annotated[tuple[U32, ...], Meta(max_length=32)]], Meta(max_length=1 << 16)]
 
 
@@ -313,7 +313,7 @@ class AlarmFact(msgspec.Struct, frozen=True, array_like=True):
 
 class LinkFact(msgspec.Struct, frozen=True):
     to: U32
-    round_trip: Seconds | None  # without queues; None: not measured yet
+    round_trip: Seconds | None  # excludes queueing delay; None: not measured yet
     queued: U64  # bytes that wait, or are in flight
 
 
@@ -327,8 +327,8 @@ class Facts(Message, frozen=True):
     asked: Time  # as in the question
     wall: Time  # the wall clock of the sender
     release: Text
-    lag: U64  # the most chosen instances that one of its groups has not applied
-    leads: U32  # the number of named groups that it leads
+    lag: U64  # the largest backlog of chosen but unapplied instances among the sender's groups
+    leads: U32  # the number of named groups that the sender leads
     disk_free: U64  # bytes
     disk_full: bool  # whether its log has no room for another segment
     log_write: Seconds | None  # the mean time of its last log writes; None: it has not written for a minute
@@ -338,17 +338,17 @@ class Facts(Message, frozen=True):
     #: By the id of a group: what is wrong with it on the sender. The worst groups come first.
     troubles: Annotated[dict[U64, Text], Meta(max_length=MOST_FACTS)]
     troubled: U32  # the number of groups with a problem, including those that do not fit into `troubles`
-    #: Its slowest commands and newest slow calls: the longest part of the time, or "" if it is unknown, and a sentence.
+    #: The sender's slowest commands and latest slow calls. Each entry has the longest phase ("" if unknown) and a description.
     slow: Annotated[list[tuple[Text, Text]], Meta(max_length=MOST_FACTS)]
-    #: The checksums of the user's code that its next start may need. None: it cannot tell.
+    #: The checksums of the user code that the sender may need at its next start. None: unknown.
     code: Annotated[list[Text], Meta(max_length=MOST_FACTS)] | None
     links: Annotated[list[LinkFact], Meta(max_length=1 << 8)]  # to the connected members
     obstacles: Annotated[dict[U32, U32], Meta(max_length=1 << 8)]  # by node; see paxos.native.network.obstacles
-    paused: Annotated[list[U64], Meta(max_length=MOST_FACTS)] = []  # the ids of its first paused groups
+    paused: Annotated[list[U64], Meta(max_length=MOST_FACTS)] = []  # the ids of paused groups, truncated to MOST_FACTS
     archive_lag: Seconds | None = None  # see `NodeStatus.archive_lag`
     archive_id: U64 | None = None  # see `Uploaders.archive`
     comparison_lag: Seconds = 0  # see `NodeStatus.comparison_lag`
-    limits: Annotated[list[Limit], Meta(max_length=MOST_FACTS)] = []  # each limit for the group closest to it
+    limits: Annotated[list[Limit], Meta(max_length=MOST_FACTS)] = []  # each limit, for the group closest to reaching it
 
 
 class RoomLeft(Message, frozen=True):
@@ -360,7 +360,7 @@ class RoomLeft(Message, frozen=True):
 
 # -- the archive: node/archive/uploaders.py
 
-#: The largest number of groups in each field of the news.
+#: The largest number of groups in each field of ``ArchiveNews``.
 MOST_ARCHIVED: Final = 8192
 _Groups = Annotated[frozenset[U32], Meta(max_length=MOST_ARCHIVED)]
 
@@ -369,11 +369,11 @@ class ArchiveNews(Message, frozen=True):
     """Each node with an archive sends this once a second."""
 
     archive: U64  # the id of the sender's archive; 0: the sender has not reached the archive yet
-    rank: U32  # its position in the queue of the uploaders
+    rank: U32  # the sender's position in the queue of the uploaders
     steady: Annotated[int, Meta(ge=0, lt=1 << 48)]  # the steady time of the archive, in ms
     #: By group: what the archive has. The fields are those of ``backlog.Coverage``.
     coverage: Annotated[dict[U32, tuple[U64, U64, U32, U64, U64, U64, U64, U64]], Meta(max_length=MOST_ARCHIVED)]
-    #: By group: a chosen watermark that has waited for long.
+    #: By group: a chosen watermark whose upload is overdue.
     overdue: Annotated[dict[U32, U64], Meta(max_length=MOST_ARCHIVED)]
     declined: _Groups  # the sender uploads these groups only if no other node can
     unable: _Groups  # the sender has diverged in these groups, or lacks their values
@@ -386,7 +386,7 @@ ALL: Final = (
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
     RoomLeft, ArchiveNews, LatestChecksums,
 )  # fmt: skip
-#: The messages that need no state machine. A group handles them also while a method of its state machines hangs.
+#: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
     ArchiveNews, LatestChecksums,

@@ -1,4 +1,4 @@
-"""Sends and receives the messages of :mod:`paxos.group.tasks.messages`, and repeats questions."""
+"""Sends and receives the messages of :mod:`paxos.group.tasks.messages`, and retries requests."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ A = TypeVar("A", bound=AnswerMessage)
 
 #: A message and its answer may take this many round trips of an idle link, because they wait behind the bytes in flight.
 TRIPS: Final = 3
-#: Seconds without progress after the first and after the second request for a large answer.
+#: Timeouts for a large answer, in seconds without progress: one for the first request, and one for the retry.
 PAUSES: Final = 2.0, 4.0
-#: ns between two checks of the progress. If the sender has no queue, fewer than TRICKLE bytes count as other traffic.
+#: LOOK: ns between progress checks. Unless the sender has a backlog, fewer than TRICKLE bytes are treated as unrelated traffic.
 LOOK: Final = 500_000_000
 TRICKLE: Final = 32 << 10
-#: A sender drops a large message if over 4 MiB wait. So an answer is lost if this many bytes have arrived without it.
+#: A sender drops a large message if over 4 MiB are queued. So an answer is lost once this many other bytes have arrived.
 PASSED: Final = 8 << 20
-#: A message of up to SMALL bytes bypasses the queue of a link. A larger one joins a queue only once in SELDOM repeats.
+#: Messages of up to SMALL bytes bypass a link's queue. On a backlogged link, only one in SELDOM repeats of a larger one is sent.
 SMALL: Final = 4 << 10
 SELDOM: Final = 16
 
@@ -61,9 +61,8 @@ class Peers:
     def __init__(self, engine: Carrier) -> None:
         self._engine = engine
         self._handlers: dict[type[Message], Callable[[int, Any], object]] = {}
-        self._inquiries: tuple[
-            _Inquiry, ...
-        ] = ()  # an empty tuple takes no memory, and a node may have many idle groups
+        # A tuple, because an empty one takes no memory, and a node may have many idle groups.
+        self._inquiries: tuple[_Inquiry, ...] = ()
         self._told = self._repeats = 0  # the hash of the last large message of `tell`, and how often it was repeated
         self._warned = False
 
@@ -77,7 +76,7 @@ class Peers:
         self._engine.send(node, encode(message))
 
     def tell(self, nodes: Collection[int], message: Message) -> None:
-        """Sends a message that a timer repeats. Skips most repeats of a large message while an earlier copy may be queued."""
+        """Sends a periodic message. Skips most repeats of a large message while an earlier copy may be queued."""
         data, due = encode(message), True
         if len(data) > SMALL:
             self._told, self._repeats = hash(data), self._repeats + 1 if hash(data) == self._told else 0
@@ -100,7 +99,7 @@ class Peers:
         return seconds + exchanges * TRIPS * farthest / 1e9
 
     def deadline(self, seconds: float, exchanges: float = 1) -> int:
-        """Like :meth:`stretch`, but returns the end of that time, in ns on the clock of the node."""
+        """Like :meth:`stretch`, but returns an absolute deadline, in ns on the node's clock."""
         return self._engine.now() + nanoseconds(self.stretch(seconds, exchanges))
 
     async def ask(self, nodes: Collection[int], question: Message, answer: type[A], deadline: int) -> dict[int, A]:
@@ -113,7 +112,7 @@ class Peers:
             return inquiry.answers
 
     async def fetch(self, node: int, question: Message, answer: type[A]) -> A | None:
-        """Asks for a large answer, and waits while it may be on its way. Returns None if two attempts have failed."""
+        """Asks for a large answer, and waits while it may be in flight. Returns None if two attempts have failed."""
         with self._inquiry([node], question) as inquiry:
             if await self._seems_lost(inquiry, node, PAUSES[0]):
                 self.send(node, question)
@@ -131,7 +130,7 @@ class Peers:
             if arrived > (0 if queued else TRICKLE) and passed < PASSED:
                 until = self.deadline(pause)
             elif self._engine.now() >= until:
-                return passed >= PASSED or not queued  # a connection that stalls has lost nothing
+                return passed >= PASSED or not queued  # a stalled connection loses no data, so a retry would not help
         return False
 
     @contextmanager
@@ -149,7 +148,7 @@ class Peers:
     def receive(self, node: int, data: bytes, only: tuple[type[Message], ...] = (Message,)) -> None:
         """Handles bytes from another node.
 
-        Drops a malformed message, a message for which nobody waits, and a message of another type than ``only``.
+        Drops malformed messages, messages that nothing is waiting for, and messages whose type is not in ``only``.
         """
         try:
             message = decode(data)

@@ -1,4 +1,4 @@
-"""Decides which failed attempts of a write are repeated, and what the caller is told (rules 18 and 39)."""
+"""Decides which failed write attempts are retried, and which error the caller gets (rules 18 and 39)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _TRANSIENT: Final = NotAvailable, Overloaded, DiskFull, OutcomeUnknown
 
 
 class Retry:
-    """The failures of one write, at a node or at a client. ``until`` is its deadline in seconds, on the caller's clock.
+    """The retry state of one write, at a node or at a client. ``until`` is its deadline in seconds, on the caller's clock.
 
     A write is also retried after an unknown outcome. So all attempts must have the same expiry, and the same key or number.
     """
@@ -33,7 +33,7 @@ class Retry:
         pause, self._pause = self._pause, min(2 * self._pause, LONGEST_PAUSE)
         if final or not isinstance(error, _TRANSIENT) or now + pause >= self.until:
             raise self.for_caller(error)
-        error.__traceback__ = None  # its frames would keep the values of the attempt in memory, in a cycle
+        error.__traceback__ = None  # break the reference cycle that keeps the attempt's values in memory
         return pause
 
     def for_caller(self, error: BaseException) -> BaseException:
@@ -42,7 +42,7 @@ class Retry:
 
 
 def in_doubt(error: BaseException) -> BaseException:
-    """Returns the error for a call of which an earlier attempt may have been executed.
+    """Returns the error to report when an earlier attempt of the call may have been executed.
 
     Most errors become OutcomeUnknown, because they describe only the last attempt: say, a TypeError from a node with other code.
     """

@@ -4,9 +4,9 @@ These are not the tasks of asyncio, for three reasons. A ``SyncNode`` has no eve
 its ``apply`` runs on another thread. And a simulated node must stop between two steps when it is paused or killed.
 
 Every step is a callback of a :class:`~paxos.group.tasks.background.Background`. So it runs on the applying thread, between two
-instances. A task can await only the things of this module.
+instances. A task can await only the awaitables of this module.
 
-The call of a user must not wait for such steps, and a client has no background. So :func:`run_call` runs those coroutines.
+User calls must not wait for these steps, and clients have no ``Background``. So :func:`run_call` runs the coroutines of calls.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ T = TypeVar("T")
 
 #: A task that catches the error of ``Tasks.close`` may await this many more times. Then it is ended by force.
 MOST_AWAITS_AFTER_CLOSE: Final = 100
-#: The shortest time (s) of a timer that is set again, because it has ended before the deadline on the node's clock.
+#: The minimum delay in seconds when re-arming a timer that fired before its deadline on the node's clock.
 SHORTEST_TIMER: Final = 0.001
 
 
 class _Wait:
-    """The event that a task awaits: a wake-up by whoever has ``waiters``, or a deadline, or a number of seconds."""
+    """The event that a task awaits: a wake-up by the owner of ``waiters``, a deadline, or a delay in seconds."""
 
     __slots__ = ("deadline", "future", "seconds", "task", "waiters")
 
@@ -77,7 +77,7 @@ class Future(Generic[T]):
         # A list, because `append` is atomic: if two threads complete the future, the first outcome stays the first.
         self._outcomes: list[tuple[Any, BaseException | None]] = []
         self._waiters: list[_Wait] = []
-        # The coroutine of `run_call` that waits. A dict, because `pop` is atomic: only one thread continues it.
+        # The suspended coroutine of `run_call`. It is kept in a dict because `pop` is atomic, so only one thread resumes it.
         self._call: dict[None, Coroutine[Any, Any, object]] = {}
         #: The completion of the call that has awaited this future, or None.
         self.caller: Completion | None = None
@@ -94,7 +94,7 @@ class Future(Generic[T]):
         self.settle(result, None)
 
     def set_results(self, answers: Sequence[T], /) -> None:
-        """Takes the answers to a record and to the values of its batch. The first one has all results."""
+        """Completes the future from the answers to a batch record and its values. The first answer contains all results."""
         complete(self, answers[0])
 
     def set_raised(self, error: BaseException, /) -> None:
@@ -104,7 +104,7 @@ class Future(Generic[T]):
         self.settle(None, error)
 
     def settle(self, result: T | None, error: BaseException | None) -> None:
-        """Takes the outcome in the form in which a ``Background`` gives it."""
+        """Completes the future. The signature matches the ``done`` callback of ``Background.run``."""
         self._outcomes.append((result, error))
         if self._waiters:
             _wake(self._waiters)
@@ -151,7 +151,7 @@ def run_call(call: Coroutine[Any, Any, object], completion: Completion) -> None:
             if type(future) is not Future:
                 raise TypeError(f"a call has awaited {future!r}, but it can await only a Future of paxos.group.tasks")
             future.caller, future._call[None] = completion, call
-            # Another thread may have completed the future just before that, and found no call.
+            # Race: another thread may have completed the future just before the call was registered.
             if not future._outcomes or future._call.pop(None, None) is None:
                 return
     except StopIteration as stop:
@@ -159,7 +159,7 @@ def run_call(call: Coroutine[Any, Any, object], completion: Completion) -> None:
     except Exception as error:
         if completion is NOBODY and not isinstance(error, PaxosError):
             raise  # a bug, which no caller would report
-        # The frames and their futures would keep an expected error, and with it the node, alive in a cycle.
+        # Drop the traceback of an expected error: its frames and futures form a reference cycle that keeps the node alive.
         complete_with(completion, error.with_traceback(None) if isinstance(error, PaxosError | UserError) else error)
         return
     complete(completion, result)
@@ -333,7 +333,7 @@ def _check_deadline(wait: _Wait) -> None:
 
 
 def _log(error: BaseException) -> None:
-    """Replaces ``report`` after the end. Otherwise the tasks and their owner would keep each other alive."""
+    """Replaces ``Tasks.report`` after closing, to break the reference cycle between the tasks and their owner."""
     logger.error("a bug, please report it: a task raised %r after its end", error, exc_info=error)
 
 
@@ -405,7 +405,7 @@ class Tasks:
         return future
 
     async def gather(self, coroutines: Iterable[Coroutine[Any, Any, object]]) -> None:
-        """Runs coroutines side by side, until all have ended. The first error cancels the others, and is raised."""
+        """Runs coroutines concurrently, until all have ended. The first error cancels the others, and is raised."""
         all_ = _All()
         children = [self.start(coroutine, all_) for coroutine in coroutines]
         try:
@@ -417,8 +417,8 @@ class Tasks:
             raise all_.error
 
     def attempts(self, deadline: int, first: float = FIRST_PAUSE, most: float = LONGEST_PAUSE) -> AsyncIterator[None]:
-        """Polls with ``async for``: at once, and for the last time at ``deadline`` (ns). The pauses double from ``first`` to
-        ``most`` seconds. To repeat a write, use :class:`paxos.group.tasks.retry.Retry`."""
+        """Returns an iterator for polling with ``async for``. It yields immediately, and last at ``deadline`` (ns). The pauses
+        double from ``first`` to ``most`` seconds. To retry a write, use :class:`paxos.group.tasks.retry.Retry`."""
         return _Polling(self, deadline, first, most)
 
     def close(self, make_error: Callable[[], BaseException]) -> None:

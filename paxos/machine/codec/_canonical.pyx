@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Gives equal calls equal bytes. See the stub _canonical.pyi, and "Fingerprints" in docs/internals/value-format.md."""
+"""Encodes calls canonically. See the stub _canonical.pyi, and "Fingerprints" in docs/internals/value-format.md."""
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint64_t
@@ -14,7 +14,7 @@ cdef enum:
     FALSE, TRUE, INT, BIG_INT, FLOAT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, MEMBER, CLASS, SHARED, AGAIN, DEFAULT
 
 cdef enum:
-    DEEPEST = 400       # more than any valid call has
+    DEEPEST = 400       # deeper than any valid call
     LONGEST = 64        # bytes; a longer container is replaced by its hash, so references cannot blow up the form
 
 

@@ -172,7 +172,7 @@ cdef class Checksum:
         return 0
 
     cdef int visit_set(self, object value, ContentAccess access, int depth) except -1:
-        """Each item gets the same number of steps, so the order of the items has no effect."""
+        """Hashes a set. Each item gets the same step budget, so the order of the items has no effect."""
         cdef Py_ssize_t size = access.container.kind.__len__(value), left = self.left, share
         cdef uint64_t before = self.value, total = 0
         if size == 0 or left < size:
@@ -220,10 +220,10 @@ cdef class ChecksumWalk:
     cdef object root
     cdef bint exact
     cdef Checksum scratch
-    cdef dict open          # by address: the level of each object that leads to the present one
+    cdef dict open          # by address: the depth of each object on the path to the current one
     cdef dict done          # by address: the checksum
     cdef list kept          # the objects in `done`, so that no other object gets their address
-    cdef dict defaults      # by the address of a factory: its product, and the factory
+    cdef dict defaults      # by the address of a factory: the default value that it returns, and the factory
 
     def __init__(self, root, Py_ssize_t steps, *, bint exact):
         self.root, self.left, self.exact = root, steps, exact
@@ -326,11 +326,11 @@ cdef class ChecksumWalk:
                 return None
         self.spend(LEAF_STEPS + (<Py_ssize_t>value.__sizeof__() // 8 if kind is Decimal else 0))
         found = self.plain(value)
-        self.left -= UNLIMITED - self.scratch.left      # a path may be long
+        self.left -= UNLIMITED - self.scratch.left      # charge for long leaves, such as file paths
         return found
 
     def parts(self, value):
-        """Yields each part that has parts itself, and receives its checksum. Finally it yields the Sum."""
+        """Yields each composite part of a value, and is sent that part's checksum. Finally yields the Sum."""
         cdef ContentAccess access = None
         cdef uint64_t total, unordered = 0
         cdef list values = []
@@ -437,7 +437,7 @@ cdef class ChecksumWalk:
             try:
                 made = factory() if _may_call(factory, 8) else UNKNOWN_DEFAULT
             except Exception:
-                made = NO_DEFAULT       # the lookup of a query fails in the same way, and adds nothing
+                made = NO_DEFAULT       # a query's lookup would fail the same way, and insert no key
             found = self.defaults[id(factory)] = made, factory
         return (<tuple>found)[0]
 

@@ -22,7 +22,7 @@ cdef extern from "Python.h":
 cdef str FIELDS_SET = classes.FIELDS_SET
 cdef dict NO_ATTRIBUTES = {}
 cdef int DEEPEST = 100          # levels of recursion
-cdef object set_class = vars(object)["__class__"].__set__       # a frozen dataclass refuses the assignment
+cdef object set_class = vars(object)["__class__"].__set__       # bypasses __setattr__ of frozen dataclasses
 
 
 def can_become(kind, new, container):
@@ -70,10 +70,10 @@ cdef class Owned:
 
     cdef readonly dict rest
     cdef dict found             # by address: the number of the references that were found
-    cdef list objects, classes  # each object comes after all that refer to it
+    cdef list objects, classes  # each object is listed after all objects that refer to it
     cdef list holds             # for each object: whether one of its parts may be replaced
     cdef object class_for
-    cdef dict last              # by class: the names of its last object, and what `class_for` has returned
+    cdef dict last              # by class: the attribute names of the last object seen, and the result of `class_for`
 
     def __init__(self, list values not None, list transients not None, class_for):
         self.rest, self.found, self.objects, self.classes, self.holds = {}, {}, [], [], []
@@ -107,7 +107,7 @@ cdef class Owned:
         if _is_leaf(part):
             return False
         cdef bint is_owned = references(<PyObject *>part) == 2
-        if not is_owned:                # it belongs to the rest until its last reference is found
+        if not is_owned:                # the part stays in `rest` until all its references are found
             self.rest.pop(<size_t><PyObject *>part, None)
             is_owned = self.count(part) + 1 == references(<PyObject *>part)
         if is_owned and depth < DEEPEST and self.enter(part, depth + 1):

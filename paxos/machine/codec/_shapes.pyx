@@ -6,7 +6,7 @@ from paxos.machine.codec._objects cimport access_of
 cdef enum Sort:
     ANY, INSTANCE, UNION, LITERAL, ITEMS, POSITIONS, MAPPING, KEYS, LIMITED
 
-#: Unions of recursive types try alternatives on each level, so a wrong value could take for ever.
+#: The step budget of a check. Unions of recursive types backtrack at each level, so checking a wrong value could take forever.
 cdef Py_ssize_t STEPS = 1 << 27
 #: Ranges need their own limit, because a few bytes can encode a range of any length.
 cdef Py_ssize_t LONGEST_RANGE = 1 << 22
@@ -167,7 +167,7 @@ cpdef first_misfit(tuple shapes, values):
             found = shape.check(value, &left)
         except (MemoryError, RecursionError):
             raise                       # other nodes may have other limits
-        except Exception as error:      # a check runs methods such as __iter__, and the object may lack what they need
+        except Exception as error:      # a check runs methods such as __iter__, which may fail on an incomplete object
             found = Misfit(value, f"{shape.text} whose check raises no {type(error).__name__}")
         if found is not None:
             return found.within(index - 1)

@@ -1,8 +1,8 @@
 # cython: language_level=3
 """Writes values as bytes, and reads them. docs/internals/value-format.md describes the bytes; see also _values.pyi.
 
-Neither direction recurses more than DEEPEST levels. The content of a deeper container waits in a queue, and follows after the
-value. So the reader makes each container first, and fills it later. That also closes cycles.
+Neither direction recurses more than DEEPEST levels. The content of a deeper container is queued, and written after the top-level
+value. So the reader creates each container first, and fills it later. That also restores reference cycles.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -41,17 +41,17 @@ cdef enum:
     FALSE, TRUE, INT, BIG_INT, FLOAT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, MEMBER, CLASS, SHARED, AGAIN, DEFAULT
     FIELD, END      # only in rows
 
-# With checks of overflow, Cython cannot translate an operator in an enum.
+# The values are literals, because Cython cannot compile an operator in an enum when overflow checks are on.
 cdef enum:
     DEEPEST = 100
     TAG = 3                     # bytes before a field of a row that differs from its default
-    MOST_REPEATED = 0x40000     # values that shared parts may add to a call, if each part counts at each of its occurrences
+    MOST_REPEATED = 0x40000     # the most values that a call may gain when its shared parts are expanded at each occurrence
     LARGEST_KEY = 0x400000      # values
     PIECE = 0x100000            # bytes of a state that are written at once
     CACHED = 1024               # layouts in a codec
     LONGEST_CACHED = 0x4000     # bytes of a layout
     KEY_LEVELS = 1000           # of tuples in a key
-    OBJECT_LEVELS = 5           # the levels that one object in a key counts for, because hashing it needs Python frames
+    OBJECT_LEVELS = 5           # the nesting levels charged for one object in a key, because hashing it needs Python frames
     RESULT_STEPS = 0x4000       # for the checksum of a result
     LARGEST = 0x40000000        # bytes of arguments or of a result
 
@@ -66,7 +66,7 @@ cdef list UNREAD = []
 #: Many commands return None, a bool or a small number. Such a result needs no Writer and no Reader.
 cdef tuple OF_ONE_BYTE = (*range(<int>NONE), None, False, True)
 cdef tuple ONE_BYTE = tuple([bytes([byte]) for byte in range(len(OF_ONE_BYTE))])
-#: The bits of a computed NaN depend on the processor.
+#: The canonical NaN. It is needed because the bits of a computed NaN depend on the processor.
 cdef bytes ONE_NAN = bytes.fromhex("000000000000f87f")
 cdef object BY_ADDRESS = object.__hash__
 cdef object DICTS = containers.CONTAINERS[dict]
@@ -214,7 +214,7 @@ cdef class Codec:
         return new_reader(self, ROW, data, 0).whole()
 
     cdef list mutable_parts(self, object value):
-        """Returns at least the outermost parts of a value that can change."""
+        """Returns mutable parts of a value, including at least the outermost ones."""
         cdef Writer writer = new_writer(self, ROW)
         writer.whole(value)
         return writer.kept or []
@@ -300,9 +300,9 @@ cdef class Writer:
     cdef list kept              # the objects in `numbers`, so that no other object gets their address
     cdef set repeated           # addresses
     cdef bint second_pass, has_nan
-    cdef bint at_once           # whether it writes the items of an immutable container
-    cdef Py_ssize_t mutables    # how often a value was visited that could be repeated
-    cdef tuple around           # in a row: the frozen objects around the present value, as a chain of pairs
+    cdef bint at_once           # true while writing the items of an immutable container
+    cdef Py_ssize_t mutables    # the number of visits to values that could be shared
+    cdef tuple around           # in a row: the frozen objects that enclose the current value, as a linked list
     cdef dict layouts
     cdef object waiting
 
@@ -381,7 +381,7 @@ cdef class Writer:
         return 0
 
     cdef int mark_default(self, Py_ssize_t start, bytes default) except -1:
-        """Marks the value from `start` on if it is the default. Code that does not know its name may then leave it out."""
+        """Tags the value written at `start` if it equals the default. A reader that lacks this name may then skip the value."""
         cdef Py_ssize_t size = self.size - start
         if default is not None and size == len(default) < 0x80 and memcmp(self.data + start, <char *>default, size) == 0:
             self.put_byte(0)
@@ -425,7 +425,7 @@ cdef class Writer:
         return False
 
     cdef int value(self, PyObject *pointer, Py_ssize_t owners, int depth) except -1:
-        """`owners` is the number of references that the caller knows. A value with no further references is not shared."""
+        """Writes a value. `owners` counts the references known to the caller; with no others, the value is not shared."""
         cdef bint shared = references(pointer) > owners
         cdef bint numbered = shared and self.mode == STATE
         cdef int overflow = 0
@@ -503,7 +503,7 @@ cdef class Writer:
         return self.instance(value, access, depth)
 
     cdef int repeated_value(self, object value, ContentAccess access, int depth) except -1:
-        """A row stores a frozen object at each occurrence. Two equal constants may be one object only until a restart."""
+        """Writes a frozen object at each occurrence in a row, since equal constants may be shared only until a restart."""
         cdef tuple outer = self.around, link = outer
         while link is not None:
             each, link = link
@@ -559,7 +559,7 @@ cdef class Writer:
     cdef int parts_in_row(self, list parts, Layout layout, int depth) except -1:
         """Writes the parts of an object in a row. Pydantic's set of fields is stored as a difference from the written fields."""
         cdef Py_ssize_t first = len(parts) - len(layout.names), index, start
-        cdef Py_ssize_t owners = 0 if layout.is_value else 2    # a repeated value repeats parts that have no other reference
+        cdef Py_ssize_t owners = 0 if layout.is_value else 2    # if a frozen object is shared, so are its singly referenced parts
         cdef set written = set() if layout.fields_set >= 0 else None
         cdef bytes default
         for index in range(first):
@@ -612,7 +612,7 @@ cdef class Writer:
                 if self.mode != STATE and layout.defaults is not None and index >= first:
                     self.mark_default(start, layout.defaults[index - first])
         elif type(content) is tuple:
-            # Only a state numbers its tuples. Elsewhere, a repeated tuple repeats items that have no other reference.
+            # Tuples are numbered only in a state. Elsewhere, a shared tuple is written again, so any of its items may repeat.
             for index in range(count):
                 self.value(PyTuple_GET_ITEM(content, index), self.mode == STATE, depth + 1)
         else:
@@ -701,9 +701,9 @@ cdef class Reader:
     cdef Py_ssize_t promised    # the values whose memory is allocated, but that were not read yet
     cdef Py_ssize_t copyable    # the bytes received, minus those that objects have copied
     cdef list shared, layouts
-    cdef dict heights           # the levels of each numbered part of arguments, once it is complete
+    cdef dict heights           # for arguments: the nesting height of each numbered part, once it is fully read
     cdef int deepest            # the deepest level that was reached in the present numbered part
-    cdef bint at_once           # whether it reads the items of an immutable container
+    cdef bint at_once           # true while reading the items of an immutable container
     cdef object waiting
     cdef list hashed            # containers whose keys must be complete before they are hashed, with their items
     cdef list rebuilt
@@ -939,7 +939,7 @@ cdef class Reader:
         self.in_fields_set = False
         if self.root is not None and isinstance(self.root, layout.kind) and len(self.layouts) == 1 and index == 0:
             target = self.root
-        elif layout.is_struct:              # it has no __new__ that leaves out its defaults and its __post_init__
+        elif layout.is_struct:              # a Struct has no __new__ that skips defaults and __post_init__
             target = PyType_GenericAlloc(<PyTypeObject *>layout.kind, 0)
         elif container is None:
             target = object.__new__(layout.kind)
@@ -979,7 +979,7 @@ cdef class Reader:
         return items
 
     cdef object copied(self):
-        """Reads an item that its container copies. References must not let a few bytes take much memory."""
+        """Reads an item that its container copies. Limits the copying, so that back-references cannot blow up a small input."""
         self.need(1)
         if self.at[0] == SHARED:
             self.need(2)
@@ -1071,7 +1071,7 @@ cdef class Reader:
         cdef dict values
         cdef set written = set() if self.mode == ROW and layout.fields_set >= 0 else None
         if layout.fields_set >= 0 and layout.kind.__dictoffset__:
-            # pydantic gives each model a plain dict. The one that Python 3.13 would make has room for 30 attributes.
+            # Use a plain dict, as pydantic does. The instance dict that Python 3.13 creates reserves room for 30 attributes.
             PyObject_GenericSetDict(target, dict(PyObject_GenericGetDict(target, NULL).items()), NULL)
         if layout.adapt is None:
             for index in range(len(layout.names)):
@@ -1141,7 +1141,7 @@ cdef bint _can_be_hashed(object key) except -1:
 
 
 cdef bint _hash_ends(object key, int depth, bint in_mutable, Py_ssize_t *left) except -1:
-    """Whether hashing a key terminates. Enters one mutable object per path: objects in a cycle define their own hash."""
+    """Whether hashing a key terminates. Follows at most one mutable object per path: cyclic objects define their own hash."""
     cdef ContentAccess access
     left[0] -= 1
     if is_scalar(key):

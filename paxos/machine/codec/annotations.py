@@ -27,7 +27,7 @@ from paxos.machine.codec.texts import exact
 _SETS: Final = (set, frozenset, OrderedSet, FrozenOrderedSet)
 #: Classes whose objects the codec writes without a layout.
 _PLAIN: Final = (type(None), bool, int, float, str, bytes, list, tuple, dict)
-#: Annotations that allow more classes than their own.
+#: Annotations that also accept values of other classes.
 _ALLOWED: Final[dict[type, tuple[type, ...]]] = {
     float: (float, int), complex: (complex, float, int), set: _SETS, frozenset: _SETS, OrderedSet: _SETS,
     FrozenOrderedSet: _SETS,
@@ -37,7 +37,7 @@ _STANDS_FOR: Final = {
     "pydantic.EmailStr": str, "pydantic.PastDate": datetime.date, "pydantic.FutureDate": datetime.date,
     **dict.fromkeys([f"pydantic.{each}Datetime" for each in ("Aware", "Naive", "Past", "Future")], datetime.datetime),
 }  # fmt: skip
-#: Libraries derive all models from these classes. The loaded subclasses differ between processes.
+#: The base classes of all pydantic and msgspec models. The set of loaded subclasses differs between processes.
 MODEL_BASES: Final = ("pydantic.BaseModel", "pydantic.RootModel", "msgspec.Struct")
 #: Without brackets, these annotations allow objects of any class.
 _OPEN: Final = re.compile(r"Any|list|tuple|dict|(frozen)?set|collections\.\w+|paxos\.\w+Set|types\.SimpleNamespace")
@@ -63,7 +63,7 @@ class AnnotationSite(NamedTuple):
     """Such as ``Bank.accounts``."""
     in_state: bool
     fields: tuple[str, ...] = ()
-    """The fields that lead from there to the annotation."""
+    """The path of fields from the place named by ``text`` to the annotation."""
     in_command: bool = False
     """Whether it is a parameter of a command."""
 
@@ -72,7 +72,7 @@ class AnnotationSite(NamedTuple):
 
     @property
     def use(self) -> tuple[bool, bool]:
-        """The use of an annotation, which decides its rules. An annotation is read once for each use."""
+        """Whether the site is in the state or in a command. The rules differ, so an annotation is read once for each use."""
         return self.in_state, self.in_command
 
     def within(self, field: str) -> AnnotationSite:
@@ -97,7 +97,7 @@ def _allows(limits: list[tuple[str, Any]]) -> Callable[[Any], bool]:
 
 
 class Annotations:
-    """The annotations of a state machine, and all types that they reach. The methods raise TypeError for a mistake."""
+    """The annotations of a state machine, and all types that they reach. The methods raise TypeError for invalid ones."""
 
     def __init__(self) -> None:
         #: The classes of the objects and of the enums, in the order in which they were found.
@@ -108,12 +108,12 @@ class Annotations:
         self.fields: dict[type, dict[str, Shape]] = {}
         #: The type behind each alias from a ``type`` statement, by the name of the alias.
         self.aliases: dict[str, str] = {}
-        #: The user's protocols and abstract classes, and the bases of all models, with their sites. Values have other classes.
+        #: The user's protocols and abstract classes, and ``MODEL_BASES``, with their sites. No value has exactly these types.
         self.abstract: list[tuple[type, AnnotationSite]] = []
         #: The classes that the arguments of commands may contain, each with the first such site.
         self.in_commands: dict[type, AnnotationSite] = {}
         self._checked: dict[type, dict[str, Shape]] = {}  # the fields that are checked in arguments
-        self._named: dict[tuple[object, bool, bool], Shape] = {}  # an annotation with a name may contain itself
+        self._named: dict[tuple[object, bool, bool], Shape] = {}  # memoized: a named annotation may be recursive
 
     def copy(self) -> Annotations:
         """Returns a copy, to which more annotations can be added."""
@@ -126,7 +126,7 @@ class Annotations:
         # Search the texts, because only they name all classes. For example, the shape of Page[Line] checks nothing about Line.
         texts, others, aliases = [each.text for each in shapes], dict(self.fields), dict(self.aliases)
         protocols = {type_name(kind) for kind, _ in self.abstract if getattr(kind, "_is_protocol", False)}
-        for word in (word for text in texts for word in re.findall(r"[\w.]+\[?", text)):  # the list grows meanwhile
+        for word in (word for text in texts for word in re.findall(r"[\w.]+\[?", text)):  # the loop appends to `texts`
             if (name := word.removesuffix("[")) in protocols or _OPEN.fullmatch(word):
                 return {*self.fields}
             texts.append(aliases.pop(name, ""))

@@ -1,4 +1,4 @@
-"""The classes that bytes may name. No other class is ever made, so neither a file nor a peer can run other code."""
+"""The allowlist of classes for decoding. No other class is instantiated, so neither a file nor a peer can run other code."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ _ALWAYS: Final = (
 )  # fmt: skip
 #: Classes that may be a value themselves, mostly as the factory of a defaultdict. Their objects have no layout.
 _FACTORIES: Final = (bool, int, float, str, bytes, list, tuple, dict, Decimal, Fraction)
-_ROOT: Final = ""  # the name of the state machine's class, which may be renamed at any time
+_ROOT: Final = ""  # stands for the state machine's class, so that the class can be renamed at any time
 _ATTRS_HASH: Final = "_attrs_cached_hash"
 
 
 class _Written(NamedTuple):
-    """A layout in bytes."""
+    """The serialized form of a layout."""
 
     name: str
     types: dict[str, int]  # a checksum of the type of each field
@@ -52,7 +52,7 @@ read_layout: Final = msgspec.msgpack.Decoder(_Written).decode
 
 
 def names_for(classes: Iterable[type]) -> dict[type, str]:
-    """Returns a name for each class. Raises TypeError if two classes have one name."""
+    """Returns a name for each class. Raises TypeError if two classes have the same name."""
     by_name: dict[str, type] = {}
     for kind in classes:
         name = type_name(kind)
@@ -86,8 +86,8 @@ class ClassCodec(Codec):
     """A codec for some ``classes``. ``fields`` has the shapes of their fields. Any thread may use it.
 
     With a ``root``, the codec handles the state of that state machine class, and all fields must match the writer's.
-    Otherwise it handles arguments and results, whose writer may have another version. Then a field that only one side has must
-    have its default.
+    Otherwise it handles arguments and results, whose writer may run another version. A field known to only one side must then
+    hold its default value.
     """
 
     def __init__(
@@ -235,7 +235,7 @@ class ClassCodec(Codec):
 
     def _fits(self, kind: type, name: str, value: object) -> bool:
         try:
-            self.encode_arguments(b"", (value,), None)  # a check needs a value within the limits of arguments
+            self.encode_arguments(b"", (value,), None)  # only values within the limits for arguments are safe to check
         except Unstorable as error:
             raise Malformed(f"the field {kind.__name__}.{name} {error}") from None
         return self._fields[kind][name].misfit(value) is None
@@ -254,7 +254,7 @@ class TolerantCodec(ClassCodec):
     def decode_result(self, data: bytes, start: int = 0) -> Any:
         value = super().decode_result(data, start)
         try:
-            self.encode_result(value, False)  # finds each stand-in that the caller would get
+            self.encode_result(value, False)  # raises Undeclared if a stand-in would reach the caller
         except Undeclared as error:
             raise Unknown(error.kind.__doc__) from None
         except Unstorable as error:

@@ -1,4 +1,4 @@
-"""Finds out where the objects of a class keep their content, without making or calling one."""
+"""Finds out where the objects of a class keep their content, without instantiating the class or calling its methods."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ Checkpoints do not contain the attribute. The method ``after_restore`` of its cl
 
 #: The one built-in set that may be in a state. Its order has no visible effect.
 FIELDS_SET: Final = "__pydantic_fields_set__"
-#: Attributes that typing, attrs and msgspec add. A hash differs between processes.
+#: Attributes that typing, attrs and msgspec add. They are not stored; cached hashes, for example, differ between processes.
 _NO_CONTENT: Final = frozenset({"__orig_class__", "__msgspec_cached_hash__", "_attrs_cached_hash"})
 #: Classes whose objects no command changes.
 _UNCHANGING: Final = (
@@ -42,14 +42,14 @@ _UNCHANGING: Final = (
     struct.Struct, logging.Logger,
 )  # fmt: skip
 _OWN_CONTAINERS: Final = "paxos.machine.codec.ordered_set", "paxos.machine.tables.table"
-#: The name of the class of tables, which lies in a layer above the codec.
+#: The table class is identified by name, because it is defined in a layer above the codec.
 TABLE: Final = "paxos.Table"
 MISPLACED_TABLE: Final = (
     "has a table, which can only be an attribute of the state machine itself. For rows within rows, give one table a key of "
     "two parts. Elsewhere, use a dict"
 )
 _HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8  # flags of classes
-#: Python 3.13 has renamed these members of HTTPStatus. Bytes and checksums have the old names, which every Python knows.
+#: Python 3.13 renamed these members of HTTPStatus. Encodings and checksums use the old names, which all versions support.
 OLD_MEMBER_NAMES: Final = {
     "CONTENT_TOO_LARGE": "REQUEST_ENTITY_TOO_LARGE",
     "URI_TOO_LONG": "REQUEST_URI_TOO_LONG",
@@ -80,7 +80,7 @@ class Description(msgspec.Struct, frozen=True):
     private: tuple[Any, ...] = ()
     """The annotations of the private attributes of a pydantic model."""
     tables: frozenset[str] = frozenset()
-    """The fields that are tables. A checkpoint has them after the other attributes."""
+    """The fields that are tables. A checkpoint stores them after the other attributes."""
 
     @property
     def skipped(self) -> frozenset[str]:
@@ -89,7 +89,7 @@ class Description(msgspec.Struct, frozen=True):
 
 
 def is_foreign(kind: type) -> bool:
-    """Whether a class belongs to Python or to a library that the codec knows. Its inner parts may change with a release."""
+    """Whether a class belongs to Python or to a library that the codec knows. Its internals may change with a release."""
     package = kind.__module__.partition(".")[0]
     if package in sys.stdlib_module_names:
         # Check that the module really holds the class: make_dataclass, for example, gives user classes a standard module name.
@@ -101,7 +101,7 @@ def is_foreign(kind: type) -> bool:
 
 @cached
 def type_name(kind: type) -> str:
-    """Returns the name by which schemas and bytes know a class. It does not depend on the module of a user's class."""
+    """Returns the name that identifies a class in schemas and encoded values. For a user's class, it omits the module."""
     if kind is re.error:
         return "re.error"  # Python 3.13 has renamed it
     if is_foreign(kind):
@@ -111,7 +111,7 @@ def type_name(kind: type) -> str:
 
 
 def name_of_member(member: enum.Enum) -> str:
-    """Returns the name by which schemas and bytes know a member of an enum. It is the same on every Python."""
+    """Returns the name that identifies an enum member in schemas and encoded values, regardless of the Python version."""
     name = member._name_
     return OLD_MEMBER_NAMES[name] if name in OLD_MEMBER_NAMES and is_foreign(type(member)) else name
 
@@ -218,7 +218,7 @@ def slots_in(classes: Sequence[type]) -> dict[str, Any]:
 
 
 class _UnlessFalse:
-    """A slot that counts as empty while it is False."""
+    """A slot descriptor that treats the value False as unset."""
 
     def __init__(self, slot: Any) -> None:
         self._slot = slot
@@ -246,7 +246,7 @@ def _constant(value: object) -> Callable[[], object]:
 
 
 def written_defaults(kind: Any, fields: Mapping[str, Any]) -> Iterator[tuple[str, Any, Any, object]]:
-    """Yields the name, the default and the factory of each field, and the object that stands for no default."""
+    """Yields the name, the default and the factory of each field, and the sentinel for "no default"."""
     if dataclasses.is_dataclass(kind):
         for field in dataclasses.fields(kind):
             if type(field.default).__name__ == "FieldInfo" and hasattr(kind, "__pydantic_fields__"):

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos.machine.codec.errors import Unstorable
 
-_PIECE: Final = 1 << 16  # bytes of an item of a buffer
+_PIECE: Final = 1 << 16  # buffers are split into items of this many bytes
 
 
 class Container(NamedTuple):
@@ -24,7 +24,7 @@ class Container(NamedTuple):
 
     kind: type
     items: Callable[[Any], Iterable[object]]
-    """Yields the content. A mapping yields keys and values in turn."""
+    """Yields the content. A mapping yields keys and values alternately."""
     fill: Callable[[Any, list[Any]], object] | None = None
     """Replaces the content of an object. None: the class is immutable."""
     make: Callable[[type, list[Any]], object] | None = None
@@ -47,7 +47,7 @@ def _mapping(kind: Any) -> Container:
 def _scalar(kind: Any, plain: Callable[[Any], object]) -> Container:
     def make(subclass: type, items: list[Any]) -> object:
         (value,) = items
-        if type(value) is not kind:  # bytes(10**12) would take memory
+        if type(value) is not kind:  # given an int, bytes(10**12) would allocate that much memory
             raise TypeError(f"a {kind.__name__} is expected")
         return kind.__new__(subclass, value)
 
@@ -72,7 +72,7 @@ def _partial_items(partial: Any) -> list[object]:
 
 def _fill_partial(partial: Any, items: list[Any]) -> None:
     function, arguments, keywords = items
-    # Python would copy other containers while they are incomplete. It calls and frees nested partials without a recursion limit.
+    # Python would copy other container types before they are filled. It calls and frees nested partials with no recursion limit.
     if type(arguments) is not tuple or type(keywords) is not dict or isinstance(function, functools.partial):
         raise TypeError("a partial has wrong parts")
     functools.partial.__setstate__(partial, (*items, None))  # type: ignore[attr-defined]

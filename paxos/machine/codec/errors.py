@@ -12,7 +12,7 @@ OR_TRANSIENT: Final = (
 
 
 class Unstorable(TypeError):
-    """A value could not be restored exactly. The text continues a sentence that begins with the path to the value."""
+    """A value cannot be stored losslessly. The message continues a sentence that begins with the path to the value."""
 
     def __init__(self, value: object, why: str) -> None:
         super().__init__(why)
@@ -29,7 +29,7 @@ class Undeclared(Unstorable):
 
 
 class Malformed(ValueError):
-    """Bytes cannot be decoded. All processes with the same schema raise this error for them."""
+    """The bytes cannot be decoded. All processes with the same schema raise this error for the same bytes."""
 
 
 class Unknown(Malformed):

@@ -1,6 +1,6 @@
-"""Reads annotations and signatures in the same way on each Python.
+"""Reads annotations and signatures in the same way on every Python version.
 
-Python 3.14 evaluates annotations when somebody asks for them. By then the body of the class is complete, so a method ``list``
+Python 3.14 evaluates annotations lazily, on first access. By then the body of the class is complete, so a method ``list``
 hides the class ``list`` even in the lines above it. Older Pythons evaluate each annotation where it is written.
 """
 
@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 _TYPING: Final = ("typing", "typing_extensions", "annotationlib")
-_BODY: Final = "__classdict__"  # through this cell, late annotations see the body of their class
+_BODY: Final = "__classdict__"  # the cell through which lazy annotations access their class namespace
 _parsing: Final = threading.RLock()
 
 
@@ -53,7 +53,7 @@ def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str) -> Any
     if isinstance(hint, typing.ForwardRef):  # of a TypedDict; Python 3.14 would resolve nested strings without a module
         hint, module = hint.__forward_arg__, hint.__forward_module__ or module
     if isinstance(hint, str) and hint.isidentifier():
-        hint = f"({hint})"  # typing stops at a text that it has seen, so a recursive alias would lose one level
+        hint = f"({hint})"  # typing does not expand the same string twice, so a recursive alias would lose one level
     holder = type("Holder", (), {"__annotations__": {"hint": hint}})
     try:
         space = getattr(sys.modules.get(module), "__dict__", {})
@@ -84,7 +84,7 @@ def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
 
 
 def _type_parameters(kind: Any) -> list[Any]:
-    """A TypedDict copies the annotations of its bases, so it also needs their parameters."""
+    """Returns the type parameters of a class. For a TypedDict, adds those of its bases, whose annotations it copies."""
     bases = vars(kind).get("__orig_bases__", ()) if hasattr(kind, "__required_keys__") else ()
     inherited = [each for base in bases for each in _type_parameters(typing.get_origin(base) or base)]
     return [*inherited, *getattr(kind, "__type_params__", ())]
@@ -96,7 +96,7 @@ def bounds_of(variable: typing.TypeVar) -> list[Any]:
         bounds = variable.__constraints__ or [variable.__bound__ or Any]
     except NameError as error:
         raise TypeError(_unreadable(variable.__name__, error)) from None
-    if variable.__module__ in _TYPING:  # a parameter in brackets does not know its module
+    if variable.__module__ in _TYPING:  # a PEP 695 type parameter does not record its defining module
         return list(bounds)
     return [resolved(each, variable.__module__, {}, variable.__name__) for each in bounds]
 
@@ -121,7 +121,7 @@ def alias_value(hint: Any) -> Any:
 
 
 def choices_of(hint: Any) -> tuple[Any, ...]:
-    """Returns the members of a union or of a tuple, also behind aliases. Any other annotation is its only choice."""
+    """Returns the members of a union or a tuple, looking through aliases. Any other annotation is returned as a 1-tuple."""
     if isinstance(hint, type):
         return (hint,)
     if is_alias(hint):
@@ -167,7 +167,7 @@ def _names_type(name: str, annotated: Any) -> bool:
 
 
 def _without_hiding(annotated: Any) -> Callable[[int], dict[str, Any]] | None:
-    """Returns a copy of the function that evaluates late annotations, if the body of the class hides a type from it."""
+    """If class members shadow types, returns a copy of ``__annotate__`` that ignores those members. Otherwise returns None."""
     annotate = getattr(annotated, "__annotate__", None)
     if not inspect.isfunction(annotate) or _BODY not in annotate.__code__.co_freevars:
         return None

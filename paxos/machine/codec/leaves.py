@@ -46,7 +46,7 @@ def _as_text(kind: type) -> Leaf:
 
 
 def _ipv6_text(value: Any) -> bytes:
-    """Writes all groups, because the short form of ``::ffff:1.2.3.4`` depends on the version of Python."""
+    """Writes an IPv6 address uncompressed, because the short form of ``::ffff:1.2.3.4`` depends on the Python version."""
     address = getattr(value, "network_address", value)
     text = address.packed.hex(":", 2) + ("" if address.scope_id is None else f"%{address.scope_id}")
     network = getattr(value, "network", value)
@@ -58,7 +58,7 @@ def _as_ipv6(kind: type) -> Leaf:
 
 
 def _numbers(*numbers: int) -> bytes:
-    return b" ".join([b"%x" % number for number in numbers])  # Python limits the length of decimal numbers
+    return b" ".join([b"%x" % number for number in numbers])  # hex, as Python limits the length of decimal strings
 
 
 def _as_numbers(kind: type, *names: str) -> Leaf:
@@ -154,9 +154,9 @@ def _time(data: bytes) -> time:
     return time(hour, minute, second, microsecond, _zone(data[_TIME.size :]), fold=fold)
 
 
-#: The index is the code, so new entries go to the end.
+#: An entry's index is its code in the encoding, so add new entries only at the end.
 LEAVES: Final = (
-    # The context of a thread decides between "1E+3" and "1e+3".
+    # Normalize the case, because the thread's decimal context chooses between "1E+3" and "1e+3".
     Leaf(Decimal, lambda value: _text(value).upper(), lambda data: Decimal(data.decode())),
     Leaf(
         uuid.UUID,

@@ -35,7 +35,7 @@ def in_order(items: Iterable[T]) -> Iterable[T]:
 
 
 class _Ordered(Set[T]):
-    """The methods of both ordered sets that change nothing."""
+    """The read-only methods that both ordered sets share."""
 
     __slots__ = ("_items",)
 
@@ -68,7 +68,7 @@ class _Ordered(Set[T]):
         return type(self)([*self, *(item for each in others for item in in_order(each))])
 
     def intersection(self, *others: Iterable[object]) -> Self:
-        """Returns the items that all others have, too."""
+        """Returns the items of this set that are also in all ``others``."""
         sets = [*map(_searchable, others)]
         return type(self)([item for item in self if all(item in each for each in sets)])
 
@@ -78,7 +78,7 @@ class _Ordered(Set[T]):
         return type(self)([item for item in self if not any(item in each for each in sets)])
 
     def symmetric_difference(self, other: Iterable[T], /) -> Self:
-        """Returns the items that only one of the two has."""
+        """Returns the items that are in exactly one of the two sets."""
         theirs = type(self)(other)
         return self.difference(theirs).union(theirs.difference(self))
 
@@ -90,7 +90,7 @@ class _Ordered(Set[T]):
         """Whether this set has all items of ``other``."""
         return all(item in self for item in other)
 
-    # The operators of the base class would take the order of a built-in set.
+    # Override the operators, because the inherited ones would adopt the nondeterministic order of a built-in set.
     def __or__(self, other: Set[Any]) -> Self:
         return self.union(other) if isinstance(other, Set) else NotImplemented
 
@@ -174,7 +174,7 @@ class OrderedSet(_Ordered[T], MutableSet[T]):
             self._items.update(dict.fromkeys(in_order(other)))
 
     def intersection_update(self, *others: Iterable[object]) -> None:
-        """Keeps only the items that all others have, too."""
+        """Keeps only the items that are also in all ``others``."""
         self._items = dict.fromkeys(self.intersection(*others))
 
     def difference_update(self, *others: Iterable[T]) -> None:
@@ -183,7 +183,7 @@ class OrderedSet(_Ordered[T], MutableSet[T]):
             self.discard(item)
 
     def symmetric_difference_update(self, other: Iterable[T], /) -> None:
-        """Keeps the items that only one of the two has."""
+        """Keeps the items that are in exactly one of the two sets."""
         for item in dict.fromkeys(in_order(other)):
             if item in self._items:
                 del self._items[item]

@@ -38,12 +38,12 @@ class Form(msgspec.Struct, frozen=True, array_like=True):
     types: dict[str, int] = {}
     """A checksum of the type of each field."""
     traits: tuple[str, ...] = ()
-    """Whatever else gives the bytes their meaning."""
+    """Any other properties of the class that affect the meaning of the bytes."""
     irregular: bool = False
-    """Whether any object was written with a missing or an extra attribute. The bytes of that object name the difference."""
+    """Whether any object was written with a missing or an extra attribute. The bytes of that object list these attributes."""
 
     def continues(self, old: Form) -> bool:
-        """Whether each object that was written in an old form has the same bytes in this one."""
+        """Whether every object written in the form ``old`` would have the same bytes in this form."""
         shared = [each for each in self.fields.items() if each[0] in old.fields or each[1] is None or old.irregular]
         return shared == [*old.fields.items()] and self.traits == old.traits
 
@@ -76,14 +76,14 @@ def _forms_for(classes: ClassCodec, kind: Any) -> dict[str, Form]:
         defaults |= dict.fromkeys([each for each in _OF_MODELS if getattr(kind, each) is not None], lambda: None)
         traits += [*kind.__private_attributes__, str(kind.model_config.get("extra") == "allow")]
     fields: dict[str, bytes | None] = dict.fromkeys(names)
-    for field in {_tag(each): each for each in reversed(names) if each in defaults}.values():  # a tag names one field
+    for field in {_tag(each): each for each in reversed(names) if each in defaults}.values():  # one field per tag
         with contextlib.suppress(Unstorable):  # an unstorable default is code, and never a part of a row
             fields[field] = scratch.encode_row(defaults[field]())
     return scratch.forms | {name: Form(fields, classes.types_of(kind), (*traits,))}
 
 
 class RowCodec(Codec):
-    """The codec of one table. With the ``forms`` of an old table, it only reads. One thread may write while others read."""
+    """The codec of one table. Given an old table's ``forms``, it is read-only. One thread may write while others read."""
 
     def __init__(self, classes: ClassCodec, forms: Mapping[str, Form] = {}) -> None:
         self.classes = classes

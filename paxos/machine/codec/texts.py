@@ -25,7 +25,7 @@ def _is_short(value: Any) -> bool:
 
 
 def exact(value: object) -> str:
-    """Returns a text that is the same on every Python, and differs for other values. It runs no code of the value."""
+    """Returns a text that identifies a value, and is the same on every Python version. Calls no methods of the value."""
     if _is_short(value) or (type(value) in (list, tuple, dict) and not value):
         return ascii(value)
     if isinstance(value, enum.Enum):
@@ -36,7 +36,7 @@ def exact(value: object) -> str:
 
 
 def brief(value: Any) -> str:
-    """Returns a short text for a message. It runs no code of the value."""
+    """Returns a short text for a message. Calls no methods of the value."""
     if type(value) in (str, bytes) and not _is_short(value):
         return f"{value[:_SHORT]!r}..."
     if _is_short(value) or isinstance(value, enum.Enum):

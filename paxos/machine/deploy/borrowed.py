@@ -1,4 +1,4 @@
-"""Runs a frozen copy without the user's start-up code. The copy *borrows* the variables that this code sets in the live program.
+"""Runs a frozen copy without the user's startup code. The copy *borrows* the variables set at startup from the live program.
 
 The copy keeps each variable's statement, because a later release may drop or redefine the variable. The statement then runs
 when the copy first reads the variable. The statement of a logger, a metric or a tracer never runs.
@@ -25,7 +25,7 @@ from paxos.machine.deploy.syntax import Use, assignments, says_nothing, unresolv
 
 
 class Borrowed(msgspec.Struct, frozen=True):
-    """A variable of a copy that belongs to the live program."""
+    """A variable that a frozen copy borrows from the live program."""
 
     module: str
     title: str
@@ -36,7 +36,7 @@ class Borrowed(msgspec.Struct, frozen=True):
     attributes: list[str]
     """The attributes of the variable that the copy reads."""
     statements: list[tuple[str, int]]
-    """The module and the number of each statement that binds or changes it. Imports have no number."""
+    """The module and the index of each statement that binds or changes the variable. Imports are not numbered."""
 
 
 def definition_of(constants: Constants, variable: Variable) -> str:
@@ -50,7 +50,7 @@ def definition_of(constants: Constants, variable: Variable) -> str:
 
 
 class _Builtins(dict[str, Any]):
-    """Python looks here for a name that a module lacks. So a copy also sees a value that the program assigns later."""
+    """Resolves missing globals of a frozen module on each access, so the copy sees values that the program assigns later."""
 
     def __init__(self) -> None:
         super().__init__(vars(builtins))
@@ -61,7 +61,7 @@ class _Builtins(dict[str, Any]):
 
 
 class Borrower:
-    """Runs the modules of the copy ``top``. ``live`` is the class that the program has now."""
+    """Runs the modules of the frozen copy in the package ``top``. ``live`` is the program's current class."""
 
     def __init__(self, top: str, borrowed: Sequence[Borrowed], live: type) -> None:
         self._top, self._borrowed, self._constants = top, borrowed, Constants(Program(live))
@@ -73,7 +73,7 @@ class Borrower:
         """Returns the variable of the live program that has the same meaning. The search imports nothing."""
         constants, program = self._constants, self._constants.program
         locations = [(file, wanted.title) for file in program.loaded() if file.name == wanted.module]
-        if wanted.sort == "instrument":  # it may have another name or module now
+        if wanted.sort == "instrument":  # the instrument may have been renamed or moved
             files = sorted(program.loaded(), key=lambda file: file.name != wanted.module)
             files = [file for file in files if program.is_own(file.name)]
             locations += [(file, name) for file in files for name, each in [*file.names.items()] if is_instrument(each)]
@@ -134,9 +134,8 @@ class Borrower:
                 its = vars(importlib.import_module(f"{self._top}.{location[0]}"))
                 try:
                     exec(compile(ast.Module([self._put_off[location]], []), its["__file__"], "exec"), its)
-                except (
-                    Exception
-                ) as error:  # other nodes may have the value, so the error must not become a command's result
+                except Exception as error:
+                    # Other nodes may have the value, so the error must not become a command's result.
                     names.pop(variable.title, None)
                     raise ImportError(
                         f"a frozen copy needs {variable.module}.{variable.title}, but its old definition raises "

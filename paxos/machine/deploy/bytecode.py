@@ -33,7 +33,7 @@ class Uses(NamedTuple):
     passes_on: bool
     """Whether the function uses the parameter for anything but attribute access."""
     others: set[str]
-    """The attributes of other objects, the global names, and the texts in the function."""
+    """The attributes of other objects, the global names, and the string constants in the function."""
 
 
 def _codes(code: types.CodeType) -> Iterator[types.CodeType]:
@@ -115,7 +115,7 @@ def named_by(value: object, owner: type = object) -> list[Any]:
 
 
 def is_deterministic(factory: object) -> bool:
-    """Whether a default factory surely makes the same value on all nodes: it names only constants and classes for data."""
+    """Whether a default factory is certain to return the same value on all nodes: it uses only constants and data classes."""
 
     def is_harmless(each: Any) -> bool:
         if isinstance(each, type):

@@ -1,6 +1,6 @@
 """Tells whether a variable of the user's modules and classes is a constant: a value that the source alone determines (rule 38).
 
-A constant has one statement, which uses only the forms that this module knows. No message shows a value, which may be a secret.
+A constant is defined by one statement that uses only known constructs. Messages never show values, which may be secrets.
 """
 
 from __future__ import annotations
@@ -118,14 +118,14 @@ class Constants:
         if module is None or not path or not module.has_source or path[0] == "__name__":
             return []
         found = [Variable(module, path[0])] if path[0] in module.names or path[0] in module.bound else []
-        for name, before in zip(path[1:], found, strict=False):  # the list grows meanwhile
+        for name, before in zip(path[1:], found, strict=False):  # the loop appends to `found`
             found += self.member(before.value, name) if isinstance(before.value, type) else []
         return found
 
     def flaw(self, variable: Variable, called: bool = False) -> str | None:
         """Returns why a variable is not a constant, or None. ``called``: the statement of another variable calls it."""
         if (key := (variable, called)) not in self.flaws:
-            self.flaws[key] = None  # a function may call itself
+            self.flaws[key] = None  # a placeholder that stops the recursion if a function calls itself
             self.flaws[key] = (
                 None if is_instrument(variable.value) or variable.is_allowed else self._flaw(variable, called)
             )
@@ -133,7 +133,7 @@ class Constants:
 
     def _flaw(self, variable: Variable, called: bool) -> str | None:
         module, kind = variable.module, type(variable.value)
-        statements = [each for each in variable.statements if getattr(each, "value", True)]  # not `fee: int`
+        statements = [each for each in variable.statements if getattr(each, "value", True)]  # skip a bare `fee: int`
         is_own = self.program.is_own(kind.__module__)
         if (variable.is_code and not called) or (self._on_disk and not is_own and not _PURE.match(kind.__module__)):
             return None
@@ -153,7 +153,7 @@ class Constants:
             all(isinstance(each, DEFINITIONS) for each in changes) if changes else _tracks_subclasses(variable.holder)
         )
         if registers and any(map(callable, parts_of(variable.value))):
-            return None  # the checksum and the copy have all the code that registers in this table
+            return None  # a registry: the checksum and the frozen copy cover all code that adds entries
         if locations := [
             *self._writes(variable),
             *map(module.location, statements[1:]),
@@ -206,7 +206,7 @@ class Constants:
         return bool(self._writes(variable)) or (is_constant and self._differs(variable))
 
     def _differs(self, variable: Variable) -> bool:
-        """Runs the statement again, and compares. Only a statement without a flaw may run."""
+        """Whether re-running a variable's statement gives a different value. Call this only if the statement has no flaw."""
         module, name, holder = variable
         live, statements = variable.value, variable.statements
         is_field = (
@@ -217,7 +217,7 @@ class Constants:
         if isinstance(live, type) or any(isinstance(each, DEFINITIONS) for top in statements for each in ast.walk(top)):
             return False  # running a class statement again would give its bases an extra subclass
         if any(each.is_allowed for each in self.behind(variable)[1:]):
-            return False  # allowed code may do anything
+            return False  # code marked "paxos: allow" may do anything, so do not run it again
         names = module.names | {key: each for key, each in vars(holder or object).items() if holder and key != name}
         names["__annotations__"] = {}
         if not holder:
@@ -247,7 +247,7 @@ class Constants:
         return [*variable.statements, *changes]
 
     def content(self, value: Any, depth: int = 12) -> object:
-        """Returns what two runs of a statement must have in common."""
+        """Returns a comparable summary of a value, which must be equal for two runs of the same statement."""
         kind = type(value)
         if (
             isinstance(value, str | bytes | bytearray | int | float | enum.Enum | re.Pattern | None)
@@ -280,7 +280,6 @@ def _is_pure(path: tuple[str, ...], called: bool) -> bool:
     name, holder = ".".join(path), sys.modules.get(path[0])
     for each in path[1:-1]:
         holder = inspect.getattr_static(holder, each, None)
-    is_name = not called and issubclass(
-        type(holder), type | ModuleType | enum.Enum | None
-    )  # not Django's `settings.FEE`
+    # This excludes attributes of ordinary objects, such as Django's `settings.FEE`.
+    is_name = not called and issubclass(type(holder), type | ModuleType | enum.Enum | None)
     return not _OF_PROCESS.match(name) and (is_name or bool(_PURE.match(name)))

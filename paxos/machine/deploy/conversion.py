@@ -1,4 +1,4 @@
-"""Converts the state of old code for new code, by names and defaults. The numbered conversions do the rest.
+"""Converts a state from old code to new code by matching names and filling in defaults. The numbered conversions do the rest.
 
 The old object is first written as bytes. So a node that has the old code gets the same state as a node that has only a
 checkpoint, and the old object stays unchanged.
@@ -41,13 +41,13 @@ from paxos.machine.tables.stored import Stored, pinned, read_tables, tables_in
 
 
 class _Uses(NamedTuple):
-    """The names in a conversion or a reverse, and in its helpers."""
+    """The names used by a conversion or a reverse conversion, and by its helpers."""
 
     reads: set[str]
-    """The attributes that it reads from the object that had the state."""
+    """The attributes that the method reads from the source object."""
     others: set[str]
     assigns: set[str]
-    """The attributes that it assigns in the object that gets the state."""
+    """The attributes that the method assigns in the receiving object."""
     changes: set[str]
     """The attributes of the receiving object that the method may use without assigning them."""
     on_both_sides: set[str]
@@ -73,7 +73,7 @@ def check_conversion(schema: Mapping[str, str], after: StateSpec, steps: Steps, 
 
 
 def needed_drops(schema: Mapping[str, str], after: StateSpec, steps: Steps, before: type = object) -> tuple[str, ...]:
-    """Returns the ``drop`` with which :func:`check_conversion` passes. Raises its TypeError if none helps."""
+    """Returns the ``drop`` that makes :func:`check_conversion` pass. If there is none, raises that check's TypeError."""
 
     def passes(drop: set[str]) -> bool:
         with contextlib.suppress(TypeError):
@@ -87,7 +87,7 @@ def needed_drops(schema: Mapping[str, str], after: StateSpec, steps: Steps, befo
 
 
 def _check(changes: Changes, owner: type, steps: Steps, before: type, *, is_reversed: bool = False) -> None:
-    """``is_reversed``: the reverses have run. So nothing will fill an attribute that still does not convert."""
+    """``is_reversed``: the reverse conversions have already run, so nothing else will fill an unconverted attribute."""
     uses = [_uses(owner, name, 1) for name in steps.up] + [_uses(before, name, 0) for name in steps.down]
     reads, others = {name for each in uses for name in each.reads}, {name for each in uses for name in each.others}
     if len(steps.up) > 1:
@@ -117,7 +117,7 @@ def _check(changes: Changes, owner: type, steps: Steps, before: type, *, is_reve
         raise TypeError(_refusal(owner, steps, lines))
     for name in sorted((changes.old_tables & describe(owner).tables) - changes.left.keys()):
         for step, used in zip(steps.up, uses, strict=False):
-            if name in used.on_both_sides:  # a loop over one would see the changes of the other
+            if name in used.on_both_sides:  # a loop over old.x would see the changes to self.x
                 raise TypeError(
                     f"{step} uses both old.{name} and self.{name}, which are one table. Use only self.{name}, or assign all "
                     f"rows at once: `self.{name} = {{key: row for key, row in old.{name}.items()}}`"
@@ -125,7 +125,7 @@ def _check(changes: Changes, owner: type, steps: Steps, before: type, *, is_reve
     for step, used in zip(steps.down, uses[len(steps.up) :], strict=True):
         for name in sorted(used.on_both_sides & changes.attributes.keys()):
             raise TypeError(f"{step} reads old.{name}, but `old` begins without data. Assign it: `old.{name} = ...`")
-    # A command may have added an attribute that no schema has. The method then reads it, too.
+    # A command may have added an attribute that is in no schema. A method that also reads that attribute may assign it.
     known = {*changes.attributes, *describe(owner).skipped, *dir(owner), *(reads - changes.gone.keys())}
     for step, used in zip(steps.up + steps.down, uses, strict=True):
         _refuse_unknown(step, used.assigns - known - (set() if used is uses[-1] else reads))
@@ -189,7 +189,7 @@ def convert(
     """Gives a new object the state from the old object, or from the output of :meth:`StateSpec.write`. ``schema`` is the old one.
 
     Raises TypeError if a value would be lost or cannot be stored, ValueError if the bytes do not fit, and whatever
-    a conversion raises. ``machine`` is of no use then. Otherwise the caller must call its ``after_restore``.
+    a conversion raises. ``machine`` is then unusable. Otherwise the caller must call its ``after_restore``.
     """
     owner, before = type(machine), object
     tables: dict[str, Stored | bytes] = {}
@@ -209,7 +209,7 @@ def convert(
     def take(target: object, stored: dict[str, Any]) -> None:
         values = reader.other_defaults(changes.old[""], owner) | stored
         reader.drop("", values)
-        if target is not machine:  # a further object of this class, within the state
+        if target is not machine:  # another instance of the state machine's class, nested in the state
             fill(target, copy.deepcopy(initial, {id(machine): target}) | values)
             return
         take_attributes(reader.defaults(changes.old[""]) | stored, values)
@@ -220,9 +220,8 @@ def convert(
         for name, value in found.items():
             is_assigned = steps.down and name not in changes.old[""].fields
             if is_assigned and type(value) is dict and type(initial.get(name)) in (defaultdict, Counter, OrderedDict):
-                data[name] = value = _refilled(
-                    copy.copy(initial[name]), value
-                )  # a reverse may have got it from a table
+                # A reverse conversion may have built this plain dict from a table.
+                data[name] = value = _refilled(copy.copy(initial[name]), value)
             if why := surprise(changes, owner, name, value, initial.get(name)):
                 changes.left.setdefault(name, why)
         names = [each for each in found if each in initial or (each in stored and not each.startswith("__pydantic_"))]
@@ -247,7 +246,7 @@ def convert(
         take_rows(machine)
         for name, table in tables_in(machine).items():
             if name in changes.left:
-                table.clear()  # a row from __init__ may have been deleted since
+                table.clear()  # __init__ may have added a row that the old state had deleted
             elif name in data:
                 data[name] = table
         _run(steps, machine, data, changes, reader)
@@ -262,7 +261,7 @@ def _refilled(mapping: Any, rows: dict[Any, Any]) -> object:
 
 
 def _rows_of(name: str, old: Stored | bytes, machine: object, changes: Changes, reader: OldReader) -> object:
-    """Returns the new table if it has taken the old bytes. Otherwise it returns a dict, or what a reverse has assigned."""
+    """Returns the new table if it can reuse the encoded rows. Otherwise returns a dict, or the value that a reverse assigned."""
     if isinstance(old, bytes):
         return reader.decode_result(old)
     if not stays(name, old, machine, changes):
@@ -300,7 +299,7 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
     for step in steps.up:
         record, uses = reader.record("", owner.__name__)(), _uses(owner, step, 1)
         for name, value in data.items():
-            # A loop that appends the new form of each old item to the same list would never end.
+            # Copy a list of old items: a loop that appends their new forms to the same list would never end.
             is_carried = reader.stand_ins and type(value) is list and name not in changes.left
             vars(record)[name] = [*value] if is_carried and reader.stand_ins.keys() & map(type, value) else value
         getattr(machine, "_paxos_before_upgrade", lambda: None)()  # recipes define this hook
@@ -322,9 +321,9 @@ def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, rea
                 f"{' and '.join(steps.up)} would lose all rows of old.{name}: self.{name} begins empty there, and has stayed "
                 f"empty. Fill it from old.{name}. If it may end empty, begin with `self.{name} = {{}}`"
             )
-    for name in passed_on - changes.attributes.keys():  # only a release in between has this attribute
+    for name in passed_on - changes.attributes.keys():  # only an intermediate release has this attribute
         vars(machine).pop(name, None)
-    _refuse_unknown(" or ".join(steps.up), attributes(machine).keys() - known)  # a helper may have assigned it
+    _refuse_unknown(" or ".join(steps.up), attributes(machine).keys() - known)  # catches assignments made by helpers
 
 
 def reverse(machine: object, schema: Mapping[str, str], after: StateSpec, steps: Steps) -> Mapping[str, str]:
@@ -411,7 +410,7 @@ def new_like(kind: type, live: type, args: tuple[Any, ...], kwargs: dict[str, An
         ) from None
     with contextlib.suppress(TypeError):  # an annotation may exist only for type checkers
         for hint in annotations_of(init, kind).values() if args or kwargs else ():
-            with contextlib.suppress(TypeError):  # such as that of a callback
+            with contextlib.suppress(TypeError):  # for example, the annotation of a callback
                 known.shape(hint, AnnotationSite(kind.__name__, False))
     found = [
         each for each in (*named_by(init, kind), *known.classes) if isinstance(each, type) and not is_foreign(each)

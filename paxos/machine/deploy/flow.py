@@ -35,8 +35,8 @@ def called(node: object) -> str:
 class Flow:
     """A function, or a statement of a class or a module.
 
-    ``holder`` is the name of its class. ``storage_of`` tells where an attribute of ``self`` is, from its path. ``hints`` are
-    the annotations of the state machine.
+    ``holder`` is the name of the enclosing class. ``storage_of`` maps the path of an attribute of ``self`` to its ``Storage``.
+    ``hints`` are the annotations of the state machine.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class Flow:
         }
         #: The nodes that run, each with its parent.
         self.parents: dict[ast.AST, Any] = {}
-        self._names: dict[tuple[str, bool], list[ast.Name]] = {}  # by the name, and by whether they read it
+        self._names: dict[tuple[str, bool], list[ast.Name]] = {}  # keyed by (name, whether the use is a read)
         self._met: dict[object, set[ast.AST]] = {}  # the nodes that each running search has visited
         waiting = [node]
         for parent in waiting:
@@ -77,7 +77,7 @@ class Flow:
                 self._names.setdefault((parent.id, isinstance(parent.ctx, ast.Load)), []).append(parent)
 
     def around(self, node: ast.AST) -> Iterator[Any]:
-        """Yields a node, and all that contain it."""
+        """Yields an AST node, and then its ancestors."""
         yield node
         while node in self.parents:
             yield (node := self.parents[node])
@@ -86,7 +86,7 @@ class Flow:
         return next((each for each in self.around(node) if isinstance(each, ast.stmt)), self.node)
 
     def call_of(self, node: ast.AST) -> ast.Call | None:
-        """Returns the call in which a node is the function."""
+        """Returns the call whose callee is ``node``, or None."""
         parent = self.parents.get(node)
         return parent if isinstance(parent, ast.Call) and parent.func is node else None
 
@@ -166,7 +166,7 @@ class Flow:
         return "shared"
 
     def is_set(self, node: ast.AST) -> bool:
-        """Whether a value surely is a built-in set. An argument of a command never is."""
+        """Whether a value is certainly a built-in set. Arguments of commands never are, because they arrive as ordered sets."""
         if self.definition.is_global(node):
             return isinstance(self.definition.resolve(node), set | frozenset)
         match node:
@@ -222,7 +222,7 @@ class Flow:
         return node.func if changes and isinstance(node.func, ast.Attribute) else None
 
     def changes_default(self, node: ast.AST) -> bool:
-        """Whether a step changes a parameter such as ``seen=[]``."""
+        """Whether an AST node mutates a parameter with a mutable default, such as ``seen=[]``."""
         name = getattr(getattr(self.changed_by(node), "value", None), "id", "")
         if name not in self.parameters or len(self._values(name)) > 1:
             return False
@@ -252,7 +252,7 @@ class Flow:
         return False
 
     def is_stored(self, node: ast.AST) -> bool:
-        """Whether this very object becomes a part of the state."""
+        """Whether this object itself, rather than a copy, becomes part of the state."""
         match parent := self.parents.get(node):
             case ast.Assign(targets=[ast.Name() as name]) | ast.AnnAssign(target=ast.Name() as name):
                 return self._values(name.id) == [node] and any(self._answers(self.is_stored, self._reads(parent)))
@@ -281,7 +281,7 @@ class Flow:
             case ast.Call(func=ast.Name(id="min" | "max")):  # the first one wins a tie; a tuple usually breaks ties
                 keys = [each.value for each in parent.keywords if each.arg == "key"]
                 return any(not isinstance(getattr(key, "body", None), ast.Tuple) for key in keys)
-            case ast.Call(func=ast.Name(id="sorted")):  # these keys have ties
+            case ast.Call(func=ast.Name(id="sorted")):  # these sort keys produce ties, which keep the set's order
                 return any(path_of(each.value)[-1:] in [("len",), ("count",), ("get",)] for each in parent.keywords)
         return called(parent) in _KEEP_ORDER and self._keeps_order(self.parents[node])
 
@@ -298,7 +298,7 @@ class Flow:
         return called(parent) not in _IGNORE_ORDER and not isinstance(self.statement(node), ast.Raise)
 
     def _fills_one_row(self, node: ast.AST, loop: ast.For) -> bool:
-        """Whether a step adds an item to the same row of a table in each pass of a loop. Only the table sorts its keys."""
+        """Whether ``node`` adds an item to the same table row in every iteration. A table sorts its keys, but a row does not."""
         match node:
             case ast.Assign(targets=[ast.Subscript(value=container)]):
                 pass

@@ -33,7 +33,7 @@ from paxos.machine.deploy.imported import FROZEN, defining_file, is_standard, or
 from paxos.machine.deploy.source import STATED, checksum_of, source_of
 from paxos.machine.deploy.syntax import says_nothing, unresolved_tokens
 
-#: Classes in memory that count as copies of a class, the oldest first. The simulator and tests fill it.
+#: Maps a class to in-memory classes that are treated as its frozen copies, oldest first. The simulator and tests fill it.
 EARLIER_CLASSES: Final[dict[type, tuple[type, ...]]] = {}
 INIT: Final = "__init__.py"
 #: The advice for the user if two branches have each added copies.
@@ -65,7 +65,7 @@ class CopyFacts(msgspec.Struct, frozen=True, rename="upper"):
     name: str
     commands: list[str]
     imports: list[str]
-    """The modules that fill tables of other modules, in the order of their imports."""
+    """The modules that add entries to registries in other modules, in import order."""
     checksum: str
     conversion: str
     text: str
@@ -125,7 +125,7 @@ class Package(importlib.abc.SourceLoader):
 
     @cached
     def load(self, live: type) -> type:
-        """Returns the class. It borrows from the program of the class ``live``. Raises ConfigError."""
+        """Returns the copy's class, which takes its borrowed names from the program of ``live``. Raises ConfigError."""
         self.check_text()
         try:
             if source_of(kind := self.run(live)).conversion == self.facts.conversion:
@@ -165,7 +165,7 @@ class Package(importlib.abc.SourceLoader):
         self._borrower.run(vars(module), parsed(self.files[path], path), os.path.normpath(live_file))
 
     def _submodule(self, package: str, name: str) -> ModuleType:
-        """``import shop.fees`` has no relative form. So a copy imports only ``shop``, and gets ``fees`` at its first use."""
+        """Imports a submodule on first use: ``import shop.fees`` has no relative form, so a copy imports only ``shop``."""
         if not self._path(f"{package}.{name}"):
             raise AttributeError(f"{self.get_filename(package)} has no {name}")
         return importlib.import_module(f"{package}.{name}")
@@ -176,7 +176,7 @@ def folder_of(owner: type) -> Path | None:
     file = defining_file(owner)
     if not file.path or is_standard(owner.__module__) or file.name.startswith(FROZEN):
         return None
-    # The folders decide, not the name of the module: a file of a package may run as a script.
+    # Also look at the folders, not just the module name: a file inside a package may be run as a script.
     folders = Path(file.path).absolute().parents
     depth = max(0, file.name.count(".") + ("__path__" in file.names) - 1)
     while file.spec is None and all((each / INIT).exists() for each in folders[depth : depth + 2]):
@@ -198,9 +198,9 @@ def packages_in(folder: Path) -> list[Package]:
 
 
 def series_of(owner: type, packages: Sequence[Package]) -> list[Package]:
-    """Returns the copies of a class. After a rename or a move, these are the copies of the most similar class that is gone.
+    """Returns the copies of a class. After a rename or a move, uses those of the most similar class that no longer exists.
 
-    A wrong choice runs no wrong code, because a node selects a copy only by its checksum.
+    A wrong guess cannot run the wrong code, because a node selects a copy only by its checksum.
     """
     file, commands = defining_file(owner), rules_of(owner).commands.methods.keys()
 
@@ -223,7 +223,7 @@ def series_of(owner: type, packages: Sequence[Package]) -> list[Package]:
 @cached
 def _on_disk(owner: type) -> list[FrozenCopy]:
     packages = packages_in(folder) if (folder := folder_of(owner)) else []
-    # The nodes may have run a base of this class before.
+    # Include the copies of base classes: an earlier deployment may have used a base class as its state machine.
     bases = {(defining_file(base).name, base.__name__) for base in owner.__mro__[1:]} if packages else set()
     own = series_of(owner, packages) if packages else []
     found = [each for each in packages if (each.facts.module, each.facts.name) in bases and each not in own] + own

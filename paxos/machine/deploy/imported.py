@@ -1,7 +1,7 @@
 """The files from which this process has imported its modules.
 
-A deployment may replace a file between its import and ``open``. So the definition of a state machine notes the files as they are
-at that time. Clients define such classes, too, so this module parses nothing.
+A deployment may replace a file between its import and ``open``, so the files are recorded when a state machine class is defined.
+Clients define these classes too, so this module does no parsing.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from paxos.errors import ConfigError
 
-#: The names of the modules of a frozen copy begin with this. The original name follows the first dot.
+#: The prefix of every module name in a frozen copy. The module's original name follows the first dot.
 FROZEN: Final = "_paxos_frozen_"
 
 
@@ -29,7 +29,7 @@ class ModuleFile:
         self.names = names
         self.spec = names.get("__spec__")
         self.path = str(names.get("__file__") or "")
-        #: The name by which other modules import it. A script has one, too.
+        #: The name under which other modules would import this one, even if it runs as a script.
         self.name: str = name
         if name in ("__main__", "__mp_main__"):
             self.name = self.spec.name if self.spec else Path(self.path).stem or name
@@ -61,7 +61,7 @@ class ModuleFile:
         return self._data
 
     def replaced(self) -> ConfigError:
-        """Returns the error for a file that no longer has the code of its module."""
+        """Returns the error for a file that has changed since its module was imported."""
         return ConfigError(
             f"{self.path} has changed since this process imported it, so the node cannot tell which code it runs. Start the "
             "process again"
@@ -69,7 +69,7 @@ class ModuleFile:
 
 
 _files: Final[dict[str, ModuleFile]] = {}
-#: Caches the modules that `loaded_files` skips, or each class would scan thousands. The key: whether the program is installed.
+#: The modules that `loaded_files` skips, keyed by whether the program is installed. Saves rescanning thousands per class.
 _left_out: Final[dict[bool, dict[str, object]]] = {False: {}, True: {}}
 _noted: Final[weakref.WeakKeyDictionary[type, Mapping[str, ModuleFile]]] = weakref.WeakKeyDictionary()
 
@@ -88,7 +88,7 @@ def file_of(name: str) -> ModuleFile:
 
 
 def original(module: str) -> str:
-    """Returns the name that a module of a frozen copy had in the user's code. Any other name stays."""
+    """Returns the name that a module of a frozen copy had in the user's code. Other names are returned unchanged."""
     return module.partition(".")[2] if module.startswith(FROZEN) else module
 
 
@@ -118,7 +118,7 @@ def loaded_files(beside: ModuleFile) -> dict[str, ModuleFile]:
 
 
 def note_files(kind: type) -> None:
-    """Notes the files that a class may use. Call it while the class is being defined."""
+    """Records the files that a class may use. Call this while the class is being defined."""
     if not is_standard(kind.__module__):
         own = file_of(kind.__module__)
         with contextlib.suppress(ConfigError):  # `open` raises it again, and a client needs no source
@@ -127,10 +127,10 @@ def note_files(kind: type) -> None:
 
 
 def files_at(kind: type) -> Mapping[str, ModuleFile]:
-    """Returns the files that were noted for a class, by the names of their modules."""
+    """Returns the files that :func:`note_files` recorded for a class, by module name."""
     return _noted.get(kind, {})
 
 
 def defining_file(kind: type) -> ModuleFile:
-    """Returns the file that has defined a class."""
+    """Returns the file in which a class was defined."""
     return files_at(kind).get(kind.__module__) or file_of(kind.__module__)

@@ -1,7 +1,7 @@
 """Moves a state to code with the same types, mostly without copying. The result equals that of :func:`convert` (rule 46).
 
-An object changes its class in place if only the state refers to it, and if a conversion would give it just the attributes that
-it has. The *rest*, such as members of enums and constants of a module, is written as bytes and read again.
+An object changes its class in place if only the state refers to it and a conversion would neither add nor remove attributes. All
+other objects (the *rest*), such as enum members and module constants, are copied by encoding and decoding them.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ from paxos.machine.deploy.schema_changes import Changes
 from paxos.machine.state import StateSpec
 from paxos.machine.tables.stored import pinned, stores_in, tables_in
 
-#: The keys of a schema that describe a state begin with these prefixes.
+#: The prefixes of the schema keys that describe the state.
 _TYPES: Final = ("attribute ", "class ", "subclass ", "alias ", "note/", STORAGE)
 
 
 def plan(
     root: object, old: object, before: StateSpec, machine: object, after: StateSpec, limit: float
 ) -> Callable[[], None] | None:
-    """Returns a function that moves the state from ``old`` to the new ``machine``. Only that function changes anything.
+    """Returns a function that moves the state from ``old`` to the new ``machine``. Nothing changes until it is called.
 
-    None: the state needs :func:`convert`, or its rest has more than ``limit`` bytes. ``root`` is the object that the user holds.
+    Returns None if the state needs :func:`convert`, or if over ``limit`` bytes need copying. ``root`` is the user's object.
     """
     schema = schema_of(before)
     changes, initial = Changes(schema, after), attributes(machine)
@@ -59,7 +59,7 @@ def plan(
         )
         new = dict(zip(owned.rest, _copies([*owned.rest.values()], before, reader, limit), strict=True))
     except (Unstorable, Malformed):
-        return None  # `convert` mends the value, or raises the error with its location
+        return None  # `convert` repairs the value, or raises the error with its location
     stored = attributes(old)
     data = reader.defaults(changes.old[""]) | stored
     carried = {*initial, *stored, *reader.other_defaults(changes.old[""], type(machine))}
@@ -82,7 +82,7 @@ def _keeps_types(schema: Schema, after: StateSpec) -> bool:
 
 
 def _transients(machine: object) -> list[object]:
-    """Returns the transient values of an old object. They may refer to owned objects, because the new object builds its own."""
+    """Returns an old object's transient values. Their references into the state are harmless: the new object rebuilds them."""
     names = describe(type(machine)).transient
     return [value for name, value in vars(machine).items() if name in names]
 
@@ -121,7 +121,7 @@ def _copies(values: list[object], before: StateSpec, reader: OldReader, limit: f
         if written.tell() > limit:
             raise Unstorable(values, "is too large")
 
-    # This codec refuses the state machine, through which the rest would reach owned objects.
+    # Leave out the state machine's class: a reference to the machine would also copy the objects that change in place.
     codec = ClassCodec([each for each in before.stored.classes if each is not before.rules.owner], before.stored.fields)
     codec.write_state(values, write)
     return list(reader.decode_result(written.getvalue()))

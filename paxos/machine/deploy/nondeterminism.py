@@ -1,7 +1,7 @@
-"""Finds the usual mistakes in the source of a typed state machine, which would make its nodes differ.
+"""Finds common mistakes in the source of a typed state machine that would make the nodes diverge.
 
-A false refusal is worse than a miss, because the nodes also compare their states. So of all the code that a class reaches, this
-module checks only what a command obviously runs.
+A false positive is worse than a false negative, because the nodes also compare their states at run time. So this module does not
+check all the code that a class reaches, only the code that a command obviously runs.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ _NO_CONSTANT: Final = (
 _IMPORT: Final = "hides code from the checksum and the frozen copy. Write an import statement at the top of the file"
 _STOPS: Final = "is an OSError, which stops the nodes. Name its class in raises= of the command"
 
-#: The reason to refuse each function, by the name of its real module.
+#: Why each function is refused. The key is its name, qualified by the module that really defines it.
 _FUNCTIONS: Final = {
     name: why
     for why, names in {
@@ -73,7 +73,7 @@ _FUNCTIONS: Final = {
     }.items()
     for name in names.split()
 }
-#: These functions are deterministic if they get this many arguments.
+#: These functions are deterministic when called with at least this many arguments.
 _NEED_ARGUMENTS: Final = {
     "random.Random": (1, _RANDOM),
     "time.gmtime": (1, _CLOCK),
@@ -88,7 +88,7 @@ _NOT_STORED: Final = {
     **dict.fromkeys(["builtins.map", "builtins.filter", "builtins.iter", "builtins.zip", "builtins.reversed"], _CODE),
     **dict.fromkeys(["itertools.count", "itertools.cycle", "_thread.allocate_lock"], _CODE),
 }
-#: Installed libraries are allowed, but these objects of theirs hold the settings of the program.
+#: Installed libraries are allowed, except for these objects, which hold the program's settings.
 _SETTINGS: Final = "django.conf.settings", "flask.current_app.config", "decouple.config", "dynaconf.settings"
 #: Users often raise these subclasses of OSError as errors of their own domain.
 _OS_ERRORS: Final = PermissionError, TimeoutError, FileExistsError, FileNotFoundError, ConnectionError
@@ -128,11 +128,11 @@ class _Scan:
                 else:
                     flow = Flow(definition, node, holder, self._storage, self._rules.hints)
                     self._named.setdefault(flow.name, []).append(flow)
-                    if flow.is_function and not holder and definition.name != flow.name:  # it registers in this table
+                    if flow.is_function and not holder and definition.name != flow.name:  # added to a registry
                         self._named.setdefault(definition.name, []).append(flow)
 
     def mistakes(self) -> Iterator[tuple[Flow, Any, str]]:
-        """Yields each wrong node, with the reason."""
+        """Yields each offending AST node, with its flow and the reason."""
         rules = self._rules
         first = [] if rules.on_disk else [*_CONSTRUCTORS, *rules.hints]
         for names, check, callees in [
@@ -174,7 +174,7 @@ class _Scan:
         for flow in dict.fromkeys(running + unnamed):
             module, uses = flow.definition.module, text_of(flow.definition.node).uses
             selves = [kind for kind in classes if flow.holder in [base.__name__ for base in kind.__mro__]]
-            # A decorator may fill a table that no command reads.
+            # Ignore the registries that a decorator only fills: it is possible that no command reads them.
             changed = [each for node in flow.parents if flow not in running and (each := flow.changed_by(node))]
             filled = {*changed, *(getattr(each, "value", None) for each in changed)}
             for node in [each for each in flow.parents if each not in filled]:
@@ -200,7 +200,7 @@ class _Scan:
             for node in flow.given_at_import():
                 if not flow.is_allowed(node) and not has_allow(module.text, node):
                     yield flow, node, constants.flaw_in(module, node, flow.definition.member_of)
-        # The schema has the defaults of fields and the members of enums, whether a command reads them or not.
+        # Always check field defaults and enum members: they are part of the schema even if no command reads them.
         for kind in classes:
             fields = self._rules.attributes if kind is self._owner else self._rules.stored.fields.get(kind, ())
             used = [each for each in self._members(kind.__mro__, annotated_names(kind)) if each in running]
@@ -222,7 +222,7 @@ class _Scan:
         is_computed = self._members(self._bases(flow), path[:1], functions=True) or any(map(self._methods, path[1:]))
         return "" if is_computed else "state"
 
-    # -- what runs
+    # -- finding the code that runs
 
     def _bases(self, flow: Flow) -> Sequence[type]:
         kind = self._owner if flow.definition.member_of else self._stored.get(flow.holder)
@@ -263,7 +263,7 @@ class _Scan:
             return []
         if called(node.value) != "super" and flow.storage(node.value) != "state":
             return []
-        commands = self._rules.commands.methods  # a query that calls one gets TypeError
+        commands = self._rules.commands.methods  # a query that calls a command gets TypeError
         return [
             each for each in self._attributes(flow, node) if not (each.definition.member_of and each.name in commands)
         ]
@@ -322,12 +322,12 @@ class _Scan:
         ]
         return self._members(kind.__mro__, [*_CONSTRUCTORS, *(name for name in fields if name not in self._transient)])
 
-    # -- what is wrong
+    # -- finding mistakes
 
     def _in_query(self, flow: Flow, node: ast.AST) -> str | None:
         changed, path = flow.changed_by(node), path_of(getattr(node, "func", node))
         if isinstance(node, ast.Call) and len(path) == 3 and self._rules.hints.get(path[1]) is random.Random:
-            changed = None if path[2] == "getstate" else node.func  # a draw changes its generator
+            changed = None if path[2] == "getstate" else node.func  # drawing a number mutates the generator
         return _QUERY if changed and flow.storage(changed) == "state" and not _is_optional(flow, node) else None
 
     def _in_command(self, flow: Flow, node: ast.AST) -> str | None:
@@ -373,7 +373,7 @@ class _Scan:
         return _CODE if isinstance(node, ast.Lambda | ast.GeneratorExp) and flow.is_stored(node) else None
 
     def _has_cache(self, method: Flow) -> bool:
-        """Whether a method keeps its results for each object, although the object may change."""
+        """Whether a method caches its results by object identity, although the object may change."""
         kind: Any = self._stored.get(method.holder)
         has_cache = hasattr(type(inspect.getattr_static(kind, method.name, None)), "cache_clear")
         return has_cache and kind.__hash__ is object.__hash__
@@ -430,7 +430,7 @@ def _is_at_import(flow: Flow, node: ast.AST) -> bool:
 
 
 def _is_optional(flow: Flow, node: ast.AST) -> bool:
-    """Whether a helper has a flag, as in ``find(name, create=False)``. The flag may keep queries from reaching ``node``."""
+    """Whether a helper tests a flag, as in ``find(name, create=False)``, that may keep queries from reaching ``node``."""
     tests = [each.test for each in flow.parents if isinstance(each, ast.If) and each.lineno <= vars(node)["lineno"]]
     flags = [getattr(each, "operand", each) for test in tests for each in getattr(test, "values", [test])]
     return not flow.decorators and any(getattr(each, "id", "") in flow.parameters for each in flags)

@@ -20,12 +20,12 @@ from paxos.machine.deploy.schema_changes import MODEL, Changes, OldClass, defaul
 from paxos.machine.state import StateSpec, value_checksum
 
 _EXTRA, _PRIVATE = "__pydantic_extra__", "__pydantic_private__"
-#: The prefix for the name of a class in the code that receives the state. A reverse makes objects of those classes.
+#: Prefixes the name of a class that belongs to the code that receives the state. A reverse conversion creates such objects.
 _READY = "="
 
 
 class NoData:
-    """Stands for a value such as a function or an open file."""
+    """A placeholder for a value that cannot be stored, such as a function or an open file."""
 
 
 class OldWriter(ClassCodec):
@@ -77,7 +77,7 @@ class _Record:
 
 
 class _Value(_Record):
-    """The record of a frozen object, which may be a key."""
+    """The record of a frozen object. It is hashable, because the object may be a dict key."""
 
     def __eq__(self, other: object) -> bool:
         return type(other) is type(self) and vars(other) == vars(self)
@@ -122,21 +122,21 @@ def _fill_record(record: object, values: dict[str, Any]) -> None:
 
 
 class OldReader(ClassCodec):
-    """Reads one old state. ``take`` gets the new state machine, and the stored attributes of the old one."""
+    """Reads one old state. ``take`` is called with the new state machine and the stored attributes of the old one."""
 
     def __init__(self, changes: Changes, after: StateSpec, take: Callable[[Any, dict[str, Any]], None]) -> None:
         super().__init__(after.stored.classes, after.stored.fields, after.rules.owner)
         self._classes |= {_READY + name: kind for name, kind in self._classes.items()}
         self._changes, self._new, self._take = changes, after.codec, take
-        #: The dropped attributes and fields in which a value was not the default.
+        #: The dropped attributes and fields that held a non-default value.
         self.lost: set[str] = set()
-        #: The classes that stand for old classes and members, each with the reason. The new state must hold none of them.
+        #: Placeholders for old classes and enum members that do not convert, with the reason. The new state must hold none.
         self.stand_ins: dict[type, str] = {}
         self._records: dict[str, type] = {}
         self._members: dict[tuple[bytes, bytes], enum.Enum] = {}
 
     def defaults(self, old: OldClass) -> dict[str, object]:
-        """Returns the values in the body of an old class. An object that has never assigned one does not store it."""
+        """Returns the class-level defaults of an old class. An object stores such an attribute only once it is assigned."""
         found = {name: value for name, text in old.defaults.items() if (value := literal(text)) is not ...}
         return found | {name: self.decode_arguments(data, 0, (None,))[0] for name, data in old.encoded.items()}
 
@@ -178,7 +178,7 @@ class OldReader(ClassCodec):
 
     def class_named(self, name: bytes) -> type:
         text = name.decode()
-        # A factory of built-in sets would make the state unfit for checkpoints again.
+        # Substitute ordered sets: a factory of built-in sets would again produce a state that no checkpoint can hold.
         kind = {"set": OrderedSet, "frozenset": FrozenOrderedSet}.get(text) or self._classes.get(text)
         return kind or self._stand_in(type(text, (_Record,), {}), text)
 
@@ -216,7 +216,7 @@ class OldReader(ClassCodec):
             member = "|".join(names) or member
         elif member in members:
             return members[member]
-        # The members of a StrEnum or an IntEnum were equal to their values.
+        # Mix in int or str: members of the old IntEnum or StrEnum compared equal to their values.
         made: Any = cast("Any", enum.Enum)(
             name, {member: value}, type=type(value) if type(value) in (int, str) else None
         )
@@ -279,7 +279,7 @@ class OldReader(ClassCodec):
         )
         has_more = FIELDS_SET in names and (kind.__private_attributes__ or kind.model_config.get("extra") == "allow")
         if not (new or kept or has_more or old.dropped) and theirs == (*description.fields,):
-            return layout()  # the usual case runs no Python for an object
+            return layout()  # fast path: no Python code runs per object
         present = {*names, *new, *kept} - old.dropped
         order = [each for each in dict.fromkeys([*description.fields, *names]) if each in present]
 

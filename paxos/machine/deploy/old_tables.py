@@ -20,7 +20,7 @@ def stays(name: str, stored: Stored, machine: object, changes: Changes) -> bool:
 
 
 def take_rows(machine: object) -> None:
-    """Moves the rows of each mapping that was assigned in place of a table into that table. Call it in a transaction."""
+    """Where a conversion replaced a table with a mapping, restores the table with the mapping's rows. Needs a transaction."""
     own, tables = vars(machine), tables_in(machine)
     assigned: dict[str, dict[Any, Any]] = {}
     for name in [each for each in tables if own.get(each) is not tables[each]]:
@@ -39,7 +39,7 @@ def take_rows(machine: object) -> None:
 
 @contextlib.contextmanager
 def reversing(machine: object) -> Iterator[None]:
-    """Lets reverses change rows in place. Each table that they use becomes a dict, as its rows may now have earlier classes."""
+    """Lets reverse conversions change rows in place. Each table used becomes a dict, as its rows may now have older classes."""
     if (transaction := TRANSACTIONS.get(id(machine))) is None:
         yield
         return

@@ -1,4 +1,4 @@
-"""The user's own modules around a class: which they are, where a name comes from, and which statements fill a table."""
+"""Finds the user's own modules for a class, the origin of each name, and the statements that fill global registries."""
 
 from __future__ import annotations
 
@@ -68,8 +68,8 @@ class Module:
             raise file.replaced()
 
     def _fits_process(self) -> bool:
-        """Whether the source fits what the import has left: the cached bytecode, the functions and the plain constants."""
-        with contextlib.suppress(OSError):  # Python may keep no bytecode
+        """Whether the source matches the imported module: its cached bytecode, its functions and its plain constants."""
+        with contextlib.suppress(OSError):  # there may be no cached bytecode
             head = Path(importlib.util.cache_from_source(self.file.path)).read_bytes()[4:12]
             has_time = head[:4] == bytes(4) and not sys.dont_write_bytecode
             if has_time and int.from_bytes(head[4:], "little") != int(Path(self.file.path).stat().st_mtime):
@@ -114,7 +114,7 @@ class Module:
 
 
 def _is_young(path: Path) -> bool:
-    """Whether a file, or a link on its path, was written while this process ran."""
+    """Whether a file, or a symlink on its path, has changed since this process started."""
     try:
         return (
             max(each.lstat().st_ctime_ns for each in (path, *filter(Path.is_symlink, path.parents))) > process_start()
@@ -124,8 +124,8 @@ def _is_young(path: Path) -> bool:
 
 
 def functions_in(value: Any) -> Iterator[FunctionType]:
-    """Yields the functions in the body of a class, or behind a decorated function."""
-    # isinstance() would wake a lazy proxy.
+    """Yields the functions in a class body, or a single function, along with the functions that they wrap."""
+    # Avoid isinstance(): it would make a lazy proxy load its target.
     for each in [*vars(value).values()] if issubclass(type(value), type) else [value]:
         while issubclass(type(each), Declaration | FunctionType | staticmethod | classmethod | property):
             if isinstance(each, FunctionType):
@@ -145,7 +145,7 @@ _module: Final = cached(Module)
 
 
 class NameTarget(NamedTuple):
-    """The meaning of a name: a global name of a module, and then attributes. With an empty path, it is the module itself.
+    """A resolved name: a module and a path (a global name, then attributes). An empty path means the module itself.
 
     Without a module, the path is the full name of something in a library.
     """
@@ -190,7 +190,7 @@ class Program:
         return self._noted.get(name) or (file_of(name) if name in sys.modules else None)
 
     def _path(self, top: str) -> Path | None:
-        """Returns the file or the folder of a module that is in no package. It imports nothing."""
+        """Returns the file or folder of a top-level module, without importing it."""
         if file := self._file(top):
             paths = [*file.names.get("__path__", ()), file.path]
         else:
@@ -213,7 +213,7 @@ class Program:
         return _module(self._file(name) or file_of(name))
 
     def run_import(self, module: Module, how: Import) -> None:
-        """Imports a module of the user that a function would import later. It may fill a table."""
+        """Imports now a user module that a function imports lazily, because the import may fill a registry."""
         if isinstance(how.statement, ast.Import):
             self.module(how.alias.name)
         elif how.alias.name != "*":
@@ -228,7 +228,7 @@ class Program:
         return sorted(module.bound.keys() - {"*"} | brought)
 
     def resolve(self, module: Module, use: Use, trail: Trail) -> list[NameTarget]:
-        """Returns all that a name may stand for. Adds the imports on the way to ``trail``."""
+        """Returns every target that a name may refer to. Adds the imports that lead there to ``trail``."""
         if use.imports:
             return [each for how in use.imports for each in self._imported(module, how, use.path, trail, ())]
         return self._global(module, use.path, trail, ()) or [NameTarget(module, use.path)]
@@ -265,10 +265,10 @@ class Program:
         lazy = self._global(inner, ("__getattr__",), trail, way) if path else []
         return [NameTarget(inner, path), *lazy]
 
-    # -- statements that change what other statements have defined
+    # -- statements that mutate globals defined elsewhere
 
     def changes(self, module: Module) -> dict[NameTarget, list[ast.stmt]]:
-        """Returns the statements of a module that change a global when they are imported, by that global."""
+        """Maps each global that a module changes at import time to the statements that change it."""
         if module not in self._changes:
             found: dict[NameTarget, list[ast.stmt]] = {}
             for statement in module.body:
@@ -291,7 +291,7 @@ class Program:
                     any(map(is_instrument, (value, inspect.getattr_static(value, "".join(path[1:2]), None))))
                     and path[1:]
                 ):
-                    continue  # the program sets up its logger
+                    continue  # configuring a logger or a metric is not a relevant change
                 if verb == "assigns" or (verb == "may change" and _can_change(value, path[1:])):
                     yield NameTarget(definer, path[:1])
                 elif verb != "may change":
@@ -301,14 +301,14 @@ class Program:
                         yield from (NameTarget(at, name) for at, name in given if _is_table(at.names.get(name[0])))
 
     def is_imported(self, module: Module, use: Use) -> bool:
-        """Whether the imports of a name in a function have run."""
+        """Whether the modules that a function imports locally for this name are already loaded."""
         return all(
             (module.origin(statement) if isinstance(statement, ast.ImportFrom) else alias.name) in sys.modules
             for statement, alias in use.imports
         )
 
     def _globals(self, module: Module, use: Use) -> list[tuple[Module, tuple[str, ...]]]:
-        """Like :meth:`resolve`, but for code that the class may not reach. So it must not import a module for that code."""
+        """Like :meth:`resolve`, but skips local imports that have not run, because the class may never reach this code."""
         found = self.resolve(module, use, set()) if self.is_imported(module, use) else []
         return [(definer, path) for definer, path in found if definer and path]
 
@@ -320,14 +320,14 @@ class Program:
         return self._loaded
 
     def may_fill(self, module: Module, name: str) -> list[Module]:
-        """Returns the modules that may fill a global, if it is a table."""
+        """Returns the modules that may add entries to a global, if that global is a registry."""
         value = module.names.get(name)
         return (
             self.importers(module, name) if _is_table(value) or (isinstance(value, type) and _has_table(value)) else []
         )
 
     def importers(self, module: Module, name: str) -> list[Module]:
-        """Returns the modules that import a global, or a function that changes it. Parsing all modules would take too long."""
+        """Returns the modules that import a global or one of its mutators. This filter avoids parsing every module."""
         if (module, name) in self._fillers:
             return self._fillers[module, name]
         value = module.names.get(name)
@@ -347,7 +347,7 @@ def _for_name(how: Import, name: str) -> Import:
 
 
 def _called(module: Module, path: tuple[str, ...]) -> Iterator[ast.AST]:
-    """Yields the functions that the call of a global, or of its method, runs at once."""
+    """Yields the functions that run directly when a global, or one of its methods, is called."""
     for each in [*module.defining(path[0]), *module.defining(type(module.names.get(path[0])).__name__)]:
         if isinstance(each, ast.FunctionDef):
             yield each
@@ -376,7 +376,7 @@ def _can_change(value: object, attributes: tuple[str, ...]) -> bool:
 
 
 def _is_table(value: object) -> bool:
-    """Whether a value is something in which other code may register."""
+    """Whether a value may be a registry, to which other code adds entries."""
     if inspect.isfunction(value):
         return hasattr(value, "register")  # singledispatch
     is_users = not isinstance(value, type) and not is_standard(type(value).__module__)
@@ -384,7 +384,7 @@ def _is_table(value: object) -> bool:
 
 
 def parts_of(value: Any, depth: int = 6) -> Iterator[object]:
-    """Yields a value, and all that its tables hold."""
+    """Yields a value and, recursively, the contents of its containers."""
     yield value
     if depth and issubclass(type(value), TABLES):
         for each in [*value.items()] if hasattr(value, "items") else [*value]:

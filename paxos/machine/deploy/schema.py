@@ -26,7 +26,7 @@ from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine
 
 #: Maps each key to a type, as text. It is the same on every Python. A key is a noun and a name, such as ``class Order``.
-#: The name of a part follows after ``_PART``, as in ``class Order/field note``.
+#: A key for a part adds ``_PART`` and the part's name, as in ``class Order/field note``.
 Schema = Mapping[str, str]
 
 #: The keys of the checksums of the user's code, of its conversions, and of the entries that the user has declared.
@@ -49,8 +49,8 @@ def schema_of(state: StateSpec) -> Schema:
     entries, source, apart = dict(_entries(state)), source_of(owner), set(_library_keys(state))
     recipes = [base.__name__ for base in owner.__mro__ if of_library(base) and _is_named_base(base, owner)]
     entries |= {STORAGE: _storage(owner), "bases": ", ".join(recipes)}
-    # A subclass that no annotation names may come and go, because it may have nothing to do with the state.
-    # Only a conversion reads the notes.
+    # The layout checksum omits subclasses that no annotation names, because they may be unrelated to the state.
+    # It also omits the notes, which only a conversion reads.
     own = {
         key: text
         for key, text in entries.items()
@@ -64,7 +64,7 @@ def schema_of(state: StateSpec) -> Schema:
 
 
 def identity(schema: Schema) -> tuple[str, str]:
-    """Returns what two classes must share to be the same version. A new release of this library does not change it."""
+    """Returns the checksums that identify a version of a class. A new release of this library does not change them."""
     return schema[CODE], schema[_LAYOUT]
 
 
@@ -88,7 +88,7 @@ def _storage(owner: Any) -> str:
 
 
 def _library_keys(state: StateSpec) -> Iterator[str]:
-    """Yields the keys that a recipe declares. The library changes those with its own ``versions``."""
+    """Yields the schema keys that a recipe declares. The library tracks changes to them with its own ``versions``."""
     for base in filter(of_library, state.rules.owner.__mro__):
         yield from (f"attribute {name}" for name in annotated_names(base))
         yield from (f"command {name}" for name in vars(base))
@@ -98,7 +98,7 @@ def _library_keys(state: StateSpec) -> Iterator[str]:
 
 def _entries(state: StateSpec) -> Iterator[tuple[str, str]]:
     rules = state.rules
-    # No checkpoint has a value from the class body until a command assigns the attribute. So a new default changes the state.
+    # Include the defaults: checkpoints omit an attribute until it is assigned, so a new class-level default changes the state.
     yield from (
         (f"attribute {name}", shape.text + _default(rules.owner, name)) for name, shape in rules.attributes.items()
     )
@@ -132,7 +132,7 @@ def _class_entries(key: str, kind: type, annotations: Annotations) -> Iterator[t
         derived = "".join(f", derived from {name}" for name in bases if name != type_name(kind))
         yield key, "a TypedDict" if description is None else description.style + derived
         if description is not None and not issubclass(kind, tuple) and len(annotations.fields[kind]) > 1:
-            # The order shows in the bytes of a result, and so in the checksums that nodes compare.
+            # Field order affects the encoding of a result, and so the checksums that nodes compare.
             yield f"{key}{_PART}{_ORDER}", ", ".join(annotations.fields[kind])
         for name, shape in annotations.fields[kind].items():
             yield f"{key}{_PART}field {name}", shape.text + ("" if description is None else _default(kind, name))
@@ -148,7 +148,7 @@ def differences(stored: Schema, own: Schema) -> list[str]:
     if identity(stored) == identity(own):
         return []
     old, new = ({at.partition(".")[0] for at in each if at.startswith(CODE) and "." in at} for each in (stored, own))
-    if len(old - new) == len(new - old) == 1:  # the stored schema may come from an equal class with another name
+    if len(old - new) == len(new - old) == 1:  # the same class may have been renamed
         (was,), (now,) = old - new, new - old
         stored = {now + at[len(was) :] if at.partition(".")[0] == was else at: text for at, text in stored.items()}
     found, code = [], []
@@ -161,11 +161,11 @@ def differences(stored: Schema, own: Schema) -> list[str]:
         if whole == CODE:
             change = "is new" if key not in stored else "has changed" if key in own else "is gone"
             declared = [f"{sort} {part.partition('.')[2]}" for sort in ("attribute", "command")]
-            if all((each in stored) == (each in own) for each in declared):  # else another sentence names it
+            if all((each in stored) == (each in own) for each in declared):  # otherwise it is reported separately
                 code.append(f"{part} {change}")
             continue
         if part == _ORDER and {*stored.get(key, "").split(", ")} != {*own.get(key, "").split(", ")}:
-            continue  # other sentences name these fields
+            continue  # added and removed fields are reported separately
         if on_both_sides or not (part or noun == "subclass"):
             found.append(_sentence(whole, part, stored.get(key), own.get(key)))
     return found + code or ["the code has changed"]

@@ -1,4 +1,4 @@
-"""Compares a stored schema with new code: which parts of the state convert by their names, and which need the user."""
+"""Compares a stored schema with new code: which parts of the state convert by name, and which need a hand-written conversion."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ _STANDARD: Final[dict[str, type]] = {
 }  # fmt: skip
 
 
-# -- what a schema keeps for the time when its code is gone
+# -- notes: the facts that a conversion needs once the old code is gone
 
 
 def notes(state: StateSpec) -> Iterator[tuple[str, str]]:
@@ -72,7 +72,7 @@ def notes(state: StateSpec) -> Iterator[tuple[str, str]]:
 
 
 def _items(state: StateSpec) -> str:
-    """Returns the types in the brackets of the bases, as in ``Queue[Mail]``."""
+    """Returns the type arguments of the base classes, such as ``Mail`` in ``Queue[Mail]``."""
     bases = [each for base in state.rules.owner.__mro__ for each in vars(base).get("__orig_bases__", ())]
     hints = [hint for base in bases for hint in get_args(base) if not isinstance(hint, TypeVar)]
     return " | ".join(state.stored.copy().shape(hint, AnnotationSite("", True)).text for hint in hints)
@@ -99,7 +99,7 @@ def _unannotated(kind: type) -> list[str]:
 
 
 def undeclared(classes: list[type]) -> Iterator[tuple[str, str]]:
-    """Yields the entries of classes that a state holds, although its schema lacks them."""
+    """Yields schema entries for classes that occur in a state but not in its schema."""
     yield from _class_notes(classes)
     for kind in classes:
         key = f"class {type_name(kind)}"
@@ -115,7 +115,7 @@ def undeclared(classes: list[type]) -> Iterator[tuple[str, str]]:
 
 
 def literal(text: str) -> Any:
-    """Returns the value for which :func:`exact` gave a text, or ``...`` if the text does not show it."""
+    """Parses a text from :func:`exact` back into its value. Returns ``...`` if the text is not a literal."""
     try:
         return ast.literal_eval(parsed(text, mode="eval"))
     except (SyntaxError, ValueError):
@@ -139,7 +139,7 @@ def _split(text: str, separator: str) -> list[str]:
 
 
 def _choices(text: str, aliases: Mapping[str, str]) -> Iterator[tuple[str, list[str]]]:
-    """Yields the name and the arguments of each choice of a union. Ignores limits, because they apply only to calls."""
+    """Yields the name and type arguments of each member of a union. Ignores value constraints, which apply only to calls."""
     for limits in [*_LIMITS.finditer(_masked(text))][::-1]:
         text = text[: limits.start()] + text[limits.end() :]
     for choice in _split(text, " | "):
@@ -162,7 +162,7 @@ class OldClass:
         self.by_value = False
         #: The texts of the types, of the defaults, and of the values of an enum.
         self.fields, self.defaults, self.members = dict[str, str](), dict[str, str](), dict[str, str]()
-        #: The defaults whose text does not show their value.
+        #: The defaults that cannot be parsed back from their text, as encoded bytes.
         self.encoded: dict[str, bytes] = {}
         #: Only for the state machine: the checksums of the values that ``__init__`` sets.
         self.initial: dict[str, str] = {}
@@ -177,7 +177,7 @@ class OldClass:
 
 @cached
 def defaults_of(kind: Any) -> dict[str, Callable[[], object]]:
-    """Returns a function for each field that gets the same default on all nodes."""
+    """Returns a default factory for each field whose default is the same on all nodes."""
     if issubclass(kind, tuple):
         written: Any = [(name, value, None, ...) for name, value in getattr(kind, "_field_defaults", {}).items()]
     else:
@@ -216,16 +216,16 @@ class Changes:
         for name, field in [self.gone[each] for each in self.gone if each in drop]:
             del self.old[name].fields[field]
             self.old[name].dropped.add(field)
-        #: The classes that do not convert by themselves, each with a reason.
+        #: The classes that do not convert automatically, each with a reason.
         self.changed = {name: why for name in [*self.old] if name and (why := self._why_changed(name))}
         items = schema.get(f"{_NOTE}/items", ANY)
         #: The changed classes that the state is known to hold.
         self.held = self.changed_in(
             " | ".join([items, schema.get(f"{_NOTE}/shown", ANY), *self.old[""].fields.values()])
         )
-        #: Why the items of a recipe do not convert by themselves, or an empty text.
+        #: Why the items of a recipe do not convert automatically, or "" if they do.
         self.items = self._why_left("each item", items, _items(after) or ANY)
-        #: The old attributes that do not convert by themselves, each with a reason.
+        #: The old attributes that do not convert automatically, each with a reason.
         self.left: dict[str, str] = {}
         owner = after.rules.owner.__name__
         for name, text in self.old[""].fields.items():
@@ -279,7 +279,7 @@ class Changes:
         )
 
     def why_not(self, where: str, old: str, new: str | None) -> str:
-        """Returns why the values of an old type do not fit a new one, or an empty text."""
+        """Returns why the values of an old type do not fit a new type, or "" if they fit."""
         if new is None:
             return f"{where} is gone"
         return "" if self._fits(old, new, ()) else f"{where} was `{old}`, and is `{new}` now"
@@ -342,7 +342,7 @@ class Changes:
     def _is_within(
         self, old: str, parts: list[str], new: str, wanted: list[str], fits: Callable[[str, str], bool]
     ) -> bool:
-        if ANY in (old, new) or (old, new) == ("int", "float"):  # a new annotation may say more than the old one did
+        if ANY in (old, new) or (old, new) == ("int", "float"):  # a new annotation may be more specific than Any
             return True
         if old == "Literal":
             value = literal(parts[0])

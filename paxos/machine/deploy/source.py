@@ -1,7 +1,7 @@
 """The code that a typed state machine reaches in the user's own modules, and its checksum.
 
 The unit is a top-level statement, so a class is hashed whole. Only the state machine's class and its bases are hashed by member,
-because their queries may change freely. Doubtful code is included: that may cost an extra upgrade, but never loses data.
+because their queries may change freely. When in doubt, code is included: that may cost an extra upgrade, but never loses data.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ from paxos.machine.deploy.syntax import (
 )
 from paxos.machine.methods import Declaration
 
-#: Where the library enters the code. "hook" includes ``wake``. "class" is the rest of the class body, with the classes of the
-#: state, the arguments and the events.
+#: The kinds of entry point into the user's code. "hook" includes ``wake``. "class" is the rest of the class body, with the
+#: classes of the state, the arguments and the events.
 ROOTS: Final = ("class", "__init__", "command", "hook", CONVERT, "query")
 #: The global in which a module of a frozen copy stores the checksum of its class, by name.
 STATED: Final = "__checksums__"
@@ -49,11 +49,11 @@ STATED: Final = "__checksums__"
 
 @dataclass(frozen=True)
 class ClassSource:
-    """The identity of the code of a class. A frozen copy has the same one as its original."""
+    """Identifies the code of a class. A frozen copy has the same identity as its original."""
 
     checksum: str
     parts: Mapping[str, str]
-    """A short checksum for each name, such as ``Bank.deposit`` or ``FEE``. They are for messages."""
+    """A short checksum for each name, such as ``Bank.deposit`` or ``FEE``. Used in messages to name what changed."""
     conversion: str
     """The names and checksums of the conversions; see :class:`paxos.machine.deploy.steps.Conversions`."""
 
@@ -73,12 +73,12 @@ class Definition:
 
     name: str
     node: ast.AST
-    """A function, a whole class, or another statement. The state machine and its bases come member by member."""
+    """A function, a whole class, or another statement. The state machine and its bases are split into their members."""
     file: str
     text: str = field(repr=False)
     """The source of the whole file."""
     member_of: type | None
-    """The class of the state machine, or the base of it, that has this member."""
+    """The class that defines this member: the state machine's class or one of its bases."""
     roots: set[str]
     """The :data:`ROOTS` from which this code is reached."""
     _piece: CodePiece = field(repr=False)
@@ -138,7 +138,7 @@ class _Outline:
         #: The user's classes among the class and its bases, with their statements.
         self.classes = {kind: found[-1] for kind in owner.__mro__ if (found := self.locate(kind))}
         self.others = [kind for kind in owner.__mro__ if kind not in self.classes]
-        #: Each member with its root. A member that is reached only by its name has no root.
+        #: Maps each member to its entry in ROOTS, or to "" if it is reached only when other code names it.
         self.members: dict[CodePiece, str] = {}
         for kind, (module, node, _) in self.classes.items():
             assert isinstance(node, ast.ClassDef)
@@ -173,7 +173,7 @@ class _Outline:
         if not is_loaded or (module := self.program.module(name)) is None:
             return []
         own = [each for each in functions_in(value) if each.__code__.co_qualname.startswith(qualified)]
-        if own and not any(each.__globals__ is module.names for each in own):  # exec has made it
+        if own and not any(each.__globals__ is module.names for each in own):  # created by exec()
             return []
         ways = [way for way in module.find(qualified) if isinstance(way[-1], ast.ClassDef) == isinstance(value, type)]
         lines = [each.__code__.co_firstlineno for each in own]
@@ -197,7 +197,7 @@ outline_of: Final = cached(_Outline)
 
 
 class Reach:
-    """All that a class reaches from some of :data:`ROOTS`. Raises ConfigError if a file has changed since its import.
+    """The code that a class reaches from the given :data:`ROOTS`. Raises ConfigError if a file has changed since its import.
 
     The search order does not depend on module names. So that order can be used to number definitions with the same name.
     """
@@ -209,7 +209,7 @@ class Reach:
         self.tokens: dict[CodePiece, list[str]] = {}
         #: The label of each global, and of each object that has no global name.
         self.labels: dict[object, str] = {kind: f"<{at}>" for at, kind in enumerate(outline.classes)}
-        #: The pieces that define or change the thing with each label. Code without source has none.
+        #: Maps each label to the pieces that define or change the labeled object. The list is empty if there is no source.
         self.pieces: dict[str, list[CodePiece]] = {}
         self.trail: Trail = set()
         self._taken: Counter[str] = Counter()
@@ -248,7 +248,7 @@ class Reach:
         while True:
             while self._waiting:
                 self._read(self._waiting.popleft())
-            # `self.accounts.get` is not the query `get`, unless other variables may hold the state machine.
+            # Match only attributes of `self`, unless `self` escapes: `self.accounts.get` does not refer to a query `get`.
             names = self._of_self | self._attributes if self._gives_self else self._of_self
             everything = self._gives_self and self._reflects
             self._add(each for each in self.outline.members if everything or names.intersection(_names(each.node)))
@@ -269,7 +269,7 @@ class Reach:
         self._reflects |= text.reflects
         if piece in self.outline.members:
             self._of_self |= text.of_self
-            # A decorator gets the object, too. So does a function that is assigned in the class body.
+            # `self` also escapes to a decorator, and to a function that is assigned in the class body.
             is_method = any(hasattr(vars(piece.holder).get(name), "__get__") for name in _names(piece.node))
             is_wrapped = (
                 is_method and not is_ordinary_method(piece.node) and getattr(piece.node, "value", True) is not None
@@ -277,7 +277,7 @@ class Reach:
             self._gives_self |= text.gives_self or is_wrapped
 
     def _use(self, piece: CodePiece, use: Use) -> str:
-        """Follows a name, and returns the token for it."""
+        """Adds the code that a name refers to, and returns the token for the name."""
         around = self.outline.around(piece.holder)
         if use.path[0] in around and not use.imports:
             value = around[use.path[0]]
@@ -343,7 +343,7 @@ class Reach:
                 self._use(CodePiece(module, module.body[0]), Use((name,)))
 
     def _object(self, value: type | FunctionType) -> str:
-        """Follows a class or a function to which no global name has led, and returns its label."""
+        """Adds a class or function that was not reached through a global name, and returns its label."""
         if value not in self.labels:
             pieces = self.outline.locate(value)
             first = value.__qualname__.partition(".")[0]
@@ -362,13 +362,13 @@ class Reach:
         return self.program.changes(module).get(target, [])
 
     def _add_changes(self, target: NameTarget) -> None:
-        """Adds the statements that fill a global at the import, and the subclasses that a class keeps track of."""
+        """Adds the statements that fill a global at import time, and the subclasses that a class keeps track of."""
         definer, (name,), label = target.module, target.path, self.labels[target]
         assert definer is not None
         value, is_machine = definer.names.get(name), label.startswith("<")
         modules = {*self._modules, *self.program.may_fill(definer, name)}
         found = [CodePiece(module, each) for module in modules for each in self._changes(target, module)]
-        # The rest of the program may register code. Its other changes are start-up code, and make a variable non-constant.
+        # From unreached modules, keep only registrations of code. Other changes are start-up code and make a global non-constant.
         has_code = any(map(callable, parts_of(value)))
         found = [
             each for each in found if has_code or each.module in self._modules or isinstance(each.node, DEFINITIONS)
@@ -394,7 +394,7 @@ class Reach:
             self._add(self.pieces[label])
 
     def named(self) -> Iterator[tuple[str, str, list[CodePiece]]]:
-        """Yields the label, the display name, and the pieces of all that was reached."""
+        """Yields the label, the display name, and the pieces of each definition that was reached."""
         for piece in self.outline.members:
             if piece in self.tokens:
                 name = ".".join(filter(None, [piece.holder.__name__, *_names(piece.node)[:1]]))
@@ -442,7 +442,7 @@ def _conversion(owner: type, name: str, reach: Reach) -> str:
 
 @cached
 def source_of(owner: type) -> ClassSource:
-    """Returns the identity of the code that decides what a class does with a value.
+    """Returns the identity of the code that determines how a class applies values.
 
     Raises TypeError if the class has a mistake, and ConfigError if one of its files has changed since the import.
     """
@@ -455,7 +455,7 @@ def source_of(owner: type) -> ClassSource:
         parts.setdefault(name, []).append(checksum)
     short = {name: checksum_of(each)[:8] for name, each in parts.items()}
     conversions = " ".join(f"{name}={_conversion(owner, name, reach)}" for name in methods_of(owner))
-    # Use the checksum that a frozen copy states: the search depends on the values of variables, and a copy borrows some.
+    # Prefer a frozen copy's recorded checksum: the search depends on variable values, and a copy borrows some from live code.
     stated = defining_file(owner).names.get(STATED, {}).get(owner.__name__)
     return ClassSource(stated or checksum_of(whole), short, conversions)
 

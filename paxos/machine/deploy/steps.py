@@ -1,7 +1,7 @@
 """The numbered conversions of a class, and which of them lie between two releases (rule 38).
 
 ``upgrade_from_2`` is the second conversion, and ``downgrade_to_2`` is its reverse. A state has been through all conversions up to
-the highest number in the class that holds it. So two schemas alone say which methods run.
+the highest number in the class that holds it. So the old and the new schema are enough to determine which methods run.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ _MISSPELLED: Final = re.compile(r"(up|down)grade_?(from|to)_?v?\d*")
 
 
 class Steps(NamedTuple):
-    """The work on a state that new code needs, apart from matching its names."""
+    """The steps that prepare a state for new code, beyond matching attributes by name."""
 
     up: tuple[str, ...] = ()
     """The conversions that run. They are methods of the class that gets the state."""
     down: tuple[str, ...] = ()
-    """The reverses that run. They are methods of the class that holds the state now."""
+    """The reverse conversions that run. They are methods of the class that holds the state now."""
     drop: tuple[str, ...] = ()
     """The attributes and fields whose values may be lost, such as ``limit`` and ``Order.note``."""
     only_defaults: bool = False
-    """Whether the conversion must fail if one of these values is not the default."""
+    """Whether the conversion must fail if a value in ``drop`` differs from its default."""
 
 
 def is_step(name: str) -> bool:
@@ -43,18 +43,18 @@ def _number(name: str) -> int:
 
 
 def methods_of(owner: type) -> dict[str, Any]:
-    """Returns the conversions and reverses of a class by name. A conversion is None if only its number is left."""
+    """Returns the conversions and their reverses by name. A removed conversion that still reserves its number is None."""
     found = {name: each for base in owner.__mro__[::-1] for name, each in vars(base).items() if is_step(name)}
     return {name: found[name] for name in sorted(found) if found[name] or name.startswith(f"{CONVERT}_")}
 
 
 def next_name(owner: type) -> str:
-    """Returns the name for a further conversion of a class."""
+    """Returns the name that the next conversion of a class should have."""
     return f"{CONVERT}_{max(map(_number, methods_of(owner)), default=0) + 1}"
 
 
 def check_methods(owner: type, *, on_disk: bool) -> None:
-    """Raises TypeError if the conversions of a class have a wrong form, or a gap."""
+    """Raises TypeError if a conversion has a wrong name or signature, or if the numbering has a gap."""
     methods = methods_of(owner)
     for name in filter(_MISSPELLED.fullmatch, dir(owner)):
         method = inspect.getattr_static(owner, name)
@@ -82,7 +82,7 @@ def _has_form(method: Any) -> bool:
 
 
 class Conversions:
-    """The conversions in a schema. Its ``text`` has ``name=checksum`` for each method. If set to None, its checksum is empty."""
+    """The conversions in a schema. ``text`` lists ``name=checksum`` for each method. A method set to None has no checksum."""
 
     def __init__(self, text: str) -> None:
         pairs = [each.partition("=")[::2] for each in text.split()]
@@ -110,11 +110,11 @@ class Conversions:
         return Steps(tuple(new._up[each] for each in up), tuple(self._down[each] for each in down))
 
     def lacking_reverses(self, count: int) -> list[str]:
-        """Returns the missing methods on the way back to a state that has had ``count`` conversions."""
+        """Returns the reverse methods that are missing for a rollback to the state after ``count`` conversions."""
         return [f"{REVERSE}_{number}" for number in range(count + 1, self.count + 1) if number not in self._down]
 
     def check_count(self, new: Conversions) -> None:
-        """Raises TypeError if new code has fewer conversions. The node cannot tell if that code is older or just tidied up."""
+        """Raises TypeError if ``new`` has fewer conversions: it could be older code, or newer code that deleted the methods."""
         if new.count < self.count:
             raise TypeError(
                 f"the state has had conversion {self.count}, which this code lacks. If you have only removed the method, keep "

@@ -1,7 +1,7 @@
 """Reads a piece of source: its normal form, and the names that it uses and changes. Nothing here looks at a running program.
 
-The normal form is a list of tokens, from which the checksums of code are computed. So a change of the tokens makes
-all frozen copies useless.
+The normal form is a list of tokens, from which the checksums of code are computed. So any change to how tokens are generated
+invalidates all frozen copies.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _ORDINARY_DECORATORS: Final = frozenset({
     "abstractmethod", "cache", "cached_property", "classmethod", "command", "contextmanager", "deleter", "final", "lru_cache",
     "overload", "override", "property", "query", "setter", "staticmethod",
 })  # fmt: skip
-#: With these, code finds attributes that it does not name.
+#: Reflection: these names let code access attributes without naming them.
 _REFLECTION: Final = frozenset({
     "getattr", "hasattr", "dir", "vars", "eval", "exec", "attrgetter", "methodcaller", "getmembers",
     "__getattribute__", "__dict__",
@@ -71,7 +71,7 @@ def lines_of(node: Any) -> range:
 
 
 def has_allow(text: str, node: Any) -> bool:
-    """Whether ``# paxos: allow`` is in a line of a statement, or in the head of one with a body. ``text`` is its file."""
+    """Whether a statement has a ``# paxos: allow`` comment (in its header, if it has a body). ``text`` is the file's source."""
     body = getattr(node, "body", None)
     last = max(node.lineno, body[0].lineno - 1) if isinstance(body, list) else node.end_lineno
     return any(map(_ALLOW.search, text.split("\n", last)[node.lineno - 1 : last]))
@@ -178,24 +178,24 @@ class Text:
 
     def __init__(self, node: ast.AST) -> None:
         self.tokens: list[str | Use] = []
-        #: The expressions that the uses come from.
+        #: The Use for each expression that refers to a non-local name.
         self.uses: dict[ast.AST, Use] = {}
-        #: All names of attributes, and all strings that may be one.
+        #: All attribute names, and all strings that could be attribute names.
         self.attributes: set[str] = set()
         #: The names in strings that may be types, as in ``Tree = list["Leaf"]``.
         self.quoted: list[str] = []
         #: The imports inside the definition.
         self.imports: list[Import] = []
-        #: Whether it finds attributes by computed names.
+        #: Whether the definition looks up attributes by computed names.
         self.reflects = False
-        #: For a method: the attributes of ``self``, and whether other code gets ``self``.
+        #: For a method: the attributes of ``self`` that it uses, and whether ``self`` escapes to other code.
         self.of_self: set[str] = set()
         self.gives_self = False
         self._self = ""
         if isinstance(node, FUNCTIONS) and ("staticmethod",) not in map(path_of, getattr(node, "decorator_list", ())):
             first = [*node.args.posonlyargs, *node.args.args, node.args.vararg][0]
             self._self = first.arg if first else ""
-        # A long chain of `elif` would be too deep for a recursion.
+        # Use an explicit stack: a long `elif` chain would exceed the recursion limit.
         waiting: list[tuple[object, _NameContext]] = [(node, _NameContext({}))]
         while waiting:
             value, context = waiting.pop()
@@ -219,7 +219,7 @@ class Text:
             self._note(node, context)
             yield f"({type(node).__name__}", context
             for field, value, inner in _fields(node, context):
-                # Later Pythons add fields, which are empty in older code.
+                # Empty fields yield no tokens, because newer Pythons add AST fields that are empty for older syntax.
                 values = value if isinstance(value, list) else [] if value is None else [value]
                 for each in values:
                     if isinstance(each, ast.Import | ast.ImportFrom):
@@ -232,7 +232,7 @@ class Text:
     def _name(self, node: ast.AST, path: tuple[str, ...], context: _NameContext) -> str | Use:
         self.attributes.update(path[1:])
         self.reflects |= not _REFLECTION.isdisjoint(path)
-        if context.at_import:  # the body of a class sees its members
+        if context.at_import:  # in a class body, a bare name may refer to a member
             self.of_self.add(path[0])
         elif path[0] == self._self:
             self.of_self.update(path[1:2])
@@ -301,7 +301,7 @@ def unresolved_tokens(node: ast.AST) -> list[str]:
 
 @cached
 def import_uses(node: ast.AST, called: bool) -> list[tuple[ast.AST, Use, bool]]:
-    """Returns the names that a statement reads at the import, and whether it calls each. ``called``: all its code runs."""
+    """Returns the names that a statement reads at import time, and whether it calls each. ``called`` includes nested bodies."""
     nodes, uses = [*(ast.walk(node) if called else _running([node], classes=False))], text_of(node).uses
     hints = [getattr(each, field, None) for each in nodes for field in ("annotation", "returns")]
     idle = {part for each in hints if each for part in ast.walk(each)}
@@ -312,7 +312,7 @@ def import_uses(node: ast.AST, called: bool) -> list[tuple[ast.AST, Use, bool]]:
 
 
 def is_cached_result(node: ast.AST) -> bool:
-    """Whether a function is a variable in disguise, as ``@cache def get_settings()`` is."""
+    """Whether a function acts as a lazily computed variable, such as ``@cache def get_settings()``."""
     if not isinstance(node, ast.FunctionDef) or any(ast.iter_child_nodes(node.args)):
         return False
     return any(
@@ -351,13 +351,13 @@ def _holder(node: ast.AST) -> tuple[str, ...]:
 
 @cached
 def effects_of(node: ast.AST, calls: int = 0) -> list[NameEffect]:
-    """Returns the effects of a statement. ``calls=1``: of calling this function. ``calls=2``: also of calling its result."""
+    """Returns the effects of running a statement, of calling a function (``calls=1``), or of also calling its result (2)."""
     return [*(_of_call(node, {}, calls) if calls else _effects([node], {}))]
 
 
 @cached
 def writes_of(statement: ast.AST) -> list[tuple[ast.AST, Use]]:
-    """Returns the plain changes of globals in a statement, also in its functions and in the part that only a script runs."""
+    """Returns a statement's direct writes to globals, including those in its functions and under a ``__main__`` guard."""
     script = (
         statement.body
         if isinstance(statement, ast.If) and _is_skipped(statement) and "__main__" in ast.unparse(statement.test)

@@ -14,7 +14,7 @@ cdef enum:
     STR, BYTES, INT, FLOAT, DATE, DATETIME, TIME, ID, MORE
 
 cdef enum:
-    # The first byte of an integer. A short one adds its length to POSITIVE, or subtracts it from NEGATIVE.
+    # The first byte of an encoded integer. Up to 64 bits, it is POSITIVE + length or NEGATIVE - length.
     HUGE_NEGATIVE = 0x00
     NEGATIVE = 0x7F
     POSITIVE = 0x80
@@ -59,7 +59,7 @@ cdef bytes _tuple(object key_type, object key, bint whole):
 
 
 cdef bytes _part(object key_type, object key):
-    """A text needs a terminator within a tuple. The terminator sorts before all characters."""
+    """Encodes one element of a tuple key. A str or bytes gets a terminator, which sorts before all characters."""
     data = encode_key(key_type, key)
     return data.replace(b"\0", b"\0\1") + b"\0\0" if type(key_type) is int and key_type <= <int>BYTES else data
 

@@ -14,7 +14,7 @@ cdef class Rows:
     cdef readonly Py_ssize_t count
     cdef readonly uint64_t checksum
     cdef bytes last_key                     # the last key that was searched or returned since the last change
-    cdef Py_ssize_t last_block, last_start  # its position
+    cdef Py_ssize_t last_block, last_start  # the position of last_key
 
     cdef Py_ssize_t block_for(self, bytes key, bint inclusive) except -1
     cdef bint find(self, bytes key, Entry *entry) except -1

@@ -2,7 +2,7 @@
 """Encoded rows in the order of their encoded keys. See the stub _rows.pyi.
 
 An *entry* holds the key length, the row length, the key and the row. A *block* is a bytes object with one or more entries.
-So the garbage collector sees no row, and a growing table never moves all rows at once. Sums wrap around on purpose.
+Blocks hide the rows from the garbage collector, and a growing table never moves all rows at once. Checksums wrap on purpose.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -140,7 +140,7 @@ cdef class Rows:
         cdef Entry first
         while high - low > 1:
             middle = (low + high) // 2
-            # Few blocks are in the processor's cache, and the next step needs one of these two.
+            # Prefetch both blocks that the next step may probe, because few blocks are in the CPU cache.
             prefetch(content_of(PyList_GET_ITEM(self.blocks, (low + middle) // 2)))
             prefetch(content_of(PyList_GET_ITEM(self.blocks, (middle + high) // 2)))
             block = PyList_GET_ITEM(self.blocks, middle)
@@ -152,7 +152,7 @@ cdef class Rows:
         return low
 
     cdef bint find(self, bytes key, Entry *entry) except -1:
-        """Returns whether a key is there, and notes its position. If not, `entry` is empty, and lies where the key belongs."""
+        """Returns whether a key exists, and caches its position. If it is missing, `entry` is empty, at the insertion point."""
         cdef Py_ssize_t order = -1, line
         if key is not self.last_key:
             self.last_block, self.last_start = self.block_for(key, True), 0
@@ -189,7 +189,7 @@ cdef class Rows:
             size = head_end - head + len(key) + len(row)
         cdef Py_ssize_t offset = entry.start - _start(block), growth = size - (entry.end - entry.start)
         cdef bytes changed = block
-        if growth or references(<PyObject *>block) > 3:     # more than the list and two variables: a copy shares the block
+        if growth or references(<PyObject *>block) > 3:     # 3 = the list and two variables; more: shared with a copy
             changed = PyBytes_FromStringAndSize(NULL, len(block) + growth)
             at = _write(<uint8_t *>_start(changed), _start(block), entry.start)
             _write(at + size, entry.end, _end(block))

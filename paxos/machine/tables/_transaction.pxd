@@ -15,11 +15,11 @@ cdef class TableTransaction:
 
     # Of the open transaction:
     cdef unsigned long thread   # 0: none is open
-    cdef list held              # all rows that it has used
+    cdef list held              # all rows that the transaction has used
     cdef list recent            # the mutable rows used since the last nested command began
-    cdef dict reachable         # as keys: the mutable rows to which the command may still refer
+    cdef dict reachable         # used as a set: the mutable rows that the command may still reference
     cdef dict asked             # the mutable rows that a nested query has used, with their bytes at that time; or None
-    cdef list deferred          # None: actions run at once
+    cdef list deferred          # actions to run after the commit; None: actions run at once
     cdef Py_ssize_t changes
     cdef uint64_t checksum_before
     cdef object half_done       # the name and the exception of a nested command that has raised after a change

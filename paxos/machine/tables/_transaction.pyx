@@ -1,9 +1,9 @@
 # cython: language_level=3, overflowcheck=False
 """Makes each command of a class with a table all or nothing (rule 77). See the stub _transaction.pyi.
 
-A transaction holds each row that its command uses, as an object and with its earlier bytes. Keys change immediately, so that
-ranges and lengths are right. A mutable row is encoded at the commit. The other attributes are immutable, so a copy of their dict
-is enough to restore them. Sums wrap around on purpose.
+A transaction holds each row that its command uses, as an object and with its earlier bytes. Inserts and deletes take effect
+immediately, so that ranges and lengths are right. A mutable row is encoded at the commit. The other attributes are immutable, so
+a copy of their dict is enough to restore them. Sums wrap around on purpose.
 """
 cimport cython
 from cpython.dict cimport PyDict_GetItemWithError
@@ -29,8 +29,8 @@ cdef extern from "Python.h":
 
 cdef enum:
     FEW = 256       # up to this many rows, a nested command first checks all rows for changes
-    EDGE = 32       # with more rows, it checks this many at each end, and the recent ones
-    LARGE = 100_000 # bytes of a row; the warning about a slow call names its table
+    EDGE = 32       # above FEW rows, it checks only the first and last EDGE rows, and the recently used ones
+    LARGE = 100_000 # bytes; a slow-call warning names the table of a row this large
 
 cdef object MISSING = object()
 #: The placeholder for a new mutable row until the commit. No real row is encoded as empty bytes.
@@ -44,13 +44,13 @@ TRANSACTIONS = {}
 @cython.no_gc
 @cython.freelist(16)
 cdef class HeldRow:
-    """A row that the open transaction has used. In place of bytes, None means that there is no row."""
+    """A row that the open transaction has used. In `before`, `stored` and `seen`, None means that the row is absent."""
 
     cdef RowStore store
     cdef bytes key
     cdef object row             # or MISSING
-    cdef bytes before, stored   # in the table before the transaction, and now
-    cdef bytes seen             # at the last search for changes
+    cdef bytes before, stored   # the row's bytes in the table before the transaction, and now
+    cdef bytes seen             # the row's bytes at the last call of note_changes
     cdef Py_ssize_t added       # for a new key: the value of `additions` when the key was added
     cdef bint is_mutable, is_recent
 
@@ -288,7 +288,7 @@ cdef class TableTransaction:
         self.tables, self.attributes = {}, {}
 
     cdef bint is_open(self) noexcept:
-        """Other threads, such as one in `validate`, are not part of the transaction."""
+        """Whether this thread has the transaction open. Other threads, such as one in `validate`, are not part of it."""
         return self.thread != 0 and self.thread == PyThread_get_thread_ident()
 
     cpdef uint64_t checksum(self) except? 0:
@@ -407,7 +407,7 @@ cdef class TableTransaction:
         """Runs a nested command, and notes if it raises after a change. No savepoint: the caller may hold the same rows."""
         if len(self.held) <= FEW:
             self.note_changes([*self.reachable])
-        else:       # a caller that holds many rows must not take quadratic time
+        else:       # check only both ends, to avoid quadratic time when the caller holds many rows
             edges = self.held[:EDGE] + self.held[len(self.held) - EDGE:]
             self.note_changes([each for each in edges if each in self.reachable])
         cdef Py_ssize_t changes = self.changes
@@ -421,7 +421,7 @@ cdef class TableTransaction:
             raise
 
     cdef object nested_query(self, function, machine, tuple args, dict kwargs):
-        """Runs a query within a command, and refuses changes. Elsewhere a query may change its rows, because they are copies."""
+        """Runs a query inside a command, and rejects any change. Outside a command, rows are copies, so changes are harmless."""
         cdef Py_ssize_t changes = self.changes
         cdef dict attributes = self.attributes_of(machine), asked = {}
         self.asked = asked
@@ -448,7 +448,7 @@ cdef class TableTransaction:
             shared = []
             try:
                 data = held.encoded(shared)
-            except TypeError:       # the command may still mend the row
+            except TypeError:       # unstorable now, but the command may fix the row before the commit
                 data, shared = None, [held.row]
             if data is None or data != held.seen:
                 held.seen = data
@@ -475,7 +475,7 @@ cdef class TableTransaction:
         return count == len(attributes)
 
     cdef bint differs(self, machine, dict attributes) except -1:
-        """Compares bytes, because equal values may be one object on this node, and two on another."""
+        """Whether the attributes have changed. Compares encoded values, because object identity may differ between nodes."""
         cdef dict now = self.attributes_of(machine)
         if now.keys() != attributes.keys():
             return True

@@ -20,7 +20,7 @@ from paxos.machine.tables.table import Table
 def _has_tables(owner: type) -> bool:
     try:
         return any(map(is_table, object_annotations(owner).values()))
-    except TypeError:  # a class without a table needs its annotations only when a node opens
+    except TypeError:  # without a table, the annotations need not resolve until a node opens
         if any("Table[" in str(vars(base).get("__annotations__")) for base in owner.__mro__):
             raise
         return False

@@ -60,7 +60,7 @@ def key_type(hint: Any) -> Any:
 
 
 def of_recipes(owner: type) -> frozenset[str]:
-    """Returns the attributes that the bases from the library have."""
+    """Returns the attributes that a class inherits from the library's recipes and SQL bases."""
     return frozenset(name for base in _recipes(owner) for name in annotated_names(base))
 
 
@@ -74,9 +74,9 @@ def table_shape(annotations: Annotations, hint: Any, site: AnnotationSite) -> Sh
 
 
 def check_tables(owner: type) -> None:
-    """Raises TypeError if a class cannot have its tables."""
+    """Raises TypeError if a class has tables but breaks the rules for them."""
     mistake = None
-    # An annotation may name a class that comes later. The first use of the class checks again, and reports what it cannot read.
+    # Ignore unresolved forward references for now. The first use of the class checks again, and reports any that remain.
     with contextlib.suppress(TypeError):
         mistake = next(_mistakes_in(owner), None)
     if mistake is not None:
@@ -145,11 +145,8 @@ def _is_callback(hint: Any) -> bool:
 
 def _is_mutable(hint: Any, seen: list[Any]) -> bool:
     """Whether an annotation names a mutable class. A miss, as with ``Any``, is harmless: the commit checks each value."""
-    if hint in seen or get_origin(hint) in (
-        Literal,
-        type,
-        frozenset,
-    ):  # no state has a frozenset; another error says so
+    # A frozenset is never valid in a state, but another check reports that.
+    if hint in seen or get_origin(hint) in (Literal, type, frozenset):
         return False
     seen.append(hint)
     hint = _bare(hint)

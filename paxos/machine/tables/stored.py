@@ -1,4 +1,4 @@
-"""The tables of a state machine in a checkpoint, and on their way to the object of another version."""
+"""Stores the tables of a state machine in checkpoints, and transfers them to the object of another version."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class _Head(msgspec.Struct, array_like=True):
 
 
 class Stored(NamedTuple):
-    """The content of a table at one moment. Code that lacks the classes of its rows can read it, too."""
+    """A snapshot of a table's content. It can be read even by code that lacks the classes of the rows."""
 
     key_type: Any
     forms: dict[str, Form]
@@ -33,7 +33,7 @@ class Stored(NamedTuple):
         return self.key_type == table.key_type and table.codec.continues(self.forms)
 
     def give_to(self, table: RowStore) -> None:
-        """Replaces the content of a table that :meth:`fits`. It reads no row."""
+        """Replaces the content of ``table`` with these rows, without decoding them. :meth:`fits` must be true for the table."""
         table.codec.adopt(self.forms)
         table.load(self.rows.copy())
 
@@ -59,7 +59,7 @@ def stores_in(machine: object) -> dict[str, RowStore]:
 
 
 def checksums_in(machine: object) -> dict[str, int]:
-    """Returns the checksum of each table that has a row. It reads no row."""
+    """Returns the checksum of each non-empty table, without reading its rows."""
     return {name: table.rows.checksum for name, table in stores_in(machine).items() if table.rows.count}
 
 
@@ -70,7 +70,7 @@ def pinned(machine: object) -> dict[str, Stored]:
 
 
 def write_tables(tables: Mapping[str, Stored], write: Callable[[Iterable[bytes]], object]) -> None:
-    """Gives some streams of bytes to ``write``, on any thread. Raises ValueError if the memory is damaged."""
+    """Passes a header stream, then one stream per table, to ``write``, on any thread. Raises ValueError on memory corruption."""
     heads = {name: _Head(each.key_type, each.forms, each.rows.checksum) for name, each in tables.items()}
     write([msgspec.msgpack.encode(heads)])
     for name, each in tables.items():
@@ -107,7 +107,7 @@ def restore_tables(machine: object, stored: Mapping[str, Stored]) -> None:
         if stored[name].fits(table):
             stored[name].give_to(table)
             continue
-        # A subclass that no annotation names can be removed without a new version. That is harmless if no row uses it.
+        # Re-encode the rows: a subclass that no annotation names can be removed without a new version, if no row uses it.
         table.load(Rows())
         old = RowCodec(table.codec.classes, stored[name].forms)
         for key, row in stored[name].encoded():

@@ -13,11 +13,11 @@ K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
 
-_SHOWN: Final = 10  # rows in the text of a table
+_SHOWN: Final = 10  # the number of rows that repr() shows
 
 
 class Table(BaseTable, MutableMapping[K, V]):
-    """A mapping in the order of its keys, for the state of a :class:`Replicated`. Annotate it; it begins empty.
+    """A mapping sorted by key, for the state of a :class:`Replicated`. Declare it with just an annotation; it starts empty.
 
     >>> import paxos
     >>> class Bank(paxos.Replicated):
@@ -41,8 +41,8 @@ class Table(BaseTable, MutableMapping[K, V]):
     **Keys** are ``str``, ``bytes``, ``int``, ``float``, ``date``, ``datetime``, ``time``, ``UUID``, or tuples of these. A key of
     another type than the annotated one raises TypeError, and NaN raises ValueError. A datetime with a zone comes back in UTC.
 
-    **Rows** are stored as bytes. A command changes them in place, and stores them when it ends. It fails with TypeError if a
-    row cannot be stored, or if two rows share a mutable object. ``__init__`` counts as a command. Elsewhere, a row is a copy.
+    **Rows** are stored as bytes. A command changes them in place, and stores them when it ends. It fails with TypeError if a row
+    cannot be stored, or if two rows share a mutable object. ``__init__`` counts as a command. Other code gets copies of rows.
 
     **Loops** may delete rows. In a command they may also add rows, and do not visit the new rows.
 
@@ -80,19 +80,19 @@ class Table(BaseTable, MutableMapping[K, V]):
         return rows
 
     def keys(self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False) -> KeysView[K]:
-        """Returns a view of the keys from ``start`` on and before ``stop``. It decodes no row.
+        """Returns a view of the keys from ``start`` (inclusive) to ``stop`` (exclusive). It decodes no rows.
 
         :param start: a key, which need not be in the table. For a tuple key, its first parts are enough.
-        :param stop: the same, as in ``stop=(deadline,)``.
+        :param stop: like ``start``, for example ``stop=(deadline,)``.
         :param prefix: the beginning of a ``str`` or of ``bytes``, or the first parts of a tuple, as in ``prefix=("alice",)``.
-        :param reverse: gives the same keys, the last one first.
+        :param reverse: yields the same keys in descending order.
         """
         return _Keys(self, start, stop, prefix, reverse)
 
     def values(
         self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False
     ) -> ValuesView[V]:
-        """Returns a view of the rows of :meth:`keys`. It decodes each row when a loop reaches it."""
+        """Returns a view of the rows, selected as in :meth:`keys`. Each row is decoded lazily during iteration."""
         return _Values(self, start, stop, prefix, reverse)
 
     def items(

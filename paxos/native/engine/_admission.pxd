@@ -19,7 +19,7 @@ for a quarter of `max_wait`. While no proposal is finished, for example because 
 change. The old rates still limit the number of admitted proposals.
 
 The time that a proposal spends in transit on idle links, the *distance*, does not count as waiting. Each window is extended by
-twice the distance. Otherwise the proposals that are merely on their way would make the node seem busy.
+twice the distance. Otherwise the proposals that are merely in flight would make the node seem busy.
 """
 from libc.stdint cimport int64_t, uint64_t
 from paxos.native.engine._histogram cimport shared_get

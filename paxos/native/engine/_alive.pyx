@@ -7,8 +7,8 @@ sends ALIVE to all other nodes. If a node falls silent, the others treat this li
 node led elects a new leader. A sleeping leader that no longer hears a majority wakes, so that it steps down.
 
 ALIVE only says that the process is running, not that it still leads a given group. If another node has taken over a
-group, that node sends heartbeats, and these heartbeats end the sleep of the group. But the heartbeats may be lost. So a sleeping
-leader also wakes from time to time while one of its members is silent, and when that member is back.
+group, that node sends heartbeats, and these heartbeats wake the group. But the heartbeats may be lost. So a sleeping leader also
+wakes from time to time while one of its members is silent, and when that member is back.
 
 The heartbeats of the first group and their replies count as signs of life, too. A node that gets them needs no ALIVE.
 
@@ -21,9 +21,9 @@ leader would have to write the same value again.
 
 So the log divides a long write into pieces, and calls long_write_pause after each piece. This function
 
-- sends the frames that wait, and tells the other nodes that this node is alive. These messages confirm nothing, and
-  depend on no record that is not durable (rule 2).
-- does not blame the other nodes for their silence, because this node does not listen to them during the write.
+- sends the queued frames, and tells the other nodes that this node is alive. These messages acknowledge nothing, and depend only
+  on durable records (rule 2).
+- extends the timeouts for the other nodes, because this node does not read their frames during the write.
 """
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
@@ -54,7 +54,7 @@ cdef inline int64_t _period(const Host *h) noexcept nogil:
 
 
 cdef inline int64_t _tell_all_at(const Host *h) noexcept nogil:
-    """Returns when ALIVE is next due for all members. With several groups it is later: most get the clock with signs of life."""
+    """Returns when to next broadcast ALIVE. With several groups this is rarer: signs of life bring most members the clock."""
     return h.alive_told + (2 * WALL_EVERY if h.group_count > 1 else WALL_EVERY)
 
 
@@ -66,7 +66,7 @@ cdef inline int64_t _send_at(const Host *h, uint32_t index) noexcept nogil:
 
 
 cdef inline int64_t _lost_at(const Host *h, uint32_t index) noexcept nogil:
-    """Returns when a silent member counts as lost. Its sign of life may wait behind bytes that are still arriving."""
+    """Returns when a silent member times out. A congested link gets extra time, as the sign of life may be queued behind data."""
     if h.alive[index] == 0:
         return INT64_MAX
     return h.alive[index] + (DELAY_MAX if link_crowded(&h.links[index], h.now, h.options.election_min) else 0)
@@ -103,7 +103,7 @@ cdef void _rouse(Host *h, HostedGroup *g, uint32_t member_index) noexcept nogil:
 
 
 cdef void _doubt(Host *h) noexcept nogil:
-    """Wakes a few sleeping leaders that do not hear all their members. The others may have elected a silent member."""
+    """Wakes a few sleeping leaders that have a silent member. The other nodes may have elected that member as leader."""
     cdef uint32_t elections_begun = max(DOUBT_EVERY, h.group_count // DOUBTS_AT_ONCE)
     cdef uint32_t k = <uint32_t>(h.now // _period(h) % elections_begun) + 1
     cdef uint32_t i, heard
@@ -146,13 +146,13 @@ cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
     if body.asks:
         _send(h, bit(member_index), False)
     if peer_clocks_note(h, frame.sender, body.wall):
-        for i in range(h.group_count):      # batches may wait for this clock
+        for i in range(h.group_count):      # queued batches may be waiting for this peer's wall clock
             if h.groups[i].replica != NULL and h.groups[i].replica.queue_head != NULL:
                 busy_wake(h, h.groups[i])
 
 
 cdef void _check_majority(Host *h, HostedGroup *g) noexcept nogil:
-    """Reports the silent members to a leader, if the others are not a majority. A sleeping leader would not notice them itself.
+    """Reports silent members as down to a leader that has no quorum without them. A sleeping leader would not notice.
 
     A leader that is still awake gets the report, too. Otherwise it might fall asleep before its own timeout expires.
     """
@@ -208,7 +208,7 @@ cdef void alive_check(Host *h) noexcept nogil:
 
 
 cdef void alive_deaf(Host *h, int64_t time) noexcept nogil:
-    """Call this after this node has not listened to the other nodes for `time` ns."""
+    """Extends the liveness deadlines of all peers by `time` ns, during which this node was not reading frames."""
     cdef uint32_t i
     for i in range(h.formation.members.count):
         if h.alive[i] != 0:

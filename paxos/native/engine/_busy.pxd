@@ -1,8 +1,8 @@
 # cython: language_level=3
 """Finds the groups that have something to do, without a loop over all groups.
 
-A group is *busy* from any step of its replica until the end of the round in which nothing is left to do. All other
-groups have a timer, which ends when their replica must handle its next timeout. The first group is always busy.
+A group is *busy* from any step of its replica until the end of the round in which nothing is left to do. All other groups have a
+timer, which expires when their replica must handle its next timeout. The first group is always busy.
 """
 from libc.stdint cimport int64_t, uint32_t
 from paxos.native.engine._state cimport Host, HostedGroup
@@ -12,9 +12,9 @@ cdef void busy_add(Host *h, HostedGroup *g) noexcept nogil
 cdef void busy_remove(Host *h, HostedGroup *g) noexcept nogil
 # Makes a group busy. Loops over Host.busy may call it for the group at hand, because that group is busy already.
 cdef void busy_wake(Host *h, HostedGroup *g) noexcept nogil
-# Makes all groups busy whose timers have ended.
+# Makes every group whose timer has expired busy.
 cdef void busy_due(Host *h) noexcept nogil
-# Group Host.busy[at] has nothing to do until `due`. The last busy group moves to its index.
+# Marks group Host.busy[at] as idle until `due`. The last busy group moves to index `at`.
 cdef void busy_rest(Host *h, uint32_t at, int64_t due) noexcept nogil
 # Notes that the log has records of this group that need a seal.
 cdef void busy_unsealed(Host *h, HostedGroup *g) noexcept nogil

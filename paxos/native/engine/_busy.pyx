@@ -138,7 +138,7 @@ cdef void busy_delay_election(Host *h, HostedGroup *g) noexcept nogil:
     if h.now < g.election_at:
         r.election_deadline = g.election_at
     elif h.elections_begun == AT_ONCE:
-        r.election_deadline = h.now + 1     # in the next round. A busy node has long rounds, and so fewer elections
+        r.election_deadline = h.now + 1     # retry next round. A loaded node has long rounds, so it starts fewer elections
     else:
         h.elections_begun += 1
         g.election_at = 0

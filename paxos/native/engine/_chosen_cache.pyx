@@ -161,7 +161,7 @@ cdef uint8_t *read_value(Host *h, HostedGroup *g, uint64_t instance, uint64_t po
     cdef int error = 0
     cdef uint8_t *record = store_read(h.store, position, &size, &error)
     if record == NULL and pool_no_room(error):
-        usleep(1000)                # the next round begins at once, and must not use up the processor
+        usleep(1000)                # back off: the next round retries at once, and would otherwise spin
         return NULL
     if record == NULL:
         h.hooks.fatal(h, "reading the log failed", error)

@@ -33,7 +33,7 @@ cdef int restore_record(HostedGroup *g, uint8_t type, uint64_t instance, const u
                         uint64_t position, uint64_t segment) noexcept nogil
 # Gives a submitted chunk to the replica of its group. Before the cluster is formed, the chunk waits in the host.
 cdef void submit(Host *h, const Submission *s) noexcept nogil
-# Ends the chunks whose deadline has passed while they were waiting for the cluster to be formed.
+# Fails the chunks that timed out while waiting for the cluster to form.
 cdef void expire(Host *h) noexcept nogil
-# Notes that these members get a sign of life now; see _alive.
+# Records that these members are being sent a sign of life now; see _alive.
 cdef void note_sign_of_life(Host *h, uint32_t peers) noexcept nogil

@@ -117,7 +117,7 @@ cdef void tell_leader(Host *h, uint32_t group, uint32_t leader, uint64_t round, 
 
 cdef inline void _note_learned(Host *h, HostedGroup *g, uint64_t end) noexcept nogil:
     g.learned = end
-    g.learned_at = clock_now(&h.queues.clock)       # h.now may be older than the frame that has brought the news
+    g.learned_at = clock_now(&h.queues.clock)       # h.now may predate the frame that reported the chosen value
 
 
 cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
@@ -157,7 +157,7 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
             if e.code != RECORD_BASE:
                 continue
         if g != NULL:
-            g.status_changed = True  # Python must not get the event of this effect before the status
+            g.status_changed = True  # Python must see the new status before it sees this effect's event
         if e.type == EFFECT_CHOSEN:
             index_set_chain(&g.index, e.instance, <uint32_t>e.after)
             cache_chosen(h, g, e.instance, e.value)
@@ -275,7 +275,7 @@ cdef void members_changed(Host *h, HostedGroup *g) noexcept nogil:
         if moved:
             memset(h.alive, 0, sizeof(h.alive))
         for i in range(1, h.group_count if moved else 1):
-            busy_wake(h, h.groups[i])           # a sleeping group names the row of its leader
+            busy_wake(h, h.groups[i])           # a sleeping group refers to its leader by row, and the rows have changed
             _find_member_indexes(h, h.groups[i])
             _without_leader(h, h.groups[i])
         return
@@ -357,7 +357,7 @@ cdef void begin_delivery(Host *h, HostedGroup *g, uint64_t instance) noexcept no
 
 
 cdef void form(Host *h) noexcept nogil:
-    """The cluster was formed just now. It has only the first group."""
+    """Starts the first group, the only group so far, right after the cluster has formed. Submits the waiting chunks."""
     cdef size_t n
     if h.groups[0].replica == NULL:
         make_replica(h, h.groups[0], &h.formation.first)
@@ -393,7 +393,7 @@ cdef void submit(Host *h, const Submission *s) noexcept nogil:
 
 
 cdef void expire(Host *h) noexcept nogil:
-    """Ends the waiting chunks whose deadline has passed.
+    """Fails the waiting chunks whose deadline has passed.
 
     These chunks were certainly not executed, because no chunk is proposed before the cluster is formed.
     """

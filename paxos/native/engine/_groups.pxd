@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Groups come and go while the node runs. All groups share the log and the connections of the node."""
+"""Creates and drops groups while the node runs. All groups share the log and the connections of the node."""
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.protocol._types cimport Value
@@ -23,5 +23,5 @@ cdef bint group_stamp(Host *h, HostedGroup *g) noexcept nogil
 # Tells one replica, or all of them, whether they may lead now: see may_stand.
 cdef void group_stand(Host *h, HostedGroup *g) noexcept nogil
 cdef void groups_stand(Host *h) noexcept nogil
-# From now on, this node neither votes nor leads, because its log is wrong or old (rules 28 and 31).
+# Stops this node from voting and leading from now on, because its log is wrong or stale (rules 28 and 31).
 cdef void groups_stop_voting(Host *h) noexcept nogil

@@ -34,8 +34,8 @@ from paxos.native.protocol._types cimport (
 cdef enum:
     MAX_RANGES = 1024               # maximum number of ranges in one RECORD_DROPPED
     ASK_EVERY = 100000000           # ns between two calls of groups_ask that send something
-    ASK_FOR = 8                     # number of groups for which this node asks at a time
-    ASK_FIRST = 6                   # at most this many of them are endangered groups, which jump the queue
+    ASK_FOR = 8                     # maximum number of JOINs per call of groups_ask
+    ASK_FIRST = 6                   # at most this many JOINs go to endangered groups ahead of their turn
 
 
 cdef HostedGroup *groups_add(Host *h, uint32_t id) noexcept nogil:
@@ -113,8 +113,8 @@ cdef bint group_stamp(Host *h, HostedGroup *g) noexcept nogil:
         if r.stamp.time == 0:
             h.peer_clocks_wanted = True
             return False
-    # Only Python knows which version a group needs. Python may never start the group, for example after the state machine
-    # of the first group has failed. Then another node must lead.
+    # Hold batches until Python starts the group, because only Python knows the group's version. Python may never start it, for
+    # example after the first group's state machine has failed. So after a timeout, let another node lead.
     if not g.served and h.now - r.elected_at > h.options.election_max + slack_of_voters(r):
         g.unserved = True
         group_stand(h, g)
@@ -141,7 +141,7 @@ cdef bint groups_dropped(const Host *h, uint32_t id) noexcept nogil:
 
 
 cdef void _note(Host *h, uint32_t first, uint32_t last) noexcept nogil:
-    """Adds the ids from `first` to `last`. Ranges that overlap or follow each other become one range."""
+    """Marks the ids from `first` to `last` as dropped. Overlapping or adjacent ranges are merged."""
     cdef size_t at = _after(h, first), end
     if at > 0 and h.dropped[at - 1].last + 1 >= first:
         at -= 1
@@ -183,7 +183,7 @@ cdef void groups_drop(Host *h, uint32_t id) noexcept nogil:
         h.dropped_unlogged = True
     if h.oldest_log_user == id:
         h.log_pinned = False
-    h.pruning = True                    # the log may have been this long only because of this group
+    h.pruning = True                    # this group may have been the only one that still needed old segments
     if g != NULL:
         h.outside -= g.outside
         h.awaits_checkpoint -= g.awaits_checkpoint
@@ -198,7 +198,7 @@ cdef void groups_log(Host *h) noexcept nogil:
         return
     while at < h.dropped_count:
         if not _log(h, h.dropped + at, min(h.dropped_count - at, <size_t>MAX_RANGES)):
-            return                  # a later write contains all ranges
+            return                  # no room: a later call retries with all ranges
         at += MAX_RANGES
     h.dropped_unlogged = False
     h.dropped_segment = segment
@@ -267,7 +267,7 @@ cdef void groups_ask(Host *h) noexcept nogil:
 cdef inline bint _lost_membership(const Host *h) noexcept nogil:
     """Whether the first group has removed or replaced the incarnation of this node.
 
-    No other node can then tell whether this node runs on an old copy (rules 10 and 31). The other nodes ignore its votes.
+    No other node can then tell whether this node runs on an old copy of its data (rules 10 and 31), so they ignore its votes.
     But the only voter of a group needs no other node, so it must stop by itself.
     """
     cdef const Replica *first = h.groups[0].replica

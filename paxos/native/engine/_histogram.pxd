@@ -10,7 +10,7 @@ cdef extern from * nogil:
         10000, 25000, 50000, 100000, 250000, 500000, 1000000, 2500000, 5000000, 10000000, 25000000, 50000000,
         100000000, 250000000, 500000000, 1000000000, 2500000000, 5000000000, 10000000000};
     """
-    # Read and write a number that another thread uses, too.
+    # Relaxed atomic load and store, for a number that is shared between threads.
     int64_t shared_get "paxos_shared_get"(const int64_t *address)
     void shared_set "paxos_shared_set"(int64_t *address, int64_t value)
     const long long *BOUNDS "paxos_bounds"      # the longest duration in each bucket, in ns
@@ -22,7 +22,7 @@ cdef struct Histogram:
     int64_t counts[20]
     # The sum of all durations has two parts: with thousands of waiting proposals, 64 bits of ns overflow within days.
     int64_t micros
-    int64_t nanos                   # less than 1,000; only the thread that adds uses it
+    int64_t nanos                   # the remainder below 1,000 ns; only the writing thread uses it
 
 
 cdef inline void histogram_add(Histogram *h, int64_t ns) noexcept nogil:

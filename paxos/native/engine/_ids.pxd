@@ -5,7 +5,7 @@ from libc.stdlib cimport free
 from libc.string cimport memset
 from paxos.native.protocol._types cimport xzalloc
 
-cdef struct Ids:                    # a hash table. After a collision, an id is at the next free slot
+cdef struct Ids:                    # a hash table with linear probing
     uint32_t *ids                   # 0: this slot is free
     void **items
     size_t room                     # number of slots: a power of two, or 0 while the map was never used
@@ -50,7 +50,7 @@ cdef inline void ids_put(Ids *x, uint32_t id, void *item) noexcept nogil:
 
 
 cdef inline void ids_remove(Ids *x, uint32_t id) noexcept nogil:
-    """Removes an id. Later ids move to the free slot, unless they would then be before the slot of their hash."""
+    """Removes an id by backward-shift deletion: later ids move into the hole, but never to before their home slot."""
     cdef size_t hole, at
     if ids_get(x, id) == NULL:
         return

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The node's side of `paxos init` (rule 66). node/founding.py asks the questions."""
+"""The node's side of `paxos init` (rule 66). node/founding.py sends the requests."""
 from libc.stdint cimport uint32_t
 from libc.stdio cimport snprintf, sscanf
 
@@ -18,9 +18,9 @@ cdef size_t init_asked(Host *h, const char *question, char *out) noexcept nogil:
     if sscanf(question, "init/%16llx%16llx/%16llx", &high, &low, &named) == 3 and named == present and not f.fresh_lo:
         f.fresh_hi, f.fresh_lo = high, low
         formation_try(f)
-        f.fresh_hi = f.fresh_lo = 0     # the consent holds only for this moment
+        f.fresh_hi = f.fresh_lo = 0     # the permission to form a cluster applies only to this attempt
         execute_effects(h, &f.out, NULL)
-    # The answer has only half of each number, so nobody can forge frames with it (rule 32).
+    # The answer reveals only half of the incarnation and of the signature, so it cannot be used to forge frames (rule 32).
     size = snprintf(out, INIT_ANSWER, '[%u,%d,%llu,"%016llx",[', f.node,
                     <int>STATE_LOST if f.state == STATE_EMPTY and not f.empty & bit(f.self) else f.state,
                     <unsigned long long>f.inc_hi, <unsigned long long>f.sig_hi)

@@ -23,9 +23,9 @@ cdef bint log_takes(Host *h, size_t size) noexcept nogil
 cdef bint log_takes_queue(Host *h, const Replica *r) noexcept nogil
 # Writes the records of the backlog to the log while there is room.
 cdef void log_backlog(Host *h) noexcept nogil
-# Raises an alarm when this node gets the first value that no segment of its log can hold.
+# Raises an alarm the first time that this node receives a value too large for a log segment.
 cdef void log_too_small(Host *h, uint32_t sender) noexcept nogil
 cdef void backlog_free(Host *h) noexcept nogil
-# Returns whether every value in a frame fits into a segment of this log. The sender may have larger segments. A record
-# that fits into no segment would end this process.
+# Returns whether every value in a frame fits into a segment of this log. The sender may have larger segments. A record that fits
+# into no segment would terminate this process.
 cdef bint fits_log(const Host *h, const Frame *frame) noexcept nogil

@@ -26,7 +26,7 @@ cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
     if frame.group != 0 and (first == NULL or not membership_has(&first.members, frame.sender, frame.inc_hi,
                                                                  frame.inc_lo)):
         return
-    # A copy of an earlier incarnation that runs elsewhere must not take the place of the present one.
+    # A copy of an earlier incarnation, running elsewhere, must not replace the current incarnation.
     if g != NULL and g.replica != NULL and starts_newest(&h.formation.starts, frame):
         replica_replace(g.replica, h.now, frame.sender, frame.inc_hi, frame.inc_lo)
         execute_effects(h, &g.replica.out, g)
@@ -43,7 +43,7 @@ cdef bint _is_alone(const Host *h, const Replica *r) noexcept nogil:
 
 
 cdef void members_met(Host *h) noexcept nogil:
-    """Notes when this node reached a member after a long time without one. That member may soon name a leader.
+    """Records the first contact with a member after a long isolation. That member may soon report a leader.
 
     A reconnection after a short break is ignored, because a removed node accepts each connection and closes it at once.
     """
@@ -53,10 +53,10 @@ cdef void members_met(Host *h) noexcept nogil:
 
 
 cdef void _outgrown(Host *h, const Frame *frame) noexcept nogil:
-    """Raises an alarm if this node is the only voter that it knows, and another node has newer members.
+    """Raises an alarm if this node believes that it is the only voter, but another node has a newer membership.
 
     A sole voter chooses each membership itself. So a newer one proves that a copy of its data directory runs somewhere (rule 31).
-    This node cannot know which of the two is the copy.
+    This node cannot know whether it or the sender is the copy.
     """
     cdef char text[768]
     cdef Membership members
@@ -106,7 +106,7 @@ cdef bint members_heard(const Host *h, const Frame *frame) noexcept nogil:
 cdef bint _keeps_majority(const Host *h, const Membership *next) noexcept nogil:
     """Whether a majority of the new voters still have their logs, as far as this node knows.
 
-    A node that has lost its log answers with a new incarnation. Its vote comes back when the group has admitted this incarnation.
+    A node that has lost its log answers with a new incarnation. It can vote again only after the group admits that incarnation.
     Until then, the group may need the vote of a node that leaves.
     """
     cdef const Start *met

@@ -11,10 +11,10 @@ cdef enum:
 
 cdef struct Sample:
     int64_t at
-    int64_t total                   # the value of a growing sum at the time `at`
-    int64_t length                  # the sum has grown without a break for this long before `at`
+    int64_t total                   # the running total at time `at`
+    int64_t length                  # how long the total had been growing continuously before `at`
 
-cdef struct Track:                  # the recent past of a sum of times
+cdef struct Track:                  # a ring buffer of recent samples of a running total of time
     int64_t due                     # time of the next sample
     int64_t count
     Sample samples[2048]
@@ -30,7 +30,7 @@ cdef class Meter:
     cdef CommandTimer command_timer                  # for the applying thread
     cdef int64_t called             # the newest result of `call_begins`
     cdef object called_object
-    cdef uint64_t moment            # of the instance whose callers get their results; see `unpack`
+    cdef uint64_t moment            # packed timestamps of the instance whose results are being delivered; see `unpack`
     cdef int64_t taken, begun, ended    # when Python took this instance from the engine, and applied it
     cdef const Timings *timings
     cdef object engine

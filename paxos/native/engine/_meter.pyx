@@ -55,7 +55,7 @@ cdef class Meter:
         return ended + (max(now + at, 0) if at < 0 else 0)      # see round_writes
 
     cpdef object call_begins(self, int64_t now):
-        if not 0 <= now - self.called < 10_000:     # the calls of a burst share one object
+        if not 0 <= now - self.called < 10_000:     # calls within 10 microseconds reuse one Python int
             if now >= self.writing.due:
                 sample(&self.writing, now, self.log_time(now), 0, self.grain)
             self.called, self.called_object = now, now
@@ -81,7 +81,7 @@ cdef class Meter:
         return total if self.applying.count <= SAMPLES else None
 
     def unpack(self, moment):
-        # Both halves are truncated, so take their high bits from the present values. See `stamp_events` in _round.pyx.
+        # Both halves of `moment` are truncated: take the high bits from the current values. See `stamp_events` in _round.pyx.
         now = clock_now(&self.clock)
         ticks, written = <object>now >> 14, <object>self.log_time(now) // 1000 >> 4
         ticks -= (ticks - (moment >> 32)) % WRAP

@@ -135,7 +135,7 @@ cdef class NodeEngine:
         h.options.election_min = election_min_ns
         h.options.election_max = election_max_ns
         h.options.resend = 2 * heartbeat_ns
-        h.options.priority = priority + 1 if priority else 0        # 1 is the priority of a troubled node
+        h.options.priority = priority + 1 if priority else 0        # shifted by one: 1 is reserved for a troubled node
         for node in follow:
             h.options.follow[h.options.follow_count] = node
             h.options.follow_count += 1
@@ -196,7 +196,7 @@ cdef class NodeEngine:
     cdef int close_old_copy(self) except -1:
         """Marks the log as an old copy and closes it (rule 31). The next call of recover() sets the log aside."""
         cdef Host *h = self.host
-        # All values in the log were chosen, so the checkpoints are right.
+        # An old copy is stale, not wrong: all values in its log were chosen, so its checkpoints stay valid.
         mark(self.log.files(), NONE_WRONG, h.old_copy_reason.decode())
         self.release()
         h.old_copy_reason[0] = 0
@@ -208,7 +208,7 @@ cdef class NodeEngine:
     cdef int refuse_outgrown(self) except -1:
         """Refuses to start if the cluster has grown without this data directory (rule 31).
 
-        The other node may also run on a copy. Only an operator can know this, so nothing changes on disk.
+        The node that reported newer members may itself run on a copy. Only an operator can tell, so nothing changes on disk.
         """
         if self.host.outgrown:
             raise DamagedLog(
@@ -235,14 +235,14 @@ cdef class NodeEngine:
 
     cdef int open_log(self, object directory, object segment_size, bint direct) except -1:
         cdef uint64_t largest = self.host.queues.max_chunk + sizeof(ChunkHead) + RECORD_ROOM
-        # The option limits only how far segments grow. Other nodes may have higher limits, and this log must hold their
-        # values, too.
+        # The option segment_size limits only how far segments grow. Other nodes may have higher limits, and this log must hold
+        # their values, too.
         self.log = LogStore(directory, self.host.options.node, segment_size=max(segment_size, SEGMENT_FOR_ANY),
                             longest=max(segment_size, largest), least=self.least_segment, direct=direct)
         present_size = self.log.store.writer.segment_size
         if present_size < largest:
-            # Only a tool can make segments this small. A record that is too large for a segment would end this process. It would
-            # also end every other node that receives the record and has segments of this size.
+            # Only a tool can create segments this small. Refuse them: a record too large for a segment would terminate this
+            # process, and every other node that receives the record and has segments of this size.
             raise ConfigError(f"the log in {directory} has segments of {present_size} bytes, and this size cannot change. Such "
                               f"segments hold values of {present_size - RECORD_ROOM - sizeof(ChunkHead) - 4} bytes at most: "
                               "lower max_value and tuning.batch_bytes to this number")
@@ -297,15 +297,15 @@ cdef class NodeEngine:
     cdef int log_is_gone(self) except -1:
         """Handles a data directory that contains traces of an earlier run, but no log (rule 9).
 
-        If other nodes can take this node in again, this node dials the addresses that those nodes had last. Those nodes
-        may be missing in ``cluster=``.
+        If the other nodes can readmit this node, it dials their last known addresses, because ``cluster=`` may not list those
+        nodes.
         """
         cdef Membership m
         cdef uint32_t i
         cdef bytes table = newest(self.log._folder)
         others = decide(self.host.options.node, None if table is None else voters_in(table)[1])
         if others is Others.UNKNOWN and self.host.configured.count > 1:
-            # This node forms no cluster, so dialling the nodes in cluster= does no harm.
+            # This node will not form a new cluster, so it is safe to dial the nodes in cluster=.
             logger.warning("the log in %s is gone. This node asks the other nodes in cluster= to take it in again. If "
                            "they do not know it: %s", self.log.directory, others.value)
             return 0

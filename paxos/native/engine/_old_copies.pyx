@@ -32,7 +32,7 @@ cdef enum:
 
 
 cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
-    """Handles what another node knows about this node."""
+    """Checks a peer's claim of how far this node's log once reached, to detect that the data directory is an old copy."""
     cdef const Start *own
     if not starts_proved(&h.formation.starts, node):
         return
@@ -138,7 +138,7 @@ cdef void copies_log(Host *h) noexcept nogil:
     cdef int error = 0
     if not h.formation.starts.unlogged or h.now < h.starts_due or h.backlog.count:
         return
-    # If the log has no room now, a later write contains the record.
+    # If the log has no room now, `unlogged` stays set and a later call retries.
     if store_append(h.store, RECORD_STARTS, 0, 0, entries, starts_write(&h.formation.starts, entries), NULL, 0, &error) != 0:
         h.formation.starts.unlogged = False
         h.starts_due = h.now + EVERY

@@ -61,7 +61,7 @@ cdef uint32_t _accepted_chain(Replica *r, uint64_t instance) noexcept nogil:
 
 
 cdef void tell_chain(Host *h, const HostedGroup *g, uint64_t instance) noexcept nogil:
-    """The fields `a` and `b` of the event are `chain` and `logged` of a ChainAnswer."""
+    """Queues an EVENT_CHAIN. Its fields `a` and `b` become `chain` and `logged` of a ChainAnswer."""
     cdef Event *event = queues_event(&h.queues, EVENT_CHAIN, g.id)
     event.instance = instance
     if g.replica != NULL and instance < g.replica.chosen:
@@ -119,7 +119,7 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
         if o.instance:
             h.budget = o.instance
         if g.replica != NULL:
-            # All nodes may have the same trouble, so a troubled node must still be able to lead.
+            # Lower a troubled node's priority to 1, not 0: all nodes may have the same trouble, and one must still lead.
             g.replica.options.priority = min(h.options.priority, 1) if o.node else h.options.priority
     elif g.replica == NULL:
         return
@@ -136,7 +136,7 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
         replica_read(g.replica, h.now, o.instance)
     elif o.type == ORDER_TRANSFER:
         # If the handover cannot begin, nothing changes, and the call in Python ends with a timeout.
-        # With chain 0, a node with a lower priority is left out, because that node would hand the leadership back.
+        # Unless o.chain (any_priority) is set, skip a target with a lower priority: it would hand the leadership back.
         member_index = membership_index(&g.replica.members, o.node)
         if o.chain or (member_index != NOWHERE and g.replica.priority[member_index] >= g.replica.options.priority):
             replica_transfer(g.replica, h.now, o.node)

@@ -2,7 +2,7 @@
 from libc.stdint cimport int64_t, uint32_t
 from paxos.native.engine._state cimport Host, HostedGroup
 
-# Notes that the wall clock of a node has shown `wall` ns since 1970. Returns True if this node did not know that clock.
+# Records a node's wall clock reading, in ns since 1970. Returns True if there was no recent reading for that node.
 cdef bint peer_clocks_note(Host *h, uint32_t node, int64_t wall) noexcept nogil
 # Returns the latest time that the wall clocks of a majority of the voters of a group have reached at `now`. Returns 0 if
 # this node knows too few of these clocks.

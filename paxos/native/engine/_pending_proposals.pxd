@@ -21,7 +21,7 @@ cdef uint64_t pend(Queues *d, GroupQueue *q, int64_t now, uint64_t values, uint6
 # the group was dropped.
 cdef bint settle(Queues *d, GroupQueue *q, uint64_t seq) noexcept nogil
 
-# Returns whether this process has submitted a chunk.
+# Returns whether this process submitted the given chunk.
 cdef bint own_chunk(const Queues *d, const ChunkHead *head) noexcept nogil
 
 cdef inline PendingProposal *proposal(const GroupQueue *q, uint64_t seq) noexcept nogil:

@@ -45,7 +45,7 @@ cdef uint64_t pend(Queues *d, GroupQueue *q, int64_t now, uint64_t values, uint6
     cdef PendingProposal *old = q.proposals
     cdef PendingProposal *p
     cdef uint64_t seq = q.next_seq, room = q.room, i
-    if seq - q.oldest == room:      # each room is a power of two, up to CHUNK_WINDOW
+    if seq - q.oldest == room:      # the ring is full. Its capacity is a power of two, up to CHUNK_WINDOW
         q.room = max(<uint64_t>4, 2 * room)
         q.proposals = <PendingProposal *>xzalloc(q.room * sizeof(PendingProposal))
         for i in range(q.oldest, seq):
@@ -89,7 +89,7 @@ cdef GroupQueue *proposals_queue(Queues *d, uint32_t group) except NULL:
 
 
 cdef bint _room(const Queues *d, const GroupQueue *q, uint64_t size) noexcept nogil:
-    """Returns whether `size` more bytes may wait.
+    """Returns whether `size` more bytes fit within the limit on pending bytes.
 
     All groups share the limit, and one group can reach it alone. So there is a reserve for groups that have few bytes
     waiting. The reserve is an eighth of the limit.
@@ -218,13 +218,13 @@ cdef object decode(Queues *d, const Event *e):
         start = len(values)
         p = chunk_values(&head, p, e.instance, values)
         if own_chunk(d, &head):
-            # While Python made the values, another thread may have run and dropped the group.
+            # Look up the queue only now: another thread may have dropped the group while chunk_values created Python objects.
             q = queues_group(d, e.group)
             if settle(d, q, head.seq):
                 pending = proposal(q, head.seq)
                 admission_done(&q.admission, d.last_drain, pending.values, pending.bytes)
                 if not settled:
-                    settled = []    # most instances settle nothing at a follower
+                    settled = []    # allocated lazily: at a follower, most instances settle nothing
                 settled.append((head.seq, len(runs) - 1, start, head.count))
     return Chosen(e.group, e.instance, e.a, runs, settled)
 

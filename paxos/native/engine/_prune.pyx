@@ -38,7 +38,7 @@ from paxos.native.log._log_writer cimport highs_at, highs_below, index_chain, in
 from paxos.native.protocol._types cimport CHUNK_WINDOW, Membership, SETTLE_UNKNOWN, bit, is_majority
 
 cdef enum:
-    MOVES = 64                      # maximum number of groups that one round logs again
+    MOVES = 64                      # maximum number of groups whose records one round rewrites
 
 
 cdef bint prune_full(const Host *h) noexcept nogil:
@@ -67,7 +67,7 @@ cdef void _rewritten(Host *h, HostedGroup *g, uint64_t segment) noexcept nogil:
 
 
 cdef void _rewrite_node(Host *h, uint64_t segment) noexcept nogil:
-    """Logs again what the node must know after a restart, except the RECORD_BASE of each group."""
+    """Rewrites the node-wide records that a restart needs. The RECORD_BASE of each group is not included."""
     h.formation_segment = segment
     formation_rewrite(&h.formation)
     execute_effects(h, &h.formation.out, NULL)
@@ -83,7 +83,7 @@ cdef void prune_base(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil:
     if g.replica == NULL:
         return
     g.covered = max(g.covered, min(instance, g.replica.chosen))
-    h.pruning = h.pruning or h.log_pinned  # perhaps this group does not hold the log back any more
+    h.pruning = h.pruning or h.log_pinned  # this group may no longer pin the oldest segment
     if not _over_budget(h) and not _damaged(h) and not h.disk_full:
         first = first - h.hold if first > h.hold else 0
         # The instances kept for other nodes may fill at most a quarter of the log budget. If they filled more, the next
@@ -150,7 +150,7 @@ cdef bint _can_move(const HostedGroup *g) noexcept nogil:
 
 
 cdef void _move(Host *h, HostedGroup *g) noexcept nogil:
-    """Logs everything again that a group needs from the log."""
+    """Rewrites all records that a group still needs at the end of the log, so that it no longer pins old segments."""
     cdef uint64_t segment = h.store.writer.segment
     if g.replica.first_instance < g.replica.chosen:
         replica_base(g.replica, h.now, g.replica.chosen, g.replica.chain)
@@ -173,7 +173,7 @@ cdef void prune_idle_groups(Host *h) noexcept nogil:
         h.pruning = True
     if not h.pruning or oldest == segment:
         return
-    # A node that has heard nobody yet may run on an old copy of its log, so it must not append records unprompted (rule 31).
+    # Until a majority has greeted this node, its log may be an old copy, so it must not append records unprompted (rule 31).
     # The exception is a log that has grown anyway, because named groups can choose values without a majority of the cluster.
     if (not is_majority(h.formation.members.voters, h.greeted_by | bit(h.formation.self))
             and h.store.bytes < h.budget // 4):

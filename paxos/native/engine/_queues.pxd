@@ -73,7 +73,7 @@ cdef enum OrderType:
     ORDER_TRIM_LOG = 1              # a checkpoint of all instances below `instance` is durable here
     ORDER_INSTALL = 2               # a checkpoint of another node is installed. value: the membership in the checkpoint
     ORDER_PEER_MESSAGE = 3          # send `value` to the Python side of node `node`
-    # chain 1: new values must wait for a checkpoint if the log is at its budget. node 1: this node should not lead.
+    # chain=1: new values must wait for a checkpoint if the log is at its budget. node=1: this node should not lead.
     # instance: the new budget of the log; 0: unchanged
     ORDER_CHECKPOINT = 4
     ORDER_DAMAGED_SEGMENT = 5       # segment `instance` is damaged: delete it as soon as a checkpoint covers it
@@ -85,7 +85,7 @@ cdef enum OrderType:
     ORDER_CHANGE = 11               # propose a new table of members. value: the table
     ORDER_STEP_LOG = 12             # switch the debug log on (instance: 1) or off (0)
     ORDER_ALLOW_LEADING = 13        # the replica of this group may lead (node: 1), or must not lead (0)
-    # Python wants the chosen values of this group from `instance` on. node 1: Python wants no values until the next order
+    # Deliver this group's chosen values to Python from `instance` on. node=1: pause delivery until the next ORDER_DELIVER
     ORDER_DELIVER = 14
     ORDER_GROUP_MAKE = 15           # make the replica of a new group. value: its first membership
     ORDER_GROUP_DROP = 16           # drop the group
@@ -117,7 +117,7 @@ cdef struct GroupStatus:            # the state of one group on this node
     uint32_t leader
     uint64_t leader_round
     bint established
-    int64_t distance                # ns for the round trips to the leader and to a majority, without queues
+    int64_t distance                # ns for the round trips to the leader and to a majority, excluding queueing delay
     uint64_t chosen
     uint64_t heard_chosen           # the highest chosen watermark that any member has sent
     uint32_t chain
@@ -160,11 +160,11 @@ cdef struct Status:                 # the state of the node; the engine updates 
     uint32_t nodes[31]
     uint32_t connected              # bit i: the connection to member i is up
 
-cdef struct Clock:                  # a clock in ns. It never goes back, and runs on while the machine is suspended
+cdef struct Clock:                  # a monotonic clock in ns that keeps running while the machine is suspended
     void *context
     int64_t (*now)(void *context) noexcept nogil
 
-cdef struct GroupQueue:             # what the engine and Python tell each other about one group
+cdef struct GroupQueue:             # the per-group state that the engine and Python share
     # mutex
     GroupStatus status              # the first group has its status in Queues.status
     uint64_t leased_chosen          # the chosen watermark, valid while this node holds the lease
@@ -260,7 +260,7 @@ cdef inline GroupQueue *queues_group(Queues *d, uint32_t group) noexcept nogil:
     """Returns the queue of a group, or NULL. The caller must hold the mutex or the GIL."""
     return &d.first if group == 0 else <GroupQueue *>ids_get(&d.others, group)
 
-# Add and remove the queue of a group. The caller must hold the GIL. queues_add returns False if the group has a queue.
+# Add and remove the queue of a group. The caller must hold the GIL. queues_add returns False if the group already has one.
 cdef bint queues_add(Queues *d, uint32_t group) noexcept nogil
 cdef void queues_remove(Queues *d, uint32_t group) noexcept nogil
 cdef void queues_forget(Queues *d) noexcept nogil           # removes the queues of all groups but the first
@@ -284,8 +284,8 @@ cdef void queues_oldest(Queues *d, uint64_t segment) noexcept nogil
 # Returns the number of chunks submitted since the last call, and points *taken at these chunks. The chunks are valid
 # until the next call. *stop is true after queues_stop(). Also marks the engine as awake.
 cdef size_t queues_take(Queues *d, Submission **taken, bint *stop) noexcept nogil
-# Returns the number of orders since the last call, and points *taken at these orders, oldest first. The orders are
-# valid until the next call. The caller takes over the references to the values of the orders.
+# Returns the number of orders since the last call, and points *taken at these orders, oldest first. The orders are valid until
+# the next call. The caller takes ownership of the references to the values of the orders.
 cdef size_t queues_orders(Queues *d, Order **taken) noexcept nogil
 # Queues bytes from the Python side of another node. The queue takes an additional reference to the bytes.
 cdef void queues_peer_message(Queues *d, uint32_t group, uint32_t node, Value *bytes) noexcept nogil
@@ -294,13 +294,13 @@ cdef void queues_tell(Queues *d, uint32_t group, const GroupStatus *status) noex
 # Tells Python the chosen watermark, and the time at which the lease of this node ends (0: no lease). Call this before
 # another node can learn of the change.
 cdef void queues_lease(Queues *d, uint32_t group, uint64_t chosen, int64_t until) noexcept nogil
-# Stores the new membership for Python, in its encoded form. Call this before the event that reports the change. Takes
-# over the bytes.
+# Stores the new membership for Python, in its encoded form. Call this before the event that reports the change. Takes ownership
+# of `members`.
 cdef void queues_members(Queues *d, uint32_t group, uint8_t *members, size_t size) noexcept nogil
 # Returns True if no work is waiting. Then the engine may sleep, and Python wakes the engine when there is work.
 cdef bint queues_sleep(Queues *d) noexcept nogil
 
-# Shows that the Python side is alive, although it takes no events now.
+# Reports that the Python side is alive, even though it is not draining events right now.
 cdef void queues_alive(Queues *d) noexcept nogil
 # Returns whether Python should call drain(). wake_python is readable in the same cases.
 cdef bint queues_wanted(const Queues *d) noexcept nogil
@@ -316,7 +316,7 @@ cdef bint queues_disk_full(Queues *d, uint32_t group, bint *others) noexcept nog
 # the caller's reference to the value.
 cdef bint queues_order(Queues *d, uint32_t group, int type, uint32_t node, uint64_t instance, uint32_t chain,
                        Value *value) noexcept nogil
-# Lets queues_lease write to this file, too. Call it once for a group. Returns 0 or an errno.
+# Makes queues_lease also publish the lease in the file `descriptor`. Call this once per group. Returns 0 or an errno.
 cdef int queues_share_lease(Queues *d, uint32_t group, int descriptor) noexcept nogil
 # Returns the chosen watermark if this node holds the lease of the group now, else -1.
 cdef int64_t queues_leased(Queues *d, uint32_t group) noexcept nogil

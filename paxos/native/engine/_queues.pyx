@@ -41,9 +41,9 @@ cdef enum:
     EVENT_WEIGHT = 64               # the event of a queued value counts as this many bytes, in addition to the value
     MAX_CONTROL = 65536             # if more events than this are queued, new log messages are dropped and counted
     ORDER_BYTES = 16777216          # maximum bytes of queued orders. A full queue drops messages to other nodes
-    GATHER_BYTES = 131072           # this many bytes are worth a log write of their own
+    GATHER_BYTES = 131072           # a burst ends early at this many bytes, which justify a log write of their own
     DELAY_FACTOR = 10
-    LEASE_BYTES = 24                # of the file that shows a lease
+    LEASE_BYTES = 24                # size of the file that publishes a lease to other processes
     COALESCE = 4096                 # if more events than this are queued, a new EVENT_LEADER replaces the previous one
 
 
@@ -110,14 +110,14 @@ cdef bint queues_add(Queues *d, uint32_t group) noexcept nogil:
 
 
 cdef void withdraw_lease(GroupQueue *q) noexcept nogil:
-    """Ends the lock on the file, so that readers no longer trust its bytes. This needs no disk, and cannot fail."""
+    """Unmaps and so unlocks the lease file, so readers no longer trust it. This needs no disk access, and cannot fail."""
     if q.lease_file != NULL:
         munmap(q.lease_file, LEASE_BYTES)
         q.lease_file = NULL
 
 
 cdef int show_lease(GroupQueue *q, uint64_t chosen, int64_t until) noexcept nogil:
-    """Returns 0 or an errno. Readers take no lock. The checksum tells them if a read overlapped a write."""
+    """Writes the lease file. Returns 0 or an errno. Readers take no lock: they detect a torn read by the checksum."""
     cdef uint64_t[3] words = [chosen, <uint64_t>until, 0]
     words[2] = crc32c(0, words, 16)
     if store_in_map(q.lease_file, words, LEASE_BYTES):
@@ -148,7 +148,7 @@ cdef void queues_remove(Queues *d, uint32_t group) noexcept nogil:
 cdef void queues_forget(Queues *d) noexcept nogil:
     cdef size_t i
     for i in range(d.others.room):
-        while d.others.ids[i] != 0:     # another id may move to this slot
+        while d.others.ids[i] != 0:     # a removal may shift another id into this slot
             queues_remove(d, d.others.ids[i])
 
 
@@ -418,11 +418,11 @@ cdef void queues_put(Queues *d, uint32_t group, int64_t deadline, Value *chunk) 
 
 
 cdef void join_burst(Queues *d) noexcept nogil:
-    """Like `handed_over`, for a submission or a message. These wait for the end of a burst, if one has begun."""
+    """Like `handed_over`, but during a burst, a submission or peer message is held until the burst ends."""
     if d.inbox_bytes + d.order_bytes >= GATHER_BYTES:
         d.inbox_due = 0
     elif d.inbox_due:
-        unlock(d)                   # the first item of this burst has woken the engine, so that it sets its timer
+        unlock(d)                   # no wakeup needed: the burst's first item already woke the engine to set its timer
         return
     elif d.gathering and d.inbox_count + d.order_count == 1:
         d.inbox_due = clock_now(&d.clock) + d.gather_for
@@ -532,7 +532,7 @@ cdef int queues_share_lease(Queues *d, uint32_t group, int descriptor) noexcept 
     """The caller must hold the GIL. Otherwise another thread could fork now, and the child would keep the lock on the file."""
     cdef GroupQueue *q = queues_group(d, group)
     cdef int code = 0
-    if q == NULL or d.clock.now != _boottime:      # no other process has a simulated clock
+    if q == NULL or d.clock.now != _boottime:      # other processes cannot read a simulated clock
         return 0
     # The memory map alone keeps the file open and locked. So thousands of groups need no descriptors for their leases.
     cdef int own = open_again(descriptor)
@@ -620,7 +620,7 @@ cdef size_t queues_pop(Queues *d, int64_t now, size_t most, Event **events) noex
             values += 1
         else:
             values += 1
-    # A signal is written without the mutex, so it may arrive after an earlier call has taken its events.
+    # Also clear the signal if there were no events: it is sent outside the mutex, so it may arrive after they were drained.
     if d.head == d.tail and (d.signalled or count == 0):
         d.signalled = False
         silence(&d.wake_python)     # hold the mutex here, so that this does not remove the signal of a newer event

@@ -17,8 +17,8 @@ cdef class Callers:
     cdef public dict waiting
     cdef public object lock
     cdef readonly Meter meter
-    cdef uint64_t read_moment       # of the newest read index; see `Meter.unpack`
-    cdef int64_t read_taken         # time when Python took it from the engine
+    cdef uint64_t read_moment       # packed timestamps of the newest read index; see `Meter.unpack`
+    cdef int64_t read_taken         # time when Python took that read index from the engine
 
     cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, CommandTimer command_timer) except -1
     cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)
@@ -40,7 +40,7 @@ cdef class Receiver:
     cdef Timeline timeline
     cdef Tally tally
     cdef bint typed
-    cdef int64_t begun, ended       # of the newest instance on the general path
+    cdef int64_t begun, ended       # start and end time of applying the newest instance on the general path
 
     cdef bint takes(self, const Event *e) noexcept
     cdef int take(self, Queues *d, const Event *e) except -1

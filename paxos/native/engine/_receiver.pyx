@@ -36,7 +36,7 @@ from paxos.errors import PaxosError
 from paxos.machine import statemachine
 
 cdef uint32_t RESERVED = statemachine.RESERVED
-cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a rare record; see group/system/records.py
+cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a JSON-encoded record; see group/system/records.py
 cdef Meter UNUSED = Meter()         # a placeholder, so that compiled code need not check for None
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
@@ -51,7 +51,7 @@ def raw_size(list values not None):
 
 
 class TrackedValues(list):
-    """The values of an instance for one state machine. The list remembers which value the state machine took last."""
+    """The values of an instance for one state machine. The list tracks which value its iterator yielded last."""
 
     __slots__ = ("_taken",)
 
@@ -156,7 +156,7 @@ cdef class Callers:
         return error
 
     cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, CommandTimer command_timer) except -1:
-        """Counts an instance with this number of values."""
+        """Records the metrics for an applied instance with `values` values, and reports it if it was slow."""
         if self.meter.counts:
             self.meter.values += <uint64_t>values
             histogram_add(&self.meter.apply, now - begun)
@@ -165,7 +165,7 @@ cdef class Callers:
             self.slow_apply(begun, now, *(run if command_timer.longest else ()))
         return 0
 
-    # The results come from Python code. If they do not fit `settled`, that must be an exception and not a crash.
+    # Check bounds: the results come from Python code, and a mismatch with `settled` must raise instead of crashing.
     @cython.boundscheck(True)
     def answer_all(self, results, settled, Receiver receiver=None):
         cdef Wakeups wakeups = None
@@ -309,7 +309,7 @@ cdef class Receiver:
                 answers = self.calls.leave(results)
         except BaseException as error:
             self.applying = False
-            self.tally.total = total        # the checksum of the instances before this one is still of use
+            self.tally.total = total        # roll back: the checksum of the earlier instances is still useful
             position = position if position is None or starts is None else _entry_index(starts, position)
             self.raised(e.instance, entries, position, error, _own_chunks(d, e.value.data, end))
             return 0
@@ -386,7 +386,7 @@ cdef list _takers(const Event *e):
 
 cdef int _withhold(Receiver receiver, const Queues *d, const Event *e, const uint8_t *end, list entries, list results,
                    list starts, list answers) except -1:
-    """Replaces the last part of `Receiver.take` after a call has failed. The answers must wait (rule 64)."""
+    """Runs instead of the last part of `Receiver.take` after a call has failed, and withholds the answers (rule 64)."""
     cdef const uint8_t *p = e.value.data
     cdef list settled = []
     cdef ChunkHead head
@@ -431,7 +431,7 @@ cdef object _entry_index(list starts, index):
 
 
 cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
-    """Prefetches what the four events after `e` need."""
+    """Prefetches the memory needed for the next four events after `e`."""
     cdef PyObject *next = PyDict_GetItem(receivers, e[2].group)
     prefetch(e[4].value, 192)
     prefetch(queues_group(d, e[4].group), sizeof(GroupQueue))
@@ -455,7 +455,7 @@ cdef int _note_moment(Queues *d, const Event *e, item, Receiver receiver) except
     if e.type == EVENT_READ_INDEX:
         receiver.callers.read_moment, receiver.callers.read_taken = e.b, clock_now(&d.clock)
     elif settled := item.settled:
-        seq = settled[0][0]         # the times hold for the next callers, too
+        seq = settled[0][0]         # store the times with the first caller only; the later callers reuse them
         if (entry := waiting.get(seq)) is not None:
             waiting[seq] = (entry[0], entry[1], entry[2], e.b, clock_now(&d.clock))
     return 0
@@ -473,7 +473,7 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
     count = queues_pop(d, clock_now(&d.clock), <size_t>max_values, &events)
     try:
         for i in range(count):
-            # A record may decide to skip a value of an earlier instance. So all events of its group take the general path.
+            # A library record may skip a value of an earlier instance, so route all events of its group to the general path.
             if _has_records(&events[i]):
                 parts.setdefault(events[i].group, [])
         for i in range(count):

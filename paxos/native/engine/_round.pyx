@@ -81,7 +81,7 @@ cdef enum:
     MILLISECOND = 1000000
     FORMATION_TICK = 100            # ms between two calls of formation_tick()
     SEAL_AFTER = 100                # the log is sealed after this many ms without a write
-    STAYS = 500                     # maximum ms that a stopping leader waits for a new leader, besides round trips
+    STAYS = 500                     # maximum ms that a stopping leader waits for a new leader, plus round trips
     NOTICE_SHARE = 200000           # ns per busy group by which the notices of named groups may be delayed
     PING_AFTER = 1                  # after this many s without a drain(), the engine asks Python to call drain()
     GAP = 3                         # s. A longer pause between two rounds means that the whole process was probably
@@ -93,7 +93,7 @@ cdef enum:
 cdef void receive_peer_message(Host *h, const Frame *frame) noexcept nogil:
     """Queues bytes from another node for Python.
 
-    While the queue is full, the bytes are dropped. The other node repeats its message if it needs an answer.
+    While the queue is full, the bytes are dropped. The other node resends its message if it needs an answer.
     """
     cdef size_t before = sizeof(Frame) + sizeof(PeerMessage)
     cdef Value *bytes
@@ -108,7 +108,7 @@ cdef void receive_peer_message(Host *h, const Frame *frame) noexcept nogil:
 cdef void leave_old_copy(Host *h) noexcept nogil:
     """Stops voting if the data directory has turned out to be an old copy.
 
-    New votes of this round wait for their log write. So these votes are never sent.
+    Votes cast in this round are still waiting for their log write, so they are never sent.
     """
     cdef char text[768]
     if h.old_copy_reason[0] and not h.stopped_voting:
@@ -119,7 +119,7 @@ cdef void leave_old_copy(Host *h) noexcept nogil:
 
 
 cdef bint _superseded(const Host *h, const HostedGroup *g, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
-    """Whether a named group still has an incarnation of a node, although the first group has replaced it by another one."""
+    """Whether a named group still lists an incarnation of a node that the first group has already replaced."""
     cdef const Membership *cluster = &h.formation.members
     cdef uint32_t member_index = membership_index(cluster, node)
     if member_index == NOWHERE or (cluster.members[member_index].inc_hi == inc_hi and cluster.members[member_index].inc_lo == inc_lo):
@@ -138,15 +138,15 @@ cdef void _alarm_log_lost(Host *h) noexcept nogil:
 
 
 cdef void _check_earlier_log(Host *h) noexcept nogil:
-    """Raises the alarm log-lost if this node began empty, and the members name another incarnation of it.
+    """Raises the alarm log-lost if this node started empty, but the membership lists another incarnation of it.
 
-    The row of a node that was only added has no incarnation. The member that sent the WELCOME may be behind, so the check
-    is repeated until this node is a member.
+    A newly added node raises no alarm, because its row has no incarnation yet. The member that sent the WELCOME may be behind, so
+    the check is repeated until this node is a member.
     """
     cdef const Membership *members = &h.formation.members
     if not h.met_formed or h.formation.state != STATE_FORMED:
         return
-    if h.formation.lost or not formation_outside(&h.formation):     # round_hello has reported a log that is known as lost
+    if h.formation.lost or not formation_outside(&h.formation):     # if `lost`, round_hello has already raised the alarm
         h.met_formed = 0
     elif not membership_has(members, h.options.node, 0, 0):
         h.met_formed = 0
@@ -177,7 +177,7 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
             members_join(h, frame)
         return ROUND_TAKEN
     if h.formation.state != STATE_FORMED or h.formation.durable < h.formation.record:
-        return ROUND_TAKEN          # ignore the frame: an answer would name the cluster before the log does (rule 9)
+        return ROUND_TAKEN          # ignore the frame: no reply may name the cluster until its formation is durable (rule 9)
     if not formation_admits(&h.formation, frame):
         return ROUND_NOT_ADMITTED
     g = group_of(h, frame.group)
@@ -244,7 +244,7 @@ cdef void round_peer(Host *h, uint32_t index, bint up) noexcept nogil:
 
 
 cdef void watch_python(Host *h) noexcept nogil:
-    """Checks that Python takes the chosen values. A leader whose Python side is stuck gives up the leadership."""
+    """Checks that Python is draining the chosen values. A leader whose Python side is stuck steps down."""
     cdef char text[256]
     cdef int64_t last = h.queues.seen_drain
     if h.stuck_since:
@@ -286,7 +286,7 @@ cdef void watch_disk(Host *h) noexcept nogil:
     cdef bint silent
     if h.store.disk.directory >= 0 and h.now - h.log_checked_at >= SECOND:
         h.log_checked_at = h.now
-        # A write of no bytes only shows whether the file still exists.
+        # Probe with a zero-length write, which only checks that the file still exists.
         if h.store.disk.write(h.store.disk, h.store.current, h.store.block, 0, 0, False) == ENOENT:
             log_failed(h, ENOENT)
     if h.backlog.count:
@@ -398,7 +398,7 @@ cdef void publish_restored(Host *h) noexcept nogil:
 
 
 cdef inline void stamp_events(Host *h) noexcept nogil:
-    """Records the present moment in each event that passes a call back from the engine to Python; see `Meter.unpack`.
+    """Timestamps each event that a waiting call needs (a chosen value or a read index); see `Meter.unpack`.
 
     A moment packs two numbers: the time and the total duration of all log writes, each in units of about 16 us.
     """
@@ -429,7 +429,7 @@ cdef void publish(Host *h, bint blocked) noexcept nogil:
 # ---- the log ----
 
 cdef void time_trip(Host *h, HostedGroup *g, uint64_t before) noexcept nogil:
-    """Times one instance of a leader at a time. The instances from `before` on were proposed just now."""
+    """Measures a leader's time from proposing to choosing, one instance at a time. Instances from `before` on are new."""
     cdef const Replica *r = g.replica
     if r.role != ROLE_LEADER:
         g.trip_end = 0
@@ -536,7 +536,7 @@ cdef bint round_writes(Host *h) noexcept nogil:
 
 cdef void round_write(Host *h) noexcept nogil:
     flush(h)
-    # After seal(), other records may have come into the same write. Those records need a seal of their own.
+    # Other records may have joined the same write after seal(). Those records need a seal of their own.
     if not h.sealing or h.unsealed != NULL:
         h.seal_due = h.now + SEAL_AFTER * <int64_t>MILLISECOND
     h.sealing = False
@@ -628,7 +628,7 @@ cdef bint round_steps(Host *h) noexcept nogil:
         if h.now >= replica_deadline(g.replica):
             replica_tick(g.replica, h.now)
             execute_effects(h, &g.replica.out, g)
-            g.status_changed = True  # heartbeats also change figures that no event reports
+            g.status_changed = True  # heartbeats also change status fields that no event reports
     pump(h)
     copies_tell(h)
     groups_ask(h)
@@ -679,7 +679,7 @@ cdef void round_end(Host *h) noexcept nogil:
                 h.link.flush(h.link.context, h.now)
                 break               # one frame per round is enough: a peer that catches up must not delay other work
         if g.replica.members.lease:
-            tell_lease(h, g)        # the lease may be longer now
+            tell_lease(h, g)        # the lease may have been extended
     tell_links(h)
     publish(h, blocked)
     shared_set(&h.timings.round_at, h.now)
@@ -790,7 +790,7 @@ cdef void host_restored(Host *h) noexcept nogil:
             make_replica(h, h.groups[0], &h.formation.first)
         for i in range(h.group_count):
             members_changed(h, h.groups[i])
-    publish_restored(h)             # even if this log is empty: the status may still be that of a log that was set aside
+    publish_restored(h)             # also for an empty log: the status may still describe a log that was set aside
 
 
 cdef void round_start(Host *h, int64_t now) noexcept nogil:

@@ -27,7 +27,7 @@ cdef struct NetworkLink:            # sends frames to other members; frames may 
     void (*flush)(void *context, int64_t now) noexcept nogil            # sends the frames given to send()
     uint32_t (*connected)(void *context) noexcept nogil                 # bit i: member i is connected
     void (*report)(void *context, Status *status) noexcept nogil        # fills in the network counters
-    void (*members)(void *context, const Membership *m) noexcept nogil  # takes a new membership
+    void (*members)(void *context, const Membership *m) noexcept nogil  # passes a new membership to the network
 
 cdef struct HeldSend:               # a frame that waits until a log record is durable
     uint64_t after                  # the frame is sent after the record with this number is durable
@@ -47,7 +47,7 @@ cdef struct HeldQueue:              # frames that wait for records to be durable
 cdef struct ReadJob:                # a peer's request for chosen values. A newer request replaces an older one
     bint begun                      # true after the first values were sent
     uint64_t next                   # next instance to send
-    uint64_t end                    # the first instance that is no longer part of the request
+    uint64_t end                    # end of the requested instances (exclusive)
     uint64_t left                   # number of bytes that may still be sent
 
 cdef struct Told:                   # the replica's state as last reported in the debug log, see _step_log
@@ -63,7 +63,7 @@ cdef struct HostedGroup:
     uint32_t id                     # 0: the first group, which every node has
     Replica *replica                # NULL until the cluster is formed
     bint begun                      # true after the replica was started
-    bint delivers                   # true while Python takes the chosen values
+    bint delivers                   # true while chosen values are delivered to Python
     bint patient                    # true if a follower may collect more values before it wakes Python; see _queues
     bint may_lead                   # true if Python allows this replica to lead
     bint abstains                   # true if this replica neither votes nor learns, as if the log had no room
@@ -75,14 +75,14 @@ cdef struct HostedGroup:
     bint served                     # true after Python has started this group
     bint unserved                   # true if this replica must not lead until Python has started the group
     bint timestamps_wait                # true while new batches wait, because Python does not know yet which version they need
-    uint32_t version                # the version of the rules that timestamps name; 0: none
+    uint32_t version                # the version of the rules that is written into each timestamp; 0: none
     uint64_t learned                # as in Stamp. Only a batch advances it, so no steady time is lost in an election
     int64_t learned_at
     # see _busy
     bint busy
     uint32_t period                 # the newest period in which the group was busy; see Host.period
     size_t timer                    # index in Host.timers plus 1; 0: none
-    int64_t due                     # time at which the timer ends, which may be earlier than necessary
+    int64_t due                     # time at which the timer fires, which may be earlier than necessary
     int64_t election_at                    # time at which the next election of this group may begin
     HostedGroup *next_unsealed      # the next group in the list Host.unsealed
     Index index                     # log positions and chain checksums of the instances
@@ -94,14 +94,14 @@ cdef struct HostedGroup:
     uint64_t trip_end               # the round trip that is being timed ends at this chosen watermark; 0: there is none
     int64_t trip_begun
     uint64_t cursor                 # the next instance that will be queued for Python
-    uint64_t read_index             # the highest read index that Python has got; reads wait for the instances below it
+    uint64_t read_index             # the highest read index passed to Python; reads wait for the instances below it
     Value **tail                    # the newest chosen values: instances tail_first, tail_first + 1, …; may be NULL
     uint64_t tail_first
     uint64_t tail_count
     uint64_t tail_bytes
     uint32_t reading                # bits of the members whose request in `reads` is not finished
     Highs highs
-    uint64_t covered                # the newest checkpoint that this process knows covers all instances below this one
+    uint64_t covered                # the newest checkpoint known to this process covers all instances below this one
     uint64_t base_segment           # the newest RECORD_BASE is in this or a newer segment; 0: there is no RECORD_BASE
     # For each row in this group's table of members: the row of the same node in the table of the first group, or
     # NOWHERE. The connections and `reads` use the rows of the first group.
@@ -124,7 +124,7 @@ cdef struct LogBacklog:
     size_t count
     size_t capacity
 
-cdef struct LinkFigures:            # what Python may read of a LinkState; see EngineLink
+cdef struct LinkFigures:            # the fields of a LinkState that Python may read; see EngineLink
     int64_t round_trip
     int64_t queued
     int64_t bulk_received
@@ -174,18 +174,18 @@ cdef struct Host:
     int64_t period_end
     uint32_t active                 # number of groups that were busy in this period
     uint32_t active_before          # number of groups that were busy in the period before
-    uint32_t group_room             # room in `groups`, `busy` and `timers`
+    uint32_t group_room             # capacity of `groups`, `busy` and `timers`
     HostedGroup *unsealed           # the groups with records after the last seal
     Dropped *dropped                # the ids of all dropped groups, in order
     size_t dropped_count
     size_t dropped_room
-    bint dropped_unlogged           # true while the log may lack some of these ids
-    uint64_t dropped_segment        # the log has these ids in this segment or in newer ones; 0: there are none
-    int64_t alive[32]               # per member of the first group: time until which it counts as alive; 0: unknown
+    bint dropped_unlogged           # true while the log may lack some of the ids in `dropped`
+    uint64_t dropped_segment        # the dropped ids are logged in this segment or in newer ones; 0: there are none
+    int64_t alive[32]               # per member of the first group: time until which it is presumed alive; 0: unknown
     int64_t alive_every[32]         # per member: Alive.every in its last ALIVE
     int64_t alive_sent[32]          # per member: time when this node last sent it a sign of life
     int64_t alive_told              # time when this node last sent ALIVE to all members
-    int64_t alive_period            # Alive.every in these frames
+    int64_t alive_period            # Alive.every in the frames sent at `alive_told`
     int64_t doubted_at              # time when this node last looked for sleeping leaders with a silent member
     uint32_t alive_peers            # bits of the members that were connected in the last round
     PeerClock peer_clocks[32]                  # per member of the first group
@@ -199,8 +199,8 @@ cdef struct Host:
     bint moving                     # true while more groups must be logged again before the log can get shorter
     uint64_t searched_segment       # newest segment when this node last searched for groups that pin the log
     uint32_t outside                # number of groups that this node must ask to rejoin
-    uint32_t asked                  # index of the group that this node has asked last
-    int64_t ask_due                 # time when this node asks the next groups
+    uint32_t asked                  # index of the group that this node last asked to rejoin
+    int64_t ask_due                 # time at which to send the next rejoin requests
     Options options
     Membership configured           # the nodes in cluster=; after the start, the members in the log replace them
     Store *store
@@ -214,10 +214,10 @@ cdef struct Host:
     uint32_t awaits_checkpoint      # number of groups with `awaits_checkpoint`
     bint pruning                    # true if there may be segments that can be deleted
     uint64_t damaged_segment        # number of the newest segment that is damaged on the disk; 0: none
-    bint too_large                  # true after another node has sent a value that fits into no segment of this log
+    bint too_large                  # true after another node has sent a value that is too large for a segment of this log
     bint stopped_voting             # true if the log of this node is wrong. The node then neither votes nor leads
     char old_copy_reason[512]       # why the data directory is known to be an old copy (rule 31); "": it is not known
-    uint32_t outgrown               # a node with newer members, while this node is the only voter that it knows; 0: none
+    uint32_t outgrown               # a node that has a newer membership, while this node believes it is the only voter; 0: none
     uint32_t greeted_by             # bits of the members whose HELLO has arrived since the process began
     int64_t tell_due                # earliest time for the next STARTS frame
     int64_t starts_due              # earliest time for the next RECORD_STARTS
@@ -260,7 +260,7 @@ cdef inline bint shows_life(const Frame *frame) noexcept nogil:
 
 
 cdef inline void group_ahead(const HostedGroup *g) noexcept nogil:
-    """Prefetches what the next steps of a group need. `g` may be NULL."""
+    """Prefetches the fields that the next steps of a group will use. `g` may be NULL."""
     cdef const Replica *r = NULL if g == NULL else g.replica
     if r == NULL:
         return
@@ -271,7 +271,7 @@ cdef inline void group_ahead(const HostedGroup *g) noexcept nogil:
     prefetch(r.heard, 1)
 
 cdef inline void arrays_ahead(const HostedGroup *g) noexcept nogil:
-    """Prefetches what the state of a group points to. Call it a step later than group_ahead."""
+    """Prefetches the arrays that a group points to. Call this one step after group_ahead."""
     cdef const Replica *r = NULL if g == NULL else g.replica
     if r == NULL:
         return

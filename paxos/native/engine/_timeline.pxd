@@ -8,7 +8,7 @@ cdef class Timeline:
     cdef readonly int64_t steady
     cdef readonly int64_t wall
     cdef uint64_t clock             # the clock of the last timestamp
-    cdef int64_t last_reading       # the latest reading of this clock since the last timestamp of another clock
+    cdef int64_t last_reading       # the latest reading of `clock` since the last timestamp from another clock
     cdef bint ordered               # true if `last_reading` is known to be later than all timestamps of other clocks
     cdef uint64_t others_end        # all timestamps of other clocks are in instances below this one
     cdef uint64_t end               # all timestamps are in instances below this one

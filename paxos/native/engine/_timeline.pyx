@@ -1,9 +1,9 @@
 # cython: language_level=3
 """Computes the two times of a group from the timestamps in its log (rules 37 and 45).
 
-The steady time is a sum of intervals. Each interval is measured by a single clock. It is added only if it began after
-all earlier timestamps in the log were made. So the intervals do not overlap, and none lies before an earlier instance.
-Rule 45 has the whole argument.
+The steady time is a sum of intervals, each measured by a single clock. An interval is added only if it began after all earlier
+timestamps in the log were made. So the intervals do not overlap, and no interval precedes an earlier instance. See rule 45 for
+the full argument.
 """
 import struct
 

@@ -10,6 +10,6 @@ cdef class Wakeups:
 
 # Gives a caller its result, unless the call was cancelled.
 cdef int complete(object caller, object result) except -1
-# Does the same as complete(), for one of several callers in a row. Pass None for the first caller. For each other caller,
-# pass what the last call has returned. Nothing else may be scheduled on the event loop between these calls.
+# Like complete(), for a series of callers. Pass None as `wakeups` for the first caller, and the previous return value for each
+# later caller. Nothing else may be scheduled on the event loop between these calls.
 cdef Wakeups complete_in_row(Wakeups wakeups, object caller, object result, object gather)

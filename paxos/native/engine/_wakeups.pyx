@@ -15,14 +15,14 @@ cdef object Future = asyncio.Future
 
 
 cdef class Wakeups:
-    """The callbacks of futures that have got their results one after the other."""
+    """The callbacks of futures that were completed consecutively."""
 
     def __call__(self):
         if self.gather is None:
             self.run()
             return
-        # Many of the tasks propose again. Without a burst, the first value would get a log write of its own, and all others would
-        # wait for that write.
+        # Many of the woken tasks propose again, so gather their values into one burst. Otherwise the first value would get a log
+        # write of its own, and all other values would wait for that write.
         self.gather(True)
         try:
             self.run()
@@ -35,7 +35,7 @@ cdef class Wakeups:
             i = self.next
             self.next += 3
             callback, context, future = self.calls[i], self.calls[i + 1], self.calls[i + 2]
-            # The task makes new objects. If the old ones stayed alive meanwhile, the garbage collector would run often.
+            # Drop the references now: if old objects stayed alive while the tasks allocate new ones, the GC would run often.
             self.calls[i] = self.calls[i + 2] = None
             try:
                 context.run(callback, future)
@@ -57,14 +57,14 @@ cdef int complete(object caller, object result) except -1:
 
 
 cdef Wakeups complete_in_row(Wakeups wakeups, object caller, object result, object gather):
-    # The completion of a typed command decodes the result, and passes it on to a future.
+    # For a typed command, `caller` is a wrapper that decodes the result and passes it on to a future.
     future = caller if type(caller) is Future else getattr(caller, "passes_to", None)
-    # asyncio has no public way to read the callbacks. Without this attribute, futures are completed in the usual way. A
+    # asyncio has no public way to read the callbacks. If `_callbacks` is missing, futures are completed in the usual way. A
     # future that is done has no callbacks. If a callback has None as its context, the loop must choose one.
     callbacks = getattr(future, "_callbacks", None) if type(future) is Future else None
     if type(callbacks) is not list or len(<list>callbacks) != 1 or (<list>callbacks)[0][1] is None:
         complete(caller, result)
-        return None                 # this may have scheduled callbacks, and later tasks must wake after them
+        return None                 # complete() may have scheduled callbacks, and later tasks must wake after those
     loop = future.get_loop()
     if wakeups is None or wakeups.loop is not loop:
         if loop.get_debug():

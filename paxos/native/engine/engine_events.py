@@ -46,7 +46,7 @@ class ChunkFailed(GroupEvent):
 
 
 class LeaderChanged(GroupEvent):
-    """This node follows another leader or another ballot, or the leader has finished its takeover."""
+    """The leader or its ballot has changed, or the leader has become established."""
 
     #: The id of the leader. 0: this node knows no leader.
     leader: int
@@ -57,7 +57,7 @@ class LeaderChanged(GroupEvent):
 
 
 class LeadershipChosen(GroupEvent):
-    """The group has chosen a leadership."""
+    """A leadership record was chosen in the group's log."""
 
     leader: int
     version: int
@@ -104,7 +104,7 @@ class AppliedAhead(GroupEvent):
 
 
 class FellBehind(GroupEvent):
-    """This node needs instances below ``first_instance``, but ``node`` has deleted them. 0 stands for this node."""
+    """This node needs instances below ``first_instance``, but ``node`` has deleted them. ``node`` is 0 for this node."""
 
     first_instance: int
     node: int

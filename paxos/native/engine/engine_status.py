@@ -17,23 +17,23 @@ class Recovered(Struct, frozen=True):
 
 
 class EngineLink(Struct, frozen=True, kw_only=True):
-    """What a node has measured of its link to another node."""
+    """A node's measurements of its link to another node."""
 
     connected: bool
     #: In ns, without the time in queues. 0: not measured yet.
     round_trip: int
-    #: The bytes of data that wait for the peer, or are in flight.
+    #: The bytes of data that are queued for the peer or in flight.
     queued: int
     #: The bytes of long messages and fetched values from the peer so far. Includes partly received messages.
     bulk_received: int
-    #: True if the peer's last report said that it has more of these bytes queued for this node.
+    #: True if the peer last reported that it has more bulk data queued for this node.
     bulk_arriving: bool
-    #: The ns that a log write of the peer takes.
+    #: The duration of a log write on the peer, in ns.
     log_write: int
 
 
 class EngineStatus(Struct, frozen=True, kw_only=True):
-    """The state of a group and its node at one moment. :class:`paxos.NodeStatus` describes the fields that both have.
+    """The state of a group and its node at one moment. See :class:`paxos.NodeStatus` for the fields that both classes share.
 
     All counters start at 0 when the node starts, except ``commits``: the number of values chosen since instance 0.
     """

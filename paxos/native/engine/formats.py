@@ -1,4 +1,4 @@
-"""The format of a cluster: which records of the library its values and checkpoints may contain.
+"""The format of a cluster determines which of the library's records may appear in values and checkpoints.
 
 Every cluster begins with the format ``OLDEST``. ``upgrade()`` raises the format with a chosen record, but only after each
 member has said that it knows the new format (rule 38). A node writes nothing in a newer format than that of its cluster. So

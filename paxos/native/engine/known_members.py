@@ -34,7 +34,7 @@ FORMATION, BASE, DROPPED, OF_GROUP = 3, 9, 11, range(5, 10)  # types of log reco
 
 
 class Others(enum.Enum):
-    """Whether other nodes can take a node in again after it has lost its log. The value says what an operator can do.
+    """Whether the other nodes can readmit a node that has lost its log. Each value is advice for the operator.
 
     Only ``MAJORITY`` lets a node replace its log. In all other cases the node changes nothing on disk.
     """
@@ -63,7 +63,7 @@ class Others(enum.Enum):
 
 
 def decide(node: int | None, voters: Collection[int] | None) -> Others:
-    """Decides whether ``voters`` can take ``node`` in again without its old vote.
+    """Decides whether ``voters`` can readmit ``node`` without that node's own vote.
 
     ``voters`` is None if no table of members can be read. ``node`` is None if the log does not contain the node id.
     """
@@ -100,9 +100,9 @@ def keep(files: Files, table: bytes) -> None:
 
 
 def save(folder: DataDir) -> None:
-    """Copies the newest table out of the log, before the log is set aside.
+    """Copies the newest table out of the log, before the log is quarantined.
 
-    A copy that the disk cannot read now stays as it is, because it may be newer.
+    If the existing copy is unreadable at the moment, it is left unchanged, because it may be newer than the log's table.
     """
     files = folder.files()
     if COPY in files.names() and copy_in(files) is None:
@@ -112,7 +112,7 @@ def save(folder: DataDir) -> None:
 
 
 def _read(files: Files, name: str) -> bytes:
-    """Returns the content of a file. Returns no bytes if the disk cannot read the file."""
+    """Returns the contents of a file, or empty bytes if the disk cannot read the file."""
     with files.open(name) as file:
         try:
             return file.read(0, file.size)

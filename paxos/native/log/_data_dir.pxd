@@ -9,7 +9,7 @@ cdef class DataDir:
     cdef readonly str log           # path of the directory with the segments
     cdef readonly bint threads      # true if the log may start threads; false in simulations
     cdef int lock                   # descriptor of the file LOCK; -1: not locked
-    cdef bint reserving             # true while this directory has a part in the reserve of descriptors
+    cdef bint reserving             # true while this directory is a user of the descriptor reserve; see _reserve
     cdef Files checkpoints          # None until files() is called
     cdef int open_files(self, str path) except -1
     cdef int close_files(self) except -1

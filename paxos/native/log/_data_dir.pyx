@@ -32,7 +32,7 @@ cdef enum:
 @cython.final
 @cython.internal
 cdef class MappedFile:
-    """The bytes of a file. Python's mmap would keep a descriptor open, and a log may have thousands of segments."""
+    """A memory-mapped file. Python's mmap would keep a descriptor open, and a log may have thousands of segments."""
 
     cdef void *data
     cdef size_t size
@@ -77,14 +77,13 @@ def sync_directory(path):
 
 
 def make_directories(path):
-    """Creates a directory and its missing parents. Makes the new directories durable, so that they survive a loss of
-    power."""
+    """Creates a directory and its missing parents, and makes the new directories durable against a loss of power."""
     missing = []
     while not os.path.isdir(path):
         missing.append(path)
         path = os.path.dirname(path)
     for path in reversed(missing):
-        os.makedirs(path, 0o700, exist_ok=True)     # another node on this machine may create the same directory now
+        os.makedirs(path, 0o700, exist_ok=True)     # another node on this machine may be creating the same directory
         sync_directory(os.path.dirname(path))
 
 
@@ -100,7 +99,7 @@ def _flock(fd, how, directory):
 def _lock(directory):
     path = os.path.join(directory, "LOCK")
     try:
-        # Another user could use a symbolic link to make this node overwrite a file elsewhere.
+        # O_NOFOLLOW: another user could use a symbolic link to make this node overwrite a file elsewhere.
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     except OSError as error:
         if error.errno != errno.ELOOP:
@@ -110,8 +109,7 @@ def _lock(directory):
     try:
         _flock(fd, fcntl.LOCK_EX, directory)
         text = f"{os.getpid()}\n".encode()
-        # The new pid first overwrites the old one. Then the file is truncated. If the file were truncated first, a full
-        # disk might have no room for the new pid.
+        # Overwrite the old pid, then truncate. In the opposite order, a full disk might have no room for the new pid.
         os.pwrite(fd, text, 0)
         os.ftruncate(fd, len(text))
     except BaseException:
@@ -343,8 +341,7 @@ cdef class StoppedDataDir(DataDir):
             raise
 
     def files(self):
-        """Returns an object for the files in ``checkpoints/``. Raises FileNotFoundError if there is no such
-        directory."""
+        """Returns an object for the files in ``checkpoints/``. Raises FileNotFoundError if that directory is missing."""
         if self.checkpoints is None:
             self.open_files(os.path.join(self.path, "checkpoints"))
         return self.checkpoints

@@ -1,9 +1,8 @@
 # cython: language_level=3
 """The disk functions that the log and the checkpoints use. A Disk is a table of functions for one directory.
 
-The real disk uses system calls. It repeats interrupted calls, and it continues after short reads and writes. The
-simulated disk can lose unsynced data, tear writes and return errors. All functions return 0 or an errno, unless a
-comment says otherwise.
+The real disk uses system calls. It retries interrupted calls, and it continues after short reads and writes. The simulated disk
+can lose unsynced data, tear writes and return errors. All functions return 0 or an errno, unless a comment says otherwise.
 """
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The functions of the real disk. They repeat interrupted system calls, and continue after short reads and writes."""
+"""The functions of the real disk. They retry interrupted system calls, and continue after short reads and writes."""
 from libc.errno cimport EBADMSG, EINTR, EINVAL, EIO, ENOENT, ENOSYS, EOPNOTSUPP, EPERM, errno
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from posix.stat cimport fstat, struct_stat
@@ -58,7 +58,7 @@ cdef int _close(Disk *d, int fd) noexcept nogil:
 
 
 cdef int _still_there(int fd) noexcept nogil:
-    """Returns ENOENT if the file was deleted. What is written to such a file is lost when the process ends."""
+    """Returns ENOENT if the file was deleted. Data written to a deleted file is lost when the process ends."""
     cdef int links = link_count(fd)
     return errno if links < 0 else ENOENT if links == 0 else 0
 
@@ -85,7 +85,7 @@ cdef int _write(Disk *d, int fd, const uint8_t *data, size_t size, uint64_t offs
 
 cdef int _allocate(Disk *d, int fd, uint64_t size) noexcept nogil:
     while allocate(fd, size) != 0:
-        if errno == ENOSYS or errno == EINVAL or errno == EPERM:    # some sandboxes and file systems refuse it like this
+        if errno == ENOSYS or errno == EINVAL or errno == EPERM:    # "unsupported" in some sandboxes and file systems
             return EOPNOTSUPP
         if errno != EINTR:
             return errno

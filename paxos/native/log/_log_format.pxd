@@ -1,12 +1,12 @@
 # cython: language_level=3
 """The byte layout of the log, without I/O. docs/internals/log-format.md describes every byte.
 
-A segment is a file of at most `segment_size` bytes. Segments are usually much shorter, but each log can have one that
-holds the largest value of any node. A segment consists of a header block and writes. Each write begins on a BLOCK
+A segment is a file of at most `segment_size` bytes. Segments are usually much shorter, but the limit leaves room for the largest
+value that any node may propose. A segment consists of a header block and a series of writes. Each write begins on a BLOCK
 boundary with a RECORD_WRITE record. The records of the write follow, and then zeros up to the next boundary.
 
-A position is segment_number * segment_size + offset. The position of a new record is always higher than the positions
-of all earlier records. The positions after the end of a shorter file are not used.
+A position is segment_number * segment_size + offset. The position of a new record is always higher than the positions of all
+earlier records. If a file is shorter than `segment_size`, the positions beyond its end are unused.
 """
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from paxos.native.protocol._types cimport (
@@ -73,14 +73,14 @@ cdef void log_writer_at(LogWriter *w, uint64_t segment, uint64_t length, uint64_
 # Returns whether a record with a body of `size` bytes still fits into the current segment. `size` must be at most the
 # size of a segment.
 cdef bint log_fits(const LogWriter *w, size_t size) noexcept nogil
-# Begins a write if no write is pending. The write may stay without records: it then only proves that the previous write
-# is durable, or ends the segment.
+# Begins a write if no write is pending. A write may stay empty: an empty write only proves that the previous write is durable, or
+# ends the segment.
 cdef void log_begin(LogWriter *w) noexcept nogil
 # Appends a record to the pending write. Returns the position of the record. The body of the record is `head` followed
 # by `rest`. The caller must call log_fits() first.
 cdef uint64_t log_append(LogWriter *w, uint8_t type, uint32_t group, uint64_t instance, const void *head,
                          size_t head_size, const void *rest, size_t rest_size) noexcept nogil
-# Tells the crc32c of the body of a record in the pending write, so that log_close_write() need not read the body.
+# Supplies the crc32c of the body of a record in the pending write, so that log_close_write() need not read the body.
 cdef void log_body_crc(LogWriter *w, uint64_t position, uint32_t crc) noexcept nogil
 # Completes the pending write: fills in its RECORD_WRITE, computes the crcs and adds zeros. Returns the length of the
 # write, or 0 if no write is pending. Call this only once for each write, because it changes w.previous.
@@ -116,8 +116,8 @@ cdef inline bint log_known(const Record *r) noexcept nogil:
     return r.version == RECORD_VERSION and RECORD_WRITE <= r.type <= RECORD_DROPPED
 
 cdef inline bint log_counts(uint8_t type) noexcept nogil:
-    """Whether a record of this type advances the log position that other nodes are told (rule 31).
+    """Whether a record of this type advances the log position that this node reports to other nodes (rule 31).
 
-    A node logs a promise or a value only after it has heard another node. It may log all other types alone.
+    A node logs a promise or a value only after hearing from another node. It can log all other types in isolation.
     """
     return type == RECORD_PROMISE or type == RECORD_ACCEPT or type == RECORD_LEARN

@@ -37,7 +37,7 @@ cdef uint8_t *log_memory(size_t size) noexcept nogil:
     if posix_memalign(&memory, <size_t>HUGE_PAGE if huge else <size_t>BLOCK, size) != 0:
         xrealloc(NULL, <size_t>-1 >> 1)     # prints "out of memory" and ends the process
     if huge:
-        # A direct write has a cost for each separate page, above all on a virtual disk. The kernel may ignore this advice.
+        # A direct write has a per-page cost, especially on a virtual disk, so ask for huge pages. The kernel may ignore the hint.
         prefer_huge_pages(memory, size)
     return <uint8_t *>memory
 
@@ -124,7 +124,7 @@ cdef uint64_t log_append(LogWriter *w, uint8_t type, uint32_t group, uint64_t in
 
 
 cdef void log_body_crc(LogWriter *w, uint64_t position, uint32_t crc) noexcept nogil:
-    # Both fields are free until the write is closed.
+    # `previous` and `crc` are unused until the write is closed, so they can hold a flag and the crc of the body.
     cdef Record *r = <Record *>(w.buffer + (position - w.segment * w.segment_size - w.offset))
     r.previous = 1
     r.crc = crc

@@ -10,10 +10,10 @@ A `_Cursor` finds the chosen value of an instance in the same way as a node that
 - A record says that the chosen watermark is above the instance. In that case the accepted value with the highest ballot
   is the chosen value. The values must lead to the chain checksum of the watermark.
 
-The log may contain values, but not yet a record that says that they are chosen. Then a watermark from the node confirms them.
+The log may contain values that no record has marked as chosen yet. A watermark that the node supplies can confirm such values.
 
-If values are missing before a watermark, or lead to another checksum, the log has a gap. `LogTail` follows many groups for the
-archive, and begins a new run after a gap. `LogReader` reads one group for a mirror or a tool, and a gap is an error.
+The log has a gap if values below a watermark are missing, or do not match its checksum. `LogTail` tails many groups for the
+archive, and starts a new run of values after a gap. `LogReader` reads one group for a mirror or a tool, and raises at a gap.
 """
 import os
 
@@ -48,19 +48,19 @@ cdef extern from "Python.h" nogil:
 
 cdef enum:
     READ_AHEAD = 1048576            # bytes in one disk read. The thread holds the GIL while it verifies them
-    MOST_SCANNED = 67108864         # bytes of the log in one call, because a closing node waits for the call
+    MOST_SCANNED = 67108864         # limit on the bytes scanned in one call, because a closing node waits for the call
 
 
 cdef class _Value:
     cdef Value *value
-    cdef Ballot ballot              # with which the node has accepted it
+    cdef Ballot ballot              # the ballot under which the node accepted the value
 
     def __dealloc__(self):
         value_unref(self.value)
 
 
 cdef _Value _checked_value(const uint8_t *data, size_t size):
-    """Copies the value whose head is at `data`. At most `size` bytes are there."""
+    """Copies the value whose head is at `data`. At most `size` bytes may be read."""
     cdef ValueHead head
     cdef _Value copy = _Value.__new__(_Value)
     if size < sizeof(ValueHead):
@@ -73,7 +73,7 @@ cdef _Value _checked_value(const uint8_t *data, size_t size):
 
 
 cdef Stamp _stamp_of(const Value *value) noexcept:
-    """Returns the timestamp of a checked value. Without one, the time and the version are 0."""
+    """Returns the timestamp of a checked value. If the value has no timestamp, the time and the version are 0."""
     cdef Stamp stamp
     cdef ChunkHead head
     cdef size_t at = 0
@@ -107,13 +107,13 @@ cdef class _Cursor:
     cdef readonly uint64_t chosen   # the next instance whose chosen value the cursor must find
     cdef readonly uint32_t chain    # chain checksum of all values below `chosen`
     cdef dict accepted              # by instance, from `chosen` on: the value with the highest ballot so far. At most RING
-    cdef list found                 # the last values below `chosen`, until a subclass takes them
+    cdef list found                 # the most recent values below `chosen`, kept until a subclass consumes them
 
     def __cinit__(self):
         self.accepted, self.found = {}, []
 
     cdef int note_value(self, const RecordRef *ref) except -1:
-        """Takes the value of a record, after its watermark. Raises ValueError if no correct node writes such a record."""
+        """Stores a record's value. Process the record's watermark first. Raises ValueError for an impossible record."""
         if ref.type == RECORD_WATERMARK or ref.instance < self.chosen:
             return 0
         cdef const uint8_t *head = <const uint8_t *>(watermark_in(ref) + 1)
@@ -153,7 +153,7 @@ cdef class _Cursor:
         return 0
 
     cdef bint confirm(self, uint64_t end, uint32_t wanted) except -1:
-        """Chooses the accepted values below a watermark, if they lead to its chain checksum. Returns False for a gap."""
+        """Marks the accepted values below `end` as chosen if their chain checksum is `wanted`. Returns False for a gap."""
         if end < self.chosen:
             return True
         reached, chain = self.reach(end)
@@ -164,7 +164,7 @@ cdef class _Cursor:
 
 
 cdef class _Run(_Cursor):
-    """The cursor of a group of `LogTail`, and its run so far."""
+    """The cursor of `LogTail` for one group, with the run of consecutive values collected so far."""
     cdef uint64_t first
     cdef uint32_t first_chain
     cdef int64_t earliest, latest
@@ -182,7 +182,7 @@ cdef class _Run(_Cursor):
         return self.group, self.first, self.chosen, self.first_chain, self.chain, self.earliest, self.latest, data
 
     cdef Py_ssize_t encode(self) except -1:
-        """Moves the found values to the run. Returns their bytes."""
+        """Moves the values in `found` to the run. Returns their encoded size in bytes."""
         cdef Py_ssize_t size = 0
         cdef ValueHead head
         cdef _Value each
@@ -207,7 +207,7 @@ cdef class LogTail:
     cdef tuple failed               # the segment and the offset of the last read that has failed
     cdef object start_of
     cdef dict cursors               # by group. None: the group is not wanted
-    cdef dict moved                 # the cursors whose run is not taken yet, as an ordered set
+    cdef dict moved                 # the cursors with a run that take() has not returned yet, as an ordered set
     cdef list runs                  # the runs that a gap has ended
     cdef readonly Py_ssize_t size
 
@@ -270,7 +270,7 @@ cdef class LogTail:
         self.log.walk.offset = 0
 
     cdef int _open(self) except -1:
-        """Opens the present segment, and goes to the position at which the last call has ended."""
+        """Opens the current segment, and resumes at the position where the previous read() stopped."""
         cdef int outcome
         walk = self.log.walk
         with nogil:
@@ -286,12 +286,13 @@ cdef class LogTail:
             return reader_next(&self.log)
 
     cdef int _succeeded(self, int outcome) except -1:
-        """Leaves out a segment that is deleted, or damaged in two attempts. The runs may then show a gap."""
+        """Returns True on success. Skips a segment that is deleted or was found damaged twice, which may leave a gap in the
+        runs."""
         cdef int error = self.log.error if outcome == BAD_DISK else EBADMSG
         if outcome == TAKEN:
             return True
         lasts = error == ENOENT or (error in (EIO, EBADMSG) and self.failed == (self.log.number, self.log.walk.offset))
-        if lasts and self.log.number < self.newest:         # the log may stay in its newest segment for ever
+        if lasts and self.log.number < self.newest:         # never skip the newest segment: it may stay in use forever
             self._leave_for(self.log.number + 1)
             return False
         self.failed = self.log.number, self.log.walk.offset
@@ -346,7 +347,7 @@ disk_real(&real_disk, -1)
 
 
 cdef int read_without_gil(Disk *d, int fd, uint8_t *out, size_t size, uint64_t offset) noexcept nogil:
-    """Call it with the GIL. Releasing the GIL would cost a thread switch for each write in the buffer."""
+    """Call with the GIL held. Only the disk read releases it, which avoids a thread switch for each buffered log write."""
     cdef PyThreadState *state = PyEval_SaveThread()
     cdef int error = real_disk.read(d, fd, out, size, offset)
     PyEval_RestoreThread(state)
@@ -354,7 +355,7 @@ cdef int read_without_gil(Disk *d, int fd, uint8_t *out, size_t size, uint64_t o
 
 
 cdef class LogReader(_Cursor):
-    """See _log_tail.pyi. It compares the chain checksum of its values with each one in the log, and with `end_chain`."""
+    """See _log_tail.pyi. The reader verifies its values against every chain checksum in the log, and against `end_chain`."""
     cdef Disk disk
     cdef SegmentReader log
     cdef readonly str directory
@@ -433,7 +434,7 @@ cdef class LogReader(_Cursor):
     # -- the writes of the log
 
     cdef int _find(self, numbers) except -1:
-        """Goes to the newest segment from which reading can begin. If the node deletes it in the meantime, reading fails."""
+        """Opens the newest segment from which reading can begin. If the node deletes that segment meanwhile, reading fails."""
         cdef const RecordWatermark *known
         cdef size_t i
         for number in reversed(numbers):
@@ -502,7 +503,7 @@ cdef class LogReader(_Cursor):
         return self._wrong(ref.position % self.log.walk.segment_size, "a record contradicts an earlier record")
 
     cdef int _record(self, const RecordRef *ref) except -1:
-        """Takes the watermark and the value from a record."""
+        """Processes the watermark and the value of a record."""
         cdef const RecordWatermark *known = watermark_in(ref)
         if ref.group != self.group or ref.type not in (RECORD_ACCEPT, RECORD_LEARN, RECORD_WATERMARK):
             return 0

@@ -1,8 +1,8 @@
 # cython: language_level=3
 """The store of a running log. It appends records, makes them durable, reads them back and recycles segments.
 
-This module also contains the index that tells where in the log the value of an instance is. Only one thread may use a
-store. The functions need no GIL.
+This module also contains the index that maps each instance to the log position of its value. Only one thread may use a store. The
+functions need no GIL.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.log._disk cimport Disk
@@ -35,15 +35,15 @@ cdef struct Highs:                  # maps each segment to the highest instance 
 cdef struct Store:
     LogWriter writer
     uint64_t size                   # length of all segment files of the log together, in bytes
-    uint64_t *lengths               # length of each of these files: that of segment n is at n % lengths_room
+    uint64_t *lengths               # length of each segment file; segment n is at index n % lengths_room
     uint64_t lengths_room
     Disk *disk                      # disk functions for the directory with the segments
     int current                     # descriptor of the segment that is being written
     bint direct                     # true: writes use O_DIRECT and O_DSYNC; false: pwrite and fdatasync
     uint32_t node
     const char *where               # path of the data directory, for messages
-    bint counts                     # true after this process has appended a record that counts: see log_counts()
-    uint64_t told                   # other nodes hear that the log is durable up to this position (rule 31)
+    bint counts                     # true after this process has appended a promise or a value: see log_counts()
+    uint64_t told                   # the durable position that this node reports to other nodes (rule 31)
     # counters
     uint64_t writes
     uint64_t bytes
@@ -73,8 +73,8 @@ cdef int store_flush(Store *s) noexcept nogil
 cdef bint store_pending(const Store *s) noexcept nogil
 # Returns the errno if the latest attempt to make a spare found no room, else 0; see pool_no_room().
 cdef int store_full(Store *s) noexcept nogil
-# Returns whether the log has room for records of `size` bytes together. The last RESERVE bytes do not count: they are
-# kept for the records that free old segments. If no spare is ready but one is needed, this function makes it.
+# Returns whether the log has room for records of `size` bytes in total. The last RESERVE bytes are excluded: they are kept for
+# the records that free old segments. If a spare is needed and none is ready, this function makes one.
 cdef bint store_takes(Store *s, size_t size) noexcept nogil
 # Reads and verifies the record at a position. Returns a copy of its header and body, and sets *size to the size of the
 # copy. The caller must free the copy. Returns NULL if there is no valid record, and sets *error to an errno. EBADMSG
@@ -92,8 +92,8 @@ cdef int store_recycle(Store *s, uint64_t segment) noexcept nogil
 cdef int store_rotate(Store *s, uint64_t need) noexcept nogil
 # Returns the length of a segment's file in bytes. The segment must be part of the log.
 cdef uint64_t store_length(const Store *s, uint64_t segment) noexcept nogil
-# Returns the oldest segment such that this segment and all newer ones together take at most `size` bytes. Returns the
-# number after the current segment if even that one is longer.
+# Returns the oldest segment such that this segment and all newer ones together take at most `size` bytes. Returns the current
+# segment number plus one if the current segment alone exceeds `size`.
 cdef uint64_t store_newest(const Store *s, uint64_t size) noexcept nogil
 
 cdef void index_set(Index *x, uint64_t instance, uint64_t position) noexcept nogil

@@ -165,7 +165,7 @@ cdef int store_rotate(Store *s, uint64_t need) noexcept nogil:
     cdef int fd = -1, error
     if s.failed:
         return s.failed
-    # The spare is opened first, because a missing descriptor must not interrupt the steps below.
+    # Open the spare first, so that running out of descriptors cannot interrupt the steps below.
     error = _open_spare(s, need, &spare, &fd)
     if pool_no_room(error):
         return STORE_NO_ROOM        # nothing has changed: the pending write still fits into this segment
@@ -181,7 +181,7 @@ cdef int store_rotate(Store *s, uint64_t need) noexcept nogil:
         if error:
             s.disk.close(s.disk, fd)
     if error:
-        s.failed = error            # the write cannot be repeated, because log_close_write() has changed the crc chain
+        s.failed = error            # the write cannot be retried, because log_close_write() has changed the crc chain
         return error
     _written(s)
     error = s.disk.close(s.disk, s.current)
@@ -261,7 +261,7 @@ cdef int _cached(Store *s, uint64_t segment, int *fd) noexcept nogil:
     segment_name(name, segment)
     error = s.disk.open(s.disk, name, 0, fd)
     if pool_no_room(error):
-        for i in range(CACHED):                   # no descriptor is free, so give up those of the other segments
+        for i in range(CACHED):                   # out of descriptors: close the other cached segments, and retry
             store_forget(s, s.cache[i].segment)
         error = s.disk.open(s.disk, name, 0, fd)
     if error:
@@ -343,8 +343,7 @@ cdef int store_recycle(Store *s, uint64_t segment) noexcept nogil:
         return s.failed
     if segment != s.writer.oldest or segment >= s.writer.segment:
         return EINVAL
-    # This write tells the next start that the node has recycled the segment. Without this write, the segment would
-    # count as lost (rule 14).
+    # The write below records that the segment was recycled. Otherwise recovery would report the segment as lost (rule 14).
     length = store_length(s, segment)
     s.writer.oldest = segment + 1
     if s.writer.used == 0 and s.writer.offset + 2 * BLOCK > s.writer.length:
@@ -353,7 +352,7 @@ cdef int store_recycle(Store *s, uint64_t segment) noexcept nogil:
         log_begin(&s.writer)
         error = store_flush(s)
     if error == STORE_NO_ROOM:
-        s.writer.oldest = segment   # go back to the old number: no durable write contains the new one
+        s.writer.oldest = segment   # roll back: no durable write contains the new value of `oldest`
     if error:
         return error
     s.size -= length

@@ -15,9 +15,9 @@ cdef class Files:
     cdef bint alive
     cdef public bint hurried
     cdef int calls                  # number of disk calls that have not returned yet
-    cdef Files whole                # part(): the files of the whole directory, which do all the work; else None
+    cdef Files whole                # in a result of part(): the whole directory, to which calls are delegated; else None
     cdef str prefix
-    cdef dict parts                 # the names of the files, by the beginning that part() takes; None: not listed yet
+    cdef dict parts                 # cache of the file names, grouped by prefix (see part()); None: not listed yet
     cdef uint64_t changes           # number of files that were created, renamed or removed
     cdef object __weakref__
     cdef str where(self, name)
@@ -39,6 +39,6 @@ cdef class OpenFile:
     cdef int leave(self, int error) except -1
     cdef int release(self) noexcept
 
-# Makes a Files object for a disk. The Files object takes over the descriptor disk.directory, and closes it at the end.
-# A simulated disk has no such descriptor (-1). For a simulated disk, the function `listing` returns the file names.
+# Makes a Files object for a disk. The Files object takes ownership of the descriptor disk.directory, and closes it at the end. A
+# simulated disk has no such descriptor (-1). For a simulated disk, the function `listing` returns the file names.
 cdef Files files_on(const Disk *disk, str path, object listing, object manager)

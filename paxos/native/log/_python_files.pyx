@@ -39,7 +39,7 @@ def _listing(int directory):
 
 
 cdef str _beginning(str name):
-    """Returns the beginning of a file name that part() takes. It is empty if the name has none."""
+    """Returns the prefix of a file name, up to and including the first "-", or "" if there is none. See part()."""
     return name[:name.find("-") + 1]
 
 
@@ -111,7 +111,7 @@ cdef class Files:
     cdef dict known(self, str prefix):
         """Returns the names that begin with ``prefix``, as keys.
 
-        Thousands of groups have files in one directory. So it is listed once, and not again for each group.
+        Thousands of groups have files in one directory. So the directory is listed once, and the listing is cached.
         """
         cdef dict parts
         cdef uint64_t changes
@@ -125,7 +125,7 @@ cdef class Files:
         return self.parts.get(prefix, {})
 
     cdef int changed(self, str gone, str made, int error) except -1:
-        """Call this after each attempt to change the directory. After an error, it is listed again."""
+        """Call this after each attempt to change the directory. An error invalidates the cached listing."""
         self.changes += 1
         if error:
             self.parts = None

@@ -43,8 +43,8 @@ cdef struct Walk:                   # progress of recovery through the writes of
 # Checks the header block of a segment. Returns 0 if it is valid, -1 if it does not verify, and 1 if it verifies but has
 # an unknown version.
 cdef int recovery_header(const uint8_t *data, size_t size, Segment *h) noexcept nogil
-# Checks the write at k.offset in segment `number`. Adds its records to k.table, and advances k.offset. `data` has the
-# `there` bytes from k.offset on, at least one block. Returns OK, or the Reason why no complete write begins here. After
+# Checks the write at k.offset in segment `number`. Adds its records to k.table, and advances k.offset. `data` points to the bytes
+# at k.offset, and `there` is their length, at least one block. Returns OK, or the Reason why no complete write begins here. After
 # MORE, call this function again with *length bytes.
 cdef int recovery_step(Walk *k, const uint8_t *data, size_t there, uint64_t number, size_t *length) noexcept nogil
 

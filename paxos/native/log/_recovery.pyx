@@ -108,8 +108,8 @@ cdef int recovery_write(const uint8_t *data, size_t room, uint64_t position, uin
         return NO_WRITE
     if r.version != RECORD_VERSION:
         return UNKNOWN
-    # A value may contain a copy of log bytes, even of a RECORD_WRITE. The copy still names its old position, so it is
-    # recognized here.
+    # A value may contain a copy of log bytes, even of a RECORD_WRITE. Such a copy still contains its original position, so the
+    # position check rejects it.
     if r.type != RECORD_WRITE or r.instance != position:
         return NO_WRITE
     if r.size != sizeof(RecordWrite) or r.group != 0 or r.zero != 0 or r.flags & ~LOG_END:
@@ -125,7 +125,7 @@ cdef int recovery_write(const uint8_t *data, size_t room, uint64_t position, uin
 cdef void _note(Walk *k, const RecordWrite *write) noexcept nogil:
     """Updates the highest values in `k` from a valid RECORD_WRITE. The record may be at any position in the log."""
     cdef uint64_t segment = write.durable / k.segment_size
-    # The record has only the lowest 32 bits of the oldest segment. This segment is not newer than the one of the write.
+    # The record stores only the low 32 bits of the oldest segment's number. The full number is at most `segment`.
     cdef uint64_t oldest = segment >> 32 << 32 | write.oldest
     if oldest > segment and segment >> 32:
         oldest -= <uint64_t>1 << 32
@@ -154,8 +154,7 @@ cdef void _found(RecordTable *t, uint64_t position, const Record *r, const uint8
 
 cdef int recovery_records(Walk *k, const uint8_t *data, uint64_t position, uint32_t seed, const RecordWrite *write,
                           uint32_t chain) noexcept nogil:
-    """Checks the records of the write at `data` and adds them to the table. `chain` is the crc of the record before
-    them."""
+    """Checks the records of the write at `data` and adds them to the table. `chain` is the crc of the preceding record."""
     cdef size_t at = WRITE_HEAD, end
     cdef uint32_t i
     cdef Record r
@@ -372,7 +371,7 @@ cdef class RecoveredLog:
             if self.numbers[i] != self.numbers[i - 1] + 1:
                 return self._bad(4, self.numbers[i - 1] + 1, 0, "this segment is missing, but a later segment exists")
 
-        # Reads the writes up to P.
+        # Read the writes up to P, the first position where no complete write begins.
         k.chain = first.previous
         at = 0
         while True:
@@ -400,7 +399,7 @@ cdef class RecoveredLog:
         if reason >= CONTRADICTION:
             return self._bad(9, self.numbers[at], k.offset, _REASONS[reason])
 
-        # Searches the blocks after P (rule 13).
+        # Search the blocks after the last complete write for valid RECORD_WRITE records (rule 13).
         for i in range(at, n):
             data = <const uint8_t *>views[i].buf
             with nogil:
@@ -427,8 +426,8 @@ cdef class RecoveredLog:
         self.outcome = "torn" if self.erase or self.drop else "good"
         self.row = 12 if self.drop else 11 if self.erase else 10
         if k.last and k.last == k.durable:
-            # Each write proves that all earlier writes are durable. So only the last complete write is perhaps not
-            # durable. This write may be at the end of the previous segment.
+            # Each write proves that all earlier writes are durable. So only the last complete write might not be durable. This
+            # write may be at the end of the previous segment.
             i = at if k.last / k.segment_size == self.numbers[at] else at - 1
             last = k.last % k.segment_size
             memcpy(&write, <const uint8_t *>views[i].buf + last + RECORD_HEAD, sizeof(write))

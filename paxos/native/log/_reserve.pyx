@@ -5,9 +5,9 @@ The system limits the number of open files of a process. The program that a node
 example because it has many clients. The node still needs descriptors at that time: for the next segment of its log, for
 checkpoints, and for connections from other nodes.
 
-So the nodes keep some descriptors open that they do not need. If a system call finds no free descriptor, the node
-closes the whole reserve, repeats the call, and fills the reserve again. Another thread may take a descriptor in the
-meantime. So the node closes all of them, and not only one.
+So the nodes keep some unused descriptors open. If a system call finds no free descriptor, the node closes the whole reserve,
+retries the call, and refills the reserve. Closing a single descriptor would not be enough, because another thread could take it
+first.
 """
 import os
 
@@ -32,13 +32,13 @@ cdef pthread_mutex_t mutex
 cdef int[RESERVE] kept
 cdef int count = 0
 cdef int nodes = 0                  # number of open data directories
-cdef int borrowers = 0              # number of threads in the second call of with_reserve()
+cdef int borrowers = 0              # number of threads that are retrying their call in with_reserve()
 
 pthread_mutex_init(&mutex, NULL)
 
 
 def _after_fork():
-    """Another thread of the parent process may have held the mutex. That thread does not exist in the child."""
+    """Resets the mutex: another thread of the parent may have held it, and that thread does not exist in the child."""
     pthread_mutex_init(&mutex, NULL)
 
 

@@ -46,7 +46,7 @@ cdef class SegmentScrub:
     def step(self, uint64_t end, size_t size):
         cdef uint64_t begin = self.log.walk.offset
         cdef int outcome = TAKEN
-        self.log.filled = 0             # the bytes after the last `end` may have changed
+        self.log.filled = 0             # discard the buffer: the bytes beyond the previous call's `end` may have changed
         with nogil:
             if self.log.fd < 0:
                 outcome = reader_enter(&self.log, self.log.number, False)

@@ -22,15 +22,15 @@ cdef enum:
 cdef struct Spare:
     uint64_t number                 # number in the name of the file
     uint64_t length                 # length of the file, in bytes
-    bint bare                       # true if the room of the file is only reserved, and not written
+    bint bare                       # true if the file's space is only preallocated, not filled with zeros
 
 cdef struct SegmentPool:            # the spares of one log
     Disk *disk
     uint64_t limit                  # segments do not grow beyond this length, unless a record needs more
     void (*between)(void *context) noexcept nogil   # see Store.between; called while pool_take makes a spare itself
     void *context
-    uint64_t least                  # a spare counts only if it has this length; only the engine's thread changes this
-    uint64_t mean_write             # bytes of a recent write of the log; only the engine's thread uses this
+    uint64_t least                  # minimum length of a usable spare; only the engine's thread changes this
+    uint64_t mean_write             # moving average of the size of log writes; only the engine's thread uses this
     # the mutex guards all fields below
     pthread_mutex_t mutex
     pthread_cond_t wake
@@ -40,7 +40,7 @@ cdef struct SegmentPool:            # the spares of one log
     int ready                       # number of spares that are ready
     uint64_t next_spare             # number for the file name of the next new spare
     bint stopping
-    bint long_writes                # true while new spares stay bare; only the engine's thread changes this
+    bint long_writes                # true while new spares are only preallocated; only the engine's thread changes this
     int preparer_error              # errno if the preparer thread failed to make a spare, else 0
     int full                        # errno if the last attempt found no room, else 0; see pool_no_room()
 

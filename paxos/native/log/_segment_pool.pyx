@@ -1,14 +1,14 @@
 # cython: language_level=3
 """The pool of spare segment files.
 
-A spare has its full length and its room on the disk. It contains zeros, or the old bytes of a recycled segment.
+A spare already has its full length, and its disk space is allocated. It contains zeros, or the old bytes of a recycled segment.
 
-A short write is fastest if it overwrites bytes, because the file system then has nothing to record. So the pool usually
-writes the zeros. But for long writes, the zeros would take half of the disk's bandwidth. Then the pool only reserves the
-room, and the spare is "bare". When the writes become short again, the preparer thread replaces the bare spares.
+A short write is fastest if it overwrites existing bytes, because the file system then has no metadata to update. So the pool
+usually fills a spare with zeros. But if writes are long, the zeros would take half of the disk's bandwidth. The pool then only
+preallocates the space, and the spare is "bare". When the writes become short again, the preparer thread replaces the bare spares.
 
-Segments begin short, so that an idle node takes little room. The larger the log is, the longer are its new segments, so
-that a busy node seldom changes from one segment to the next. Each spare has room for the largest record.
+The first segments are short, so that an idle node uses little space. New segments get longer as the log grows, so that a busy
+node seldom rotates segments. Each spare has room for the largest record.
 
 A new file gets the name of a spare only after all its syncs have succeeded. Otherwise the next start could use a file
 whose sync had failed.
@@ -16,10 +16,10 @@ whose sync had failed.
 A preparer thread keeps some spares ready. The mutex guards the fields of the pool. No thread holds it during a system
 call.
 
-If the disk has no room for a long spare, the pool makes shorter ones. If the disk is full, no spare can be made, but no
-data is lost. The pool removes the unfinished file, so that the file
-does not use up the remaining space. The next attempt follows after one second. Until an attempt succeeds, the log uses
-the spares that are ready. A leader steps down before the last spare is used. Without a spare, the node stops logging.
+If the disk has no room for a long spare, the pool makes shorter ones. If the disk is full, no spare can be made, but no data is
+lost. The pool removes the unfinished file, so that the file does not use up the remaining space. The pool retries after one
+second. Until an attempt succeeds, the log uses the spares that are ready. A leader steps down before the last spare is used.
+Without a spare, the node stops logging.
 """
 from libc.errno cimport EDQUOT, ENOSPC, EOPNOTSUPP
 from libc.stdint cimport int64_t, uint8_t, uint64_t
@@ -41,8 +41,8 @@ cdef extern from "<pthread.h>" nogil:
 cdef enum:
     PACE = 2000000                  # ns that the preparer thread waits after each write, so that the engine can write
     FIRST = 1048576                 # length of the first segment of a new log, unless `least` is shorter
-    LONG_WRITE = 32768              # spares stay bare once the mean write has this size, until the mean falls to half
-    MEAN_OF = 64                    # about this many writes make up the mean
+    LONG_WRITE = 32768              # spares are only preallocated from this mean write size on, until it falls to half of this
+    MEAN_OF = 64                    # the moving average of the write size covers about this many writes
     SHARE = 8                       # a log consists of about this many segments, until they have their full length
 
 cdef uint8_t[CHUNK] ZEROS
@@ -99,7 +99,7 @@ cdef bint _pause(SegmentPool *f) noexcept nogil:
 
 
 cdef void pool_written(SegmentPool *f, uint64_t size) noexcept nogil:
-    # One huge write must not count as many long ones.
+    # Cap `size`, so that one huge write does not dominate the moving average.
     f.mean_write = (f.mean_write * (MEAN_OF - 1) + min(size, <uint64_t>8 * LONG_WRITE)) // MEAN_OF
     if f.mean_write < LONG_WRITE // 2 if f.long_writes else f.mean_write >= LONG_WRITE:
         pthread_mutex_lock(&f.mutex)
@@ -264,7 +264,7 @@ cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
         return False
     surplus.length = 0
     if f.ready == SPARES_MAX:
-        surplus = _removed(f, _shortest(f, 0))    # this spare does not hold the largest record
+        surplus = _removed(f, _shortest(f, 0))    # this spare is too short for the largest record
     spare.number = f.next_spare
     spare.length = f.length
     f.next_spare += 1
@@ -280,7 +280,7 @@ cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
     elif pool_no_room(error):
         _no_room(f, &spare, f.least, error)
         if _enough(f):
-            f.full = 0              # the engine has recycled a segment meanwhile, so no further attempt would follow
+            f.full = 0              # the engine has recycled a segment meanwhile, so no retry would clear `full`
     elif error > 0:
         f.preparer_error = error
         f.full = 0                  # this error does not tell whether the disk is still full
@@ -289,9 +289,9 @@ cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
 
 
 cdef bint _replace_bare(SegmentPool *f) noexcept nogil:
-    """Replaces a bare spare by a filled one if the writes are short. Returns whether it has tried to.
+    """Replaces a bare (preallocated) spare with a zero-filled one if log writes are short. Returns whether it tried.
 
-    The bare spare stays until the other one is ready, because the disk may be full. The caller holds the mutex.
+    The bare spare stays until its replacement is ready, because the disk may be full. The caller holds the mutex.
     """
     cdef char name[NAME]
     cdef int i = 0, error
@@ -301,7 +301,7 @@ cdef bint _replace_bare(SegmentPool *f) noexcept nogil:
         return False
     cdef uint64_t old = f.spares[i].number
     cdef Spare spare = Spare(f.next_spare, f.spares[i].length, False)
-    f.spares[i].bare = False        # there is only one attempt
+    f.spares[i].bare = False        # try to replace each spare only once
     f.next_spare += 1
     pthread_mutex_unlock(&f.mutex)
     error = _make(f, &spare, True)
@@ -391,7 +391,7 @@ cdef bint pool_supply(SegmentPool *f, uint64_t need, uint64_t *made_here) noexce
         pthread_mutex_lock(&f.mutex)
         _joined(f, spare.number, spare.length, spare.bare)
         pthread_mutex_unlock(&f.mutex)
-    return not pool_no_room(error)              # the next change of the segment reports any other error
+    return not pool_no_room(error)              # the next segment rotation reports any other error
 
 
 cdef void pool_lost(SegmentPool *f, uint64_t number, int error) noexcept nogil:

@@ -67,7 +67,7 @@ cdef int reader_enter(SegmentReader *s, uint64_t number, bint following) noexcep
     s.walk.ended = False
     s.walk.length = BLOCK                               # the header contains the real length
     if not following:
-        s.walk.restart_count = 0                        # the present segment may be newer
+        s.walk.restart_count = 0                        # the previously open segment may have been newer
     segment_name(name, number)
     s.error = s.disk.open(s.disk, name, DISK_DIRECT, &s.fd)
     if s.error == EINVAL:

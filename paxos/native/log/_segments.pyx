@@ -43,10 +43,10 @@ from paxos.kernel import DATA_SYNC, PORTABLE
 
 
 cdef uint64_t _end(const RecordTable *found, uint64_t durable) noexcept nogil:
-    """Returns the position where the log ends for other nodes (rule 31). `durable` is the position where it really ends.
+    """Returns the end of the log as reported to other nodes (rule 31). `durable` is the real end.
 
-    If the latest runs have logged no promise and no value, the log ends where it ended before them. So an old copy
-    does not seem to grow, however often it is started.
+    If the node's latest runs have logged no promise and no value, the reported end stays where it was before those runs. So an
+    old copy of the data directory does not appear to grow, however often it is started.
     """
     cdef const RecordRef *r
     cdef Start start
@@ -58,7 +58,7 @@ cdef uint64_t _end(const RecordTable *found, uint64_t durable) noexcept nogil:
         if log_counts(r.type):
             break
         if r.type == RECORD_STARTS and r.size >= sizeof(Start):
-            memcpy(&start, r.body, sizeof(Start))       # the first one after an identity record is the run itself
+            memcpy(&start, r.body, sizeof(Start))       # the first Start after an identity record describes that run
         elif r.type == RECORD_IDENTITY and start.node != 0:     # 0: a crash has interrupted this start
             return start.began
     return durable
@@ -72,7 +72,7 @@ cdef class LogStore:
     ``node_id``       the node that the log belongs to
     ``segment_size``  no segment is longer: a multiple of 4096 from 64 KiB to 1 GiB. An existing log keeps this size.
     ``longest``       segments grow up to this length, and are longer only if a record needs it; by default segment_size
-    ``least``         segments begin with about this length, and grow with the log; by default all are of the longest
+    ``least``         segments begin with about this length, and grow with the log; by default all have the length ``longest``
     ``direct``        whether to try O_DIRECT and O_DSYNC
 
     When the constructor returns, all recovered records are durable. The identity record of this run is durable, too.
@@ -108,7 +108,7 @@ cdef class LogStore:
         cdef RecoveredLog found
         self._folder.open()
         numbers = self._folder.segments()
-        # Files with other names do not belong to a node. The user may have named the wrong directory.
+        # Leave files with other names alone: no node made them, and the user may have named the wrong directory.
         spares = sorted(name for name in self._folder.names()
                         if name.startswith(("spare-", "making-")) and name.endswith(".tmp"))
         found = recover(zip(numbers, self._folder.views([f"{n:016x}.seg" for n in numbers])))
@@ -278,7 +278,7 @@ cdef class LogStore:
         identity.inc_lo = self.incarnation_lo
         identity.node = self.store.node
         identity.restart_count = self.restart_count
-        # This record is in the same write. So no other node hears of a run that this log does not know (rule 31).
+        # RECORD_STARTS shares a write with the identity record, so no peer hears of a run that this log lacks (rule 31).
         self.start.inc_hi = self.incarnation_hi
         self.start.inc_lo = self.incarnation_lo
         self.start.number = int.from_bytes(self._folder.entropy(8), "little")
@@ -346,8 +346,7 @@ cdef class LogStore:
     def abandon(self):
         """Closes the descriptors that a forked child process has inherited. Changes no file.
 
-        The log belongs to the parent process. Without this call, the child would keep the lock after the end of the
-        parent.
+        The log belongs to the parent process. Without this call, the child would keep the lock after the parent exits.
         """
         self.release_replay()
         if self.store != NULL:

@@ -1,6 +1,6 @@
 """Refuses a data directory of a format that this build does not know, before anything in the directory is changed.
 
-Without this check, a node could take such files for damage. It would then move the log to the quarantine, or delete the
+Without this check, a node could mistake unknown formats for damage. It would then move the log to the quarantine, or delete the
 checkpoints. Each version of a segment or manifest keeps its magic, its checksum and its version at the same offsets.
 """
 
@@ -14,7 +14,7 @@ from paxos.errors import StorageError
 from paxos.native.protocol._codec import checksum
 
 MANIFEST_MAGIC: Final = b"PXCP"
-#: The version of checkpoints. It also covers the system state in them.
+#: The format version of checkpoints, including the system state that they contain.
 MANIFEST_VERSION: Final = 2
 #: The largest size of a manifest in bytes.
 MAX_MANIFEST: Final = 16 << 20

@@ -1,7 +1,7 @@
-"""Frees the room of a large file in steps.
+"""Frees the disk space of a large file in steps.
 
-Some file systems discard the blocks of a deleted file at once. For 1 GB, all writes to the disk then wait for half a second,
-and the log with them.
+Some file systems discard all blocks of a deleted file at once. For a 1 GB file, this stalls all writes to the disk for half a
+second, including log writes.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ STEP: Final = 4 << 20
 
 @contextlib.contextmanager
 def freed_in_steps(directory: int, name: str, hurried: Callable[[], bool]) -> Iterator[None]:
-    """Keeps a file open while the block deletes it. Then shortens it in steps, unless anybody can still read it.
+    """Keeps a file open while the ``with`` block deletes it. Then truncates it in steps, unless somebody can still read it.
 
-    As soon as ``hurried`` returns True, the rest is freed at once. After a crash, the name may be back with a shorter file.
+    As soon as ``hurried`` returns True, the rest is freed at once. After a crash, the file may reappear, partly truncated.
     """
     fd = None
     try:

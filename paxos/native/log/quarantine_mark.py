@@ -1,8 +1,8 @@
 """Marks the log of a node as wrong, because it contains values that were not chosen (rule 28).
 
-The marker is the file ``distrust`` in the directory of the checkpoints. It contains the first instance with a wrong
-value. Every checkpoint that includes this instance is wrong, too. If another group than the first one is wrong, its own
-marker says so, and the marker of the node only makes the next start set the shared log aside.
+The marker is the file ``distrust`` in the directory of the checkpoints. It contains the first instance with a wrong value. Every
+checkpoint that includes this instance is wrong, too. Each group other than the first has its own marker. If such a group is
+wrong, the node's marker only makes the next start quarantine the shared log.
 
 At its next start, the node reads the marker, treats the log as damaged and moves it to quarantine. The node then returns
 as a new incarnation. The marker is removed last. So if a crash interrupts these steps, the next start repeats them.
@@ -18,7 +18,7 @@ from paxos.native.log._python_files import Files
 
 MARKER: Final = "distrust"
 ASIDE: Final = "distrusted-"
-#: A marker with this instance says that no value is wrong. The node only must not vote with this log any more.
+#: A marker with this instance means that no value is wrong, but the node must still stop voting with this log.
 NONE_WRONG: Final = 1 << 63
 
 
@@ -51,7 +51,7 @@ def distrusted(files: Files) -> tuple[int, str] | None:
 
 
 def hide_checkpoints(files: Files, prefix: str, is_wrong: Callable[[int], bool]) -> None:
-    """Durably puts a prefix before the names of some checkpoints. ``is_wrong`` gets the instance of each."""
+    """Durably adds ``prefix`` to the file names of each checkpoint for whose instance ``is_wrong`` returns True."""
     # A checkpoint without a manifest is ignored. So the manifest is renamed first.
     for name in sorted(files.names(), key=lambda name: not name.endswith(".manifest")):
         if re.match("[0-9a-f]{16}", name) and is_wrong(int(name[:16], 16)):

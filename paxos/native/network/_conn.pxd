@@ -84,9 +84,9 @@ cdef struct PeerEndpoint:           # an address at which the peer may be found
     unsigned int port
     bint named                      # true if `host` is a name, which is resolved again for each attempt to connect
     Lookup *lookup                  # the lookup of `host` that has no answer yet, or NULL
-    Address found[8]                # IP addresses in the last good answer
+    Address found[8]                # IP addresses from the last successful lookup
     uint32_t found_count
-    char why[160]                   # the reason why `host` does not resolve; "": the last answer was good
+    char why[160]                   # why `host` does not resolve; "": the last lookup succeeded
     bint failing                    # true if the last attempt to connect failed
     int64_t complained              # time of the last log message about failed attempts
 
@@ -107,7 +107,7 @@ cdef struct Peer:
     int64_t backoff                 # longest pause after the next failed attempt, in ns
     int64_t refused_at              # time of the last log message about a refusal by this peer; 0: never
     uint32_t refused_reason
-    char claimed[256]               # address that the peer names itself, but that this node must not use; or ""
+    char claimed[256]               # the address that the peer advertises, if this node must not use it; else ""
     int64_t astray                  # time of the last log message about a wrong address in the membership; 0: never
     OutQueue out
 
@@ -126,7 +126,7 @@ cdef struct Net:
     Queues *queues
     LinkState *links                # Host.links
     const int64_t *log_write        # Host.log_write
-    int64_t waits_since             # time when this node began to wait until the cluster is formed; 0: before that
+    int64_t waits_since             # time when this node began to wait for the cluster to form; 0: it has not begun yet
     int64_t told_missing            # time of the last log message about nodes that are missing for the formation
     uint32_t peer_count
     Peer peers[31]                  # one entry for each member, in the order of the membership
@@ -136,10 +136,10 @@ cdef struct Net:
     Conn *accepted[64]
     uint32_t accepted_count
     int64_t accept_again            # time when this node accepts connections again; 0: the node accepts connections
-    int64_t paid_at[2]              # by Conn.familiar: time from which that budget of _gate admits connections again
+    int64_t paid_at[2]              # indexed by Conn.familiar: time from which the CPU budget admits connections again; see _gate
     TlsContext *tls                 # NULL: this node uses no TLS
     TlsContext *renewed             # the next context, or NULL. Other threads set it, with stream_renew
-    bint insecure                   # true if this node also talks to nodes without TLS, although it has a context
+    bint insecure                   # true if this node has TLS, but also talks to nodes without TLS
     Conn **dead
     size_t dead_count
     size_t dead_size

@@ -137,9 +137,8 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
     cdef uint32_t i
     if conn.state == CONN_CLOSED:
         return
-    # close() alone does not remove the socket from epoll while a child process still has a copy of the descriptor. Each
-    # child has copies until it runs its own program. epoll would report events of this connection after its memory was
-    # freed.
+    # close() alone does not remove the socket from epoll while a child process has a copy of the descriptor, as each child does
+    # between fork and exec. epoll would then report events for this connection after its memory was freed.
     poller_remove(&net.poller, conn.fd)
     # An error of close() changes nothing: all data on the connection may be lost anyway.
     if close(conn.fd) != 0:
@@ -188,6 +187,6 @@ cdef int options(Net *net, int fd) noexcept nogil:
     cdef TcpLimits limits = TcpLimits(UNACKNOWLEDGED, PROBE_EVERY, PROBES, UNSENT)
     # A peer that lost its power acknowledges nothing. Without UNACKNOWLEDGED, the connection would hang for 15 minutes.
     # A heartbeat must wait for all data in the kernel's buffer. Without UNSENT, the buffer would hold megabytes.
-    # Two followers send each other nothing until the leader fails. Without probes, a firewall would forget their
-    # connection, and the next election would have to wait until they noticed the dead connection.
+    # Two followers send each other nothing until the leader fails. Without keepalive probes, a firewall would drop their idle
+    # connection, and the next election would stall until they noticed the dead connection.
     return errno if tcp_limit(fd, &limits) != 0 else 0

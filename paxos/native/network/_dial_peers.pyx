@@ -2,10 +2,10 @@
 """Connects this node to its peers. After a failure, the pause before the next attempt grows; `back_off` in _conn sets this pause.
 
 The name of a peer is resolved again for each attempt, in another thread (see _resolver). If the lookup fails or is too slow, this
-node uses the addresses in the last good answer. If a name has several addresses, the node tries one after the other.
+node uses the addresses from the last successful lookup. If a name has several addresses, the node tries one after the other.
 
-An address may be wrong, and another process may answer there. So a peer has up to three endpoints, which are tried in turn.
-The peer is found when the node that answers has proved in its HELLO that it is the peer (rule 29).
+An address may be wrong, and another process may answer there. So a peer has up to three endpoints, which are tried in turn. An
+attempt succeeds only when the answering node proves in its HELLO that it is the expected peer (rule 29).
 """
 from libc.errno cimport EINPROGRESS, errno
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t
@@ -31,7 +31,7 @@ cdef enum:
     SECOND = 1000000000
     MILLISECOND = 1000000
     CONNECT_TIMEOUT = 2             # s
-    ANSWER_TIMEOUT = 1              # number of seconds to wait until a name is resolved
+    ANSWER_TIMEOUT = 1              # timeout for resolving a name, in seconds
     COMPLAIN_AFTER = 2              # the first log message follows after this many seconds of failed attempts
     COMPLAIN_EVERY = 60             # number of seconds between the log messages after that
 
@@ -74,9 +74,9 @@ cdef void dial_to(Net *net, uint32_t index, const char *in_members, const char *
 
 cdef void dial_named(Net *net, uint32_t index, const char *text) noexcept nogil:
     cdef Peer *p = &net.peers[index]
-    # A copy of the peer's data directory, started elsewhere, names its own address. If the copy got votes and values
-    # while the peer is down, acknowledged writes could be lost. So the named address is not used if an operator has given
-    # this node an address of the peer.
+    # A node started elsewhere from a copy of the peer's data directory advertises its own address. If that copy received votes
+    # and values while the peer is down, acknowledged writes could be lost. So the advertised address is not used if an operator
+    # has configured an address for the peer.
     if p.endpoints[ENDPOINT_MEMBERS].text[0] or p.endpoints[ENDPOINT_CLUSTER].text[0]:
         snprintf(p.claimed, sizeof(p.claimed), "%s", text)
         return
@@ -124,7 +124,7 @@ cdef bint is_new(const Peer *p, uint32_t kind) noexcept nogil:
 
 
 cdef void next_endpoint(Peer *p) noexcept nogil:
-    """Goes on to the next endpoint where the peer may be. Forgets the address that was dialled last."""
+    """Advances to the peer's next endpoint, and clears the address that was dialled last."""
     cdef uint32_t i
     memset(&p.address, 0, sizeof(Address))
     for i in range(PEER_ENDPOINTS):

@@ -32,7 +32,7 @@ logger = logging.getLogger("paxos")
 
 cdef enum:
     MAX_OUT = 67108864              # maximum bytes in the queue for one peer; higher if values may be very large
-    OBSTACLE_LASTS = 10             # s; enough to try the other addresses of a peer, and then this one again
+    OBSTACLE_LASTS = 10             # seconds for which an obstacle is reported; enough to cycle through all addresses of a peer
     FRAME_ROOM = 1114112            # a frame may exceed its largest value by this much
 
 
@@ -57,7 +57,7 @@ cdef object listen(object node, object where, object option):
             # This allows a port with old connections in TIME_WAIT, but not a port with another listener.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind(address)
-            sock.listen(4096)       # a flood must not fill the queue while the engine writes its log; see _gate
+            sock.listen(4096)       # a connection flood must not fill the backlog during a log write; see _gate
             return sock
         except OSError as error:
             if sock is not None:
@@ -152,7 +152,7 @@ cdef class Engine(NodeEngine):
 
     def renew(self, credentials):
         cdef TlsContext *context = self.context(credentials)
-        if self.stopped:            # stop() cannot come between this test and the next call, because it needs the GIL
+        if self.stopped:            # no race: stop() needs the GIL, so it cannot run between this test and the next call
             context_free(context)
         else:
             stream_renew(&self.native.net, context)
@@ -172,7 +172,7 @@ cdef class Engine(NodeEngine):
         return found
 
     cdef int open_net(self, dict book, object sock, str own, object credentials, bint insecure) except -1:
-        """Prepares the connections. ``own`` is the address that this node tells the other nodes, or ""."""
+        """Prepares the connections. ``own`` is the address that this node advertises to the other nodes, or ""."""
         cdef Host *h = self.host
         cdef Net *net = &self.native.net
         cdef uint32_t i
@@ -238,8 +238,8 @@ cdef class Engine(NodeEngine):
     cdef abandon(self):
         """Closes the port, the connections and the log that a forked child process has inherited.
 
-        The engine's thread does not run in the child. Without this call, the port and the lock would stay in use after
-        the end of the parent process.
+        The engine's thread does not run in the child. Without this call, the port and the lock would stay in use after the parent
+        process exits.
         """
         self.stopped = self.foreign = True
         self.thread = None

@@ -10,11 +10,11 @@ cdef struct Flow:                   # the measurements of one connection; all ti
     int64_t probed_at
     int64_t delivered_at            # time of the last receipt, or at which data began to flow after a pause
     int64_t last_trip               # round trip of the last probe; 0: none has come back
-    int64_t last_transit            # its arrival by the clock of the peer, minus its departure by the clock of this node
-    int64_t least_transit           # that difference without queueing delay
+    int64_t last_transit            # the last probe's arrival time by the peer's clock, minus its send time by this node's clock
+    int64_t least_transit           # estimate of `last_transit` without queueing delay
     bint steady                     # true if the last probe agrees with LinkState.round_trip
-    int64_t cutoff[2]               # per lane: `sent_at` of a probe of the peer ...
-    int64_t cutoff_at[2]            # ... and the time of its arrival
+    int64_t cutoff[2]               # per lane: `sent_at` of the peer's probe that was picked as the cutoff; see flow_probed
+    int64_t cutoff_at[2]            # per lane: arrival time of the cutoff probe
 
 cdef inline int64_t flow_step(const LinkState *link) noexcept nogil:
     """Returns the bytes of a frame that one piece carries. This is also the number of bytes between two probes."""
@@ -30,6 +30,6 @@ cdef void flow_open(Flow *f, LinkState *link, int64_t now) noexcept nogil
 cdef int64_t flow_deadline(const Flow *f, const LinkState *link) noexcept nogil     # latest time for the next probe
 # Fills in a new probe, except for the field `oldest`.
 cdef void flow_probe(Flow *f, const LinkState *link, int64_t now, Probe *probe) noexcept nogil
-# Handles a probe of the peer, and changes it into the receipt.
+# Handles a probe from the peer, and turns `probe` into the receipt in place.
 cdef void flow_probed(Flow *f, LinkState *link, int64_t now, int64_t log_write, Probe *probe) noexcept nogil
 cdef void flow_receipt(Flow *f, LinkState *link, int64_t now, const Probe *receipt) noexcept nogil

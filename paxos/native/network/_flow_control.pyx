@@ -22,7 +22,7 @@ cdef enum:
     QUEUE = 80000000                # ns that data may wait in the network, besides a round trip and the peer's log writes
     BUSY_EVERY = 100000000          # ns between two probes while data is in flight, or the round trip changes
     IDLE_EVERY = 2000000000
-    JITTER = 5000000                # ns by which round trips may always differ
+    JITTER = 5000000                # ns of variation in the round trip that is always tolerated
 
 cdef int64_t CLOCK_MAX = 1LL << 62
 
@@ -50,8 +50,8 @@ cdef void flow_probe(Flow *f, const LinkState *link, int64_t now, Probe *probe) 
 
 
 cdef inline bint _unqueued(const LinkState *link, int64_t in_flight) noexcept nogil:
-    """Whether this node has too few bytes in flight to cause a queueing delay. If a route gets longer under load, the window
-    shrinks until this is true."""
+    """Whether this node has too few bytes in flight to cause a queueing delay. If the latency of the route rises under load, the
+    window shrinks until this function returns True."""
     return in_flight <= (2 * WINDOW_MIN if link.window == WINDOW_MIN else PIECE_MIN)
 
 
@@ -61,7 +61,7 @@ cdef void flow_probed(Flow *f, LinkState *link, int64_t now, int64_t log_write, 
         if link.backlog[lane] or probe.oldest[lane] != 0:
             link.backlog_at = now
         if probe.oldest[lane] != 0 and (not link.backlog[lane] or probe.oldest[lane] > f.cutoff[lane]):
-            # A lane may never get empty. So this node picks a cutoff, and notes when all older frames have left the lane.
+            # A busy lane may never drain. So this node picks a cutoff time, and notes when all older frames have left the lane.
             link.arrived_until[lane] = f.cutoff_at[lane] if link.backlog[lane] else now
             link.data_at = now
             f.cutoff[lane], f.cutoff_at[lane] = probe.sent_at, now
@@ -72,7 +72,7 @@ cdef void flow_probed(Flow *f, LinkState *link, int64_t now, int64_t log_write, 
 
 
 cdef void _measure(Flow *f, LinkState *link, const Probe *receipt, int64_t trip, int64_t transit) noexcept nogil:
-    """Estimates the delays without queueing. One probe can lower them, but it takes two in a row to raise them."""
+    """Estimates the delays without queueing. One probe can lower an estimate, but raising it takes two probes in a row."""
     cdef bint unqueued = _unqueued(link, receipt.in_flight)
     if f.last_trip == 0:
         link.round_trip, f.least_transit = trip, transit

@@ -5,11 +5,11 @@ A TLS handshake costs as much as hundreds of values, and anybody can ask for one
 processor time. Strangers must not use up the budget that a member needs after its restart. So there are two budgets:
 one for the IP addresses of members, and one for all other addresses.
 
-While a budget is used up, the node accepts new connections from those addresses and closes them at once. No budget limits this
-work. If the connections waited, they would fill the queue of the listening socket, and the kernel would drop the attempts of
-members, too.
+While a budget is exhausted, the node accepts new connections from that budget's addresses and closes them at once. This work is
+not charged to any budget. If the connections were left waiting, they would fill the listen backlog, and the kernel would drop the
+connection attempts of members, too.
 
-An address proves nothing. It only decides which budget is charged.
+An IP address does not authenticate anyone. It only decides which budget is charged.
 """
 from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint32_t
@@ -23,7 +23,7 @@ cdef enum:
     SHARE = 100                     # each budget is 1/SHARE of the thread's time
     SAVED = 50000000                # an unused budget grows up to this many ns: enough for the handshakes of all members
     WAKING = 20000                  # ns for the work that is not measured: accepting, the rest of the round, and closing
-    DEBT = 2000000000               # maximum ns for which past work keeps new connections out
+    DEBT = 2000000000               # maximum ns for which an exhausted budget blocks new connections
 
 
 cdef bint _same_host(const Address *address, const uint32_t *words) noexcept nogil:

@@ -13,9 +13,9 @@ cdef struct Native:
 # Sets the hooks of the Host, so that it sends its frames through `net`. The caller must initialize `net` and the
 # queues.
 cdef void native_init(Native *n) noexcept nogil
-# Before a node takes part, it exchanges HELLOs with all other members (rule 31). This function waits for them, but at
-# most for one election timeout, or two with TLS.
-# Afterwards, host.old_copy_reason says whether the data directory is an old copy.
+# Before a node takes part in the protocol, it exchanges HELLOs with all other members (rule 31). This function waits for their
+# HELLOs for at most one election timeout (two with TLS), plus up to FAR_ANSWER seconds if the peers may be far away. Afterwards,
+# host.old_copy_reason says whether the data directory is an old copy.
 cdef void native_ask(Native *n) noexcept nogil
 # Runs the loop until the node is told to stop.
 cdef void native_run(Native *n) noexcept nogil

@@ -51,7 +51,7 @@ from paxos.native.protocol._types cimport (
 
 from paxos.errors import no_cluster_advice
 
-# The log uses the same texts as the status. These are copies, because the thread of an engine may outlive Python.
+# Log messages use the same texts as the status. The texts are copied, because the engine's thread may outlive Python.
 cdef const char *KNOWS_CLUSTER = strdup(f"this node has no cluster yet. {no_cluster_advice(True)}".encode())
 cdef const char *KNOWS_NONE = strdup(f"this node has no cluster yet. {no_cluster_advice(False)}".encode())
 
@@ -80,7 +80,7 @@ cdef void fatal(Host *h, const char *what, int error) noexcept nogil:
     If the node continued, it could break a promise. Trying the sync again does not help: even if the second sync
     succeeds, it does not prove that the data is on the disk.
     """
-    signal(SIGALRM, SIG_DFL)        # this signal ends the process if nobody reads stderr
+    signal(SIGALRM, SIG_DFL)        # the alarm ends the process if the write to stderr blocks
     alarm(2)
     fprintf(stderr, "paxos: node %u: %s: %s (errno %d). The log after position %llu is not trusted. This node has not "
             "acknowledged anything in that part. The process stops with status %d. Check the disk, then start the node "
@@ -101,7 +101,7 @@ cdef void _report(void *context, Status *s) noexcept nogil:
 
 
 cdef void _send(void *context, uint32_t peers, const uint8_t *head, size_t size, Value *value) noexcept nogil:
-    """Sends a frame. A PEER_MESSAGE with `peers` 0 goes to all nodes that ask to join. Each picks the answer meant for it."""
+    """Sends a frame. A PEER_MESSAGE with `peers` 0 is broadcast to all joining nodes; each node picks out its own answer."""
     cdef Net *net = <Net *>context
     cdef Conn *conn
     cdef uint32_t i
@@ -110,7 +110,7 @@ cdef void _send(void *context, uint32_t peers, const uint8_t *head, size_t size,
     elif value != NULL and head[13] == FRAME_PEER_MESSAGE:      # the type; `head` may be unaligned
         i = net.accepted_count
         while i:
-            i -= 1                  # the last connection moves to the index of one that ends
+            i -= 1                  # iterate backwards: drop() moves the last connection into the freed slot
             conn = net.accepted[i]
             if conn.state == CONN_OPEN and conn.node == 0 and net_hello(net, conn, conn.version, head, size):
                 net_hello(net, conn, conn.version, value.data, value.size)
@@ -169,7 +169,7 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
     body.size = <uint32_t>strlen(text)
     size = sizeof(Frame) + sizeof(Refuse) + body.size
     frame_head(h, &f, FRAME_REFUSE, size)
-    f.signature = f.inc_hi = f.inc_lo = 0       # a stranger could forge frames with these numbers (rule 32)
+    f.signature = f.inc_hi = f.inc_lo = 0       # hide these numbers: a stranger could forge frames with them (rule 32)
     memcpy(out, &f, sizeof(Frame))
     memcpy(out + sizeof(Frame), &body, sizeof(Refuse))
     memcpy(out + sizeof(Frame) + sizeof(Refuse), text, body.size)
@@ -198,9 +198,9 @@ cdef bint answer(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
 
 
 cdef void prove(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
-    """Sends the members to a node that is refused because it was removed or replaced.
+    """Sends the membership to a node that is refused because it was removed or replaced.
 
-    The refusal alone proves nothing to that node (rule 30).
+    The refused node needs the membership as proof, because it does not trust a refusal alone (rule 30).
     """
     cdef uint8_t members[MEMBERS_FRAME]
     cdef size_t size = formation_members(&n.host.formation, members)
@@ -216,8 +216,7 @@ cdef void dial_back(Native *n, uint32_t index) noexcept nogil:
         p.backoff = BACKOFF_LOW * <int64_t>MILLISECOND
         p.next_dial = n.net.now
         return
-    # If the process at the other end of this connection has ended without notice, this frame makes that machine close
-    # the connection. This node then dials again.
+    # If the peer's process has died silently, this frame makes its machine close the connection. This node then redials.
     formation_hello(&n.host.formation, p.node, hello)
     net_send(&n.net, bit(index), hello, HELLO_FRAME, NULL)
 
@@ -230,7 +229,7 @@ cdef void note_old_copy(Net *net, Conn *conn, uint32_t index, uint32_t cause) no
 
 
 cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
-    """Returns whether an unknown node may report newer members.
+    """Returns whether an unknown node may report a newer membership.
 
     A certificate alone must not grant membership (rule 40), so cluster= must name the node, too. A sole voter lets every report
     through, because it only raises an alarm and never adopts the members.
@@ -244,7 +243,7 @@ cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
 
 
 cdef void asked_to_init(Native *n, Conn *conn, const Hello *hello) noexcept nogil:
-    """Answers a question of `paxos init`. The sender has passed the same TLS checks as a member."""
+    """Answers a request from `paxos init`. The sender has passed the same TLS checks as a member."""
     cdef uint8_t out[INIT_ANSWER + 128]
     cdef Frame f
     cdef size_t size = sizeof(Frame) + sizeof(PeerMessage)
@@ -262,7 +261,7 @@ cdef void asked_to_init(Native *n, Conn *conn, const Hello *hello) noexcept nogi
 cdef void asked_to_join(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     """Handles a HELLO addressed to any member. Python gets it as the message AskToJoin, and answers on this connection.
 
-    The connection belongs to no node. So the sender can send nothing else, and cannot disturb a member that has the same id.
+    The connection is not bound to a node id. So the sender can send nothing else, and cannot disturb a member with the same id.
     """
     cdef const Hello *hello = <const Hello *>(frame + 1)
     cdef Value *message
@@ -401,7 +400,7 @@ cdef void read_connection(Native *n, Conn *conn) noexcept nogil:
 cdef void read_answer(Native *n, Conn *conn, bint only_hello) noexcept nogil:
     """Reads from a dialled connection: the answer to the HELLO, a refusal, or the end of the connection.
 
-    With `only_hello`, the frames after the answer stay in the connection.
+    With `only_hello`, any frames after the answer are left for a later call.
     """
     cdef Net *net = &n.net
     cdef const Frame *frame
@@ -427,7 +426,7 @@ cdef void read_answer(Native *n, Conn *conn, bint only_hello) noexcept nogil:
             accepted = net.peers[conn.peer].accepted
             reason = formation_answered(&n.host.formation, frame)
             if reason == REFUSE_NONE and accepted != NULL and not net_same(accepted, conn):
-                reason = REFUSE_OTHER_INCARNATION       # the peer is connected to this node, and another process answers
+                reason = REFUSE_OTHER_INCARNATION       # the peer has connected to us, but a different process answered
             if reason == REFUSE_NONE:
                 dial_proved(net, conn)
                 copies_answer(&n.host, frame)
@@ -491,16 +490,16 @@ cdef bint forgotten(Net *net, Conn *conn) noexcept nogil:
     if not tcp_waits(conn.fd, &tcp):
         return False                # if the kernel gives no information, the usual timeout of the connection applies
     conn.deadline = net.now + LOOK_EVERY * <int64_t>MILLISECOND
-    # A new connection gets a grace period, so a bad network causes at most one dial in a second.
+    # A new connection gets a grace period, so a bad network causes at most one redial per second.
     return (conn_held(net, conn) and tcp.repeated and tcp.since_acknowledged > tcp.since_sent
             and tcp.since_sent >= LOOK_EVERY + 2 * tcp.round_trip)
 
 
 cdef void replace_forgotten(Native *n) noexcept nogil:
-    """Closes the connections on which an election gets no answer, for example because a firewall has forgotten them.
+    """Closes connections on which election frames get no answer, for example because a firewall has dropped their state.
 
-    The kernel would need seconds to time them out. net_send sets the deadline of an open connection when it sends a frame of
-    an election. So the work does not depend on the number of groups that hold elections.
+    The kernel would need seconds to time out these connections. net_send schedules the check by setting the connection's deadline
+    when it sends an election frame. So the cost does not depend on the number of groups that hold elections.
     """
     cdef bint closed = False
     cdef uint32_t i
@@ -517,7 +516,7 @@ cdef void replace_forgotten(Native *n) noexcept nogil:
     for i in range(n.host.group_count):
         g = n.host.groups[i]
         if g.replica != NULL and g.replica.role == ROLE_PRE_CANDIDATE:
-            election_start(g.replica)       # the PREVOTE is lost, so repeat it when the new connection should be open
+            election_start(g.replica)       # the PREVOTE was lost; retry after a delay that allows for the reconnect
             busy_wake(&n.host, g)
 
 
@@ -568,7 +567,7 @@ cdef bint _heard_all(const Host *h) noexcept nogil:
 
 
 cdef bint _all_far(const Native *n) noexcept nogil:
-    """Whether no peer has answered yet, but at least one has not refused the connection. No round trip is known yet."""
+    """Whether all peers may be far away: none has answered, so no round trip is known, but at least one dial is pending."""
     cdef uint32_t i
     for i in range(0 if n.net.came_up or n.host.greeted_by else n.net.peer_count):
         if n.net.peers[i].dialled != NULL and not n.net.peers[i].try_next:
@@ -577,7 +576,7 @@ cdef bint _all_far(const Native *n) noexcept nogil:
 
 
 cdef uint32_t _strangers(Native *n) noexcept nogil:
-    """Also connects to the nodes that only cluster= names. Returns the bits of these peers.
+    """Also connects to the nodes that are in cluster= but not in the membership. Returns a bit mask of these peers.
 
     The directory may be a copy from a time when this node was the only voter. Then its table of members names no node with newer
     data, and this node would accept writes alone.
@@ -618,21 +617,21 @@ cdef void native_ask(Native *n) noexcept nogil:
         net_poll(net, 0)
         h.now = net.now
         if _all_far(n):
-            # An answer alone proves nothing. The peer must also connect to this node, which takes as long again.
+            # An answer is not enough: the peer must also connect back to this node, which takes about as long as the answer.
             until = min(max(until, asked + 3 * (h.now - asked)), latest)
         if h.now >= until:
             break
         say_hello(n)
         for i in range(net.peer_count):
-            # The frames after the answer wait in the connection. The bit in `came_up` stays set. So greet() completes the
-            # greeting when the node takes part.
+            # Frames after the answer are left for later, and the bit in `came_up` stays set. So greet() completes the greeting
+            # once the main loop runs.
             if net.peers[i].dialled != NULL and net.peers[i].dialled.state == CONN_HANDSHAKE:
                 read_answer(n, net.peers[i].dialled, True)
         i = net.accepted_count
         while i:
             i -= 1
             if i >= net.accepted_count or net.accepted[i].state != CONN_HANDSHAKE:
-                continue                # the frames after the HELLO wait in the connection
+                continue                # frames after the HELLO are left for the main loop
             conn = net.accepted[i]
             if not conn.more:
                 continue
@@ -674,7 +673,7 @@ cdef void wait(Native *n, int timeout, int64_t spin_until) noexcept nogil:
         return
     spin_until = min(spin_until, n.net.now + timeout * <int64_t>MILLISECOND)
     while not net_poll(&n.net, 0) and n.net.now < spin_until:
-        sched_yield()               # the thread that brings the work may need this core
+        sched_yield()               # the thread that produces the work may need this CPU core
 
 
 cdef void native_run(Native *n) noexcept nogil:
@@ -696,7 +695,7 @@ cdef void native_run(Native *n) noexcept nogil:
         i = n.net.accepted_count
         while i:
             i -= 1
-            if i < n.net.accepted_count:        # the last connection moves to the index of one that ends
+            if i < n.net.accepted_count:        # drop() shrinks the array by moving the last connection into the freed slot
                 read_connection(n, n.net.accepted[i])
         replace_forgotten(n)
         net_tick(&n.net)

@@ -40,7 +40,7 @@ cdef bytes _hello(uint32_t node, bytes address, bytes signature, bint trial):
 
 
 cdef bytes _decrypt(Tls *t, object sock, bytes hello):
-    """Continues the handshake, and sends the HELLO at its end. Returns the bytes that have arrived."""
+    """Continues the TLS handshake, and sends the HELLO once the handshake completes. Returns the decrypted bytes."""
     cdef uint8_t out[4096]
     cdef iovec whole = iovec(<void *><const char *>hello, len(hello))
     cdef bint was_ready = t.ready
@@ -56,7 +56,7 @@ cdef bytes _decrypt(Tls *t, object sock, bytes hello):
     if n < 0:
         raise EOFError
     if t.ready and not was_ready and (tls_write(t, &whole, 1) != whole.iov_len or tls_flush(t) != 0):
-        t.more = True               # the next read tells why the other side has closed the connection
+        t.more = True               # the next read reveals why the other side has closed the connection
     return (<char *>out)[:n]
 
 

@@ -16,12 +16,11 @@ from paxos.native.protocol._types cimport Frame, Membership, Refuse, Value
 
 cdef int net_init(Net *net, Queues *queues, uint32_t node, uint32_t max_frame, uint64_t max_out, int listening,
                   uint64_t seed) noexcept nogil
-cdef void net_free(Net *net) noexcept nogil                     # does nothing without net_init
+cdef void net_free(Net *net) noexcept nogil                     # does nothing if net_init was not called
 # Closes the descriptors that a forked child process has inherited.
 cdef void net_abandon(const Net *net) noexcept nogil
-# Waits for events. Handles new, open, closed and writable connections, and takes the signals for the engine. Sets
-# `more` on the connections with bytes to read.
-# Returns whether anything has happened.
+# Waits for events. Handles new, open, closed and writable connections, and consumes the engine's wake-up signals. Sets `more` on
+# the connections with bytes to read. Returns whether anything has happened.
 cdef bint net_poll(Net *net, int timeout_ms) noexcept nogil
 cdef void net_read(Net *net, Conn *conn) noexcept nogil
 # Returns the next complete and verified frame of a connection, or NULL. The frame is valid until the next call of
@@ -36,8 +35,8 @@ cdef bint net_same(const Conn *a, const Conn *b) noexcept nogil
 cdef void net_refused(Net *net, Conn *conn, const Refuse *refuse) noexcept nogil
 # Call this after a valid HELLO from a member.
 cdef void net_opened(Net *net, Conn *conn, uint32_t peer) noexcept nogil
-# Call this after a HELLO from an unknown node that has a newer list of members. The node must send this list before the
-# time limit of the handshake.
+# Call this after a HELLO from an unknown node that has a newer list of members. The node must send this list before the handshake
+# times out.
 cdef void net_stranger(Net *net, Conn *conn, uint32_t node) noexcept nogil
 # Refuses a connection, and closes it. `reason` is one of REASON_…. If `frame` is not NULL, sends `frame` first.
 cdef void net_refuse(Net *net, Conn *conn, int reason, const uint8_t *frame, size_t size) noexcept nogil

@@ -52,14 +52,14 @@ cdef enum:
     SMALL_BUFFER = 4096             # size of the read buffer before the handshake, and for answers to a HELLO
     BUFFER = 262144                 # size of the read buffer after the handshake
     OUT_RESERVE = 4194304           # part of each peer's queue that is reserved for control frames, in bytes
-    ROUND_ACCEPTS = 1024            # most connections that one round takes from the listening socket
-    ROUND_ADMITS = 16               # the round keeps at most this many; more would evict each other before they are read
+    ROUND_ACCEPTS = 1024            # maximum connections that one round accepts from the listening socket
+    ROUND_ADMITS = 16               # maximum connections kept per round; more would evict each other before they are read
     TYPE_AT = 13                    # offset of Frame.type; the head of a frame to send may not be aligned
 
 # ---- accepting ----
 
 cdef bint expendable(const Conn *a, const Conn *b) noexcept nogil:
-    """Returns whether `a` is less likely than `b` to become the connection of a member."""
+    """Returns whether connection `a` is less likely than `b` to belong to a member."""
     return a.opened <= b.opened if a.familiar == b.familiar else b.familiar
 
 
@@ -190,8 +190,7 @@ cdef const Frame *next_frame(Net *net, Conn *conn) noexcept nogil:
     data = conn.buffer + conn.start
     shift = conn.start & 7
     if shift:
-        # Frames are read in place as structs, so they must be aligned. The bytes before this frame are not needed any
-        # more.
+        # Frames are read in place as structs, so they must be aligned. Shift the frame down over bytes already consumed.
         if available >= 8:
             memcpy(&length, data + 4, 4)
             size = min(<size_t>length, available)
@@ -228,7 +227,7 @@ cdef const Frame *whole_frame(Net *net, Conn *conn) noexcept nogil:
         frame = next_frame(net, conn)
         if frame == NULL:
             if member and conn.start != conn.end:
-                net.links[conn.peer].data_at = net.now      # even one piece may take long if the bandwidth has just dropped
+                net.links[conn.peer].data_at = net.now      # a partial piece is progress too: the bandwidth may have dropped
             return NULL
         if member and frame.sender == conn.node and out_heard(&net.peers[conn.peer].out, net.now, frame):
             continue
@@ -487,7 +486,7 @@ cdef void net_flush(void *context, int64_t now) noexcept nogil:
     net.now = now
     for i in range(net.peer_count):
         if later and net.peers[i].dialled != NULL:
-            net.peers[i].dialled.blocked = False    # there may be room since the last net_poll(), so try again
+            net.peers[i].dialled.blocked = False    # the send buffer may have drained since the last net_poll(), so retry
         stream_flush(net, &net.peers[i])
 
 

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Why a peer that answers has no connection. obstacles.py has the texts. The protocol does not use these causes."""
+"""Reasons why connecting to a responding peer fails. obstacles.py has the texts. The protocol does not use these reasons."""
 from libc.stdint cimport int64_t
 
 cdef enum:                          # the causes 1 to 7 are those of RefuseReason
@@ -19,8 +19,8 @@ cdef enum:                          # the causes 1 to 7 are those of RefuseReaso
 
 cdef enum:
     TLS_ALERT = 21                  # the first byte of a refusal by TLS
-    TLS_BEGINS = 22                 # the first byte of a TLS connection. No frame begins with one of these two
-    TO_NOBODY = 0xFFFFFFFF          # `to` in the HELLO of `paxos doctor`. No node has this id, so each one refuses it
+    TLS_BEGINS = 22                 # the first byte of a TLS connection. No frame begins with TLS_ALERT or TLS_BEGINS
+    TO_NOBODY = 0xFFFFFFFF          # `to` in the HELLO of `paxos doctor`. No node has this id, so every node refuses the HELLO
 
 cdef struct Obstacle:               # other threads read the fields, with shared_get
     int64_t node

@@ -28,7 +28,7 @@ cdef struct OutLane:
     Waiting *last
     uint32_t offset                 # offset in the first frame at which the next piece begins
     uint32_t transfer               # number of frames that were cut into pieces on the present connection
-    bint announced                  # true if the last probe has said that frames wait here
+    bint announced                  # true if the last probe reported that this lane has queued frames
     uint32_t frames[64]             # number of waiting frames, by the id of their group modulo 64
 
 cdef struct OutQueue:
@@ -45,7 +45,7 @@ cdef struct OutQueue:
     const int64_t *log_write        # duration of a log write of this node
     LinkState *link
     Flow flow
-    int64_t bulk_credit             # if both lanes wait, LANE_BULK is next while this number is positive
+    int64_t bulk_credit             # if both lanes have queued frames, LANE_BULK sends next while this number is positive
     int64_t passed                  # bytes that have bypassed the lanes since a lane last sent anything
     OutLane lanes[2]
 
@@ -59,9 +59,9 @@ cdef void out_open(OutQueue *q, int64_t now) noexcept nogil     # a connection b
 cdef void out_reset(OutQueue *q) noexcept nogil                 # the connection ended: removes all frames, keeps the memory
 cdef void out_drop(OutQueue *q) noexcept nogil                  # removes all frames and frees the memory
 cdef int out_lane(uint8_t type, size_t size) noexcept nogil     # returns the Lane for a frame
-# Adds a frame, unless it is long and a copy is queued already. The copy may differ in its header, such as by an older watermark.
+# Queues a frame, unless it is long and a duplicate is already queued. Duplicates may differ in the header, e.g. in the watermark.
 cdef void out_push(OutQueue *q, int64_t now, const uint8_t *head, size_t size, Value *value) noexcept nogil
-# Readies the due probes, and some of the data that the window allows. Call it before each out_iovecs, and at out_deadline.
+# Moves due probes, and some data within the window, to the ready bytes. Call before each out_iovecs, and at out_deadline.
 cdef void out_fill(OutQueue *q, int64_t now) noexcept nogil
 cdef int64_t out_deadline(const OutQueue *q) noexcept nogil
 # Fills iov with the next bytes to send. Uses at most `room` entries of iov, and returns the number of used entries.

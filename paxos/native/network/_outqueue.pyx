@@ -7,8 +7,8 @@
 
 A lane keeps the order of the frames of each group. A short frame may overtake those of other groups.
 
-A control frame may refer to a value that still waits in a lane. So a probe first tells the peer that frames wait, and the
-peer does not ask for the value.
+A control frame may refer to a value that is still queued in a lane. So a probe first tells the peer that frames are queued, which
+keeps the peer from requesting the value.
 """
 from libc.stdint cimport INT64_MAX
 from libc.stdlib cimport free
@@ -23,10 +23,10 @@ from paxos.native.protocol._types cimport (
 )
 
 cdef enum:
-    PART = 65536                    # when a part of memory has this many bytes, no further frame is added to it
+    PART = 65536                    # once the heads in an OutItem reach this size, no further frame is merged into the item
     READY = 131072                  # the lanes wait while this many bytes are ready, because nothing can overtake ready bytes
-    STUCK = 1048576                 # more ready bytes mean that the peer is not reading. It then gets no probes or receipts
-    DATA_SHARE = 3                  # bytes of LANE_DATA for each byte of LANE_BULK, if both wait
+    STUCK = 1048576                 # from this many ready bytes on, assume the peer is not reading; skip probes and receipts
+    DATA_SHARE = 3                  # bytes of LANE_DATA for each byte of LANE_BULK, if both lanes have queued frames
 
 cdef struct ProbeFrame:
     Frame frame
@@ -40,7 +40,7 @@ cdef struct PieceFrame:
 # ---- ready bytes ----
 
 cdef void append(OutQueue *q, const void *head, size_t size, Value *value, size_t offset, size_t length) noexcept nogil:
-    """Makes a head ready, and after it `length` bytes of a value."""
+    """Appends a head, followed by `length` bytes of a value, to the bytes that are ready for the socket."""
     cdef OutItem *item
     cdef size_t i
     cdef size_t base
@@ -61,9 +61,9 @@ cdef void append(OutQueue *q, const void *head, size_t size, Value *value, size_
     memcpy(q.arena + q.used, head, size)
     q.bytes += size + length
     if q.count > q.first and q.items[q.count - 1].value == NULL and q.items[q.count - 1].head_size < PART:
-        # The heads are next to each other in memory, so several small frames can form one part. The size of a part is
-        # limited, because its memory can be reused only after the whole part was sent. Without the limit, the arena
-        # would grow forever if the queue never became empty.
+        # The heads are adjacent in memory, so several small frames can share one item. The size of an item is limited, because
+        # its memory can be reused only after the whole item was sent. Without the limit, the arena would grow forever if the
+        # queue never drained.
         item = &q.items[q.count - 1]
         item.head_size += size
         item.value, item.offset, item.size = value_ref(value), offset, length
@@ -153,7 +153,7 @@ cdef void probe(OutQueue *q, int64_t now) noexcept nogil:
 
 
 cdef inline void probe_news(OutQueue *q, int64_t now) noexcept nogil:
-    """Sends a probe if a lane has filled or emptied, or if enough bytes were sent since the last probe."""
+    """Sends a probe if a lane has become empty or non-empty, or if enough bytes were sent since the last probe."""
     if (q.lanes[0].announced != (q.lanes[0].first != NULL) or q.lanes[1].announced != (q.lanes[1].first != NULL)
             or q.flow.sent - q.flow.probed >= <uint64_t>flow_step(q.link)):
         probe(q, now)
@@ -191,7 +191,7 @@ cdef int out_lane(uint8_t type, size_t size) noexcept nogil:
         return LANE_DATA
     if type == FRAME_LEARNED or (type == FRAME_PEER_MESSAGE and size > PIECE_MIN):
         return LANE_BULK
-    return LANE_CONTROL if size <= READY else LANE_DATA     # a refusal of very many chunks needs pieces
+    return LANE_CONTROL if size <= READY else LANE_DATA     # a frame that refuses very many chunks must be split into pieces
 
 
 cdef inline size_t size_of(const Value *value) noexcept nogil:
@@ -236,7 +236,7 @@ cdef bint lane_holds(const OutLane *lane, const Frame *frame, const uint8_t *hea
 
 
 cdef void append_piece(OutQueue *q, int index, size_t size) noexcept nogil:
-    """Makes the next `size` bytes of the first frame of a lane ready. The bytes of its value are not copied."""
+    """Appends the next `size` bytes of a lane's first frame to the ready bytes. The frame's value is not copied."""
     cdef OutLane *lane = &q.lanes[index]
     cdef Waiting *frame = lane.first
     cdef size_t head_at = min(<size_t>lane.offset, frame.head_size)
@@ -255,7 +255,7 @@ cdef void append_piece(OutQueue *q, int index, size_t size) noexcept nogil:
 
 
 cdef size_t advance(OutQueue *q, int index, int64_t now) noexcept nogil:
-    """Makes the first frame of a lane ready, or its next piece. Returns the number of bytes."""
+    """Moves a lane's first frame, or the next piece of that frame, to the ready bytes. Returns the number of bytes moved."""
     cdef OutLane *lane = &q.lanes[index]
     cdef Waiting *frame = lane.first
     cdef size_t total = frame.head_size + size_of(frame.value)

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Joins the pieces of large frames."""
+"""Reassembles large frames from their pieces."""
 from libc.stdint cimport uint8_t, uint32_t
 from paxos.native.protocol._types cimport Frame, Piece
 

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Joins the pieces of large frames.
+"""Reassembles large frames from their pieces.
 
 Large frames are sent in pieces, so that other frames can be sent between the pieces. Each lane of a connection
 transfers one large frame at a time. Each piece begins where the previous piece ended. The first piece must contain the

@@ -13,7 +13,7 @@ cdef enum:
 cdef struct Lookup:
     int refs                        # the engine and the thread hold a reference each
     int answered                    # 1 after the thread has filled in the answer
-    Wake wake                       # a copy of what wakes the engine; the thread closes it
+    Wake wake                       # a copy of the engine's wake-up handle; the lookup thread closes it
     char host[256]
     unsigned int port
     uint32_t count                  # number of addresses in the answer; 0: `why` contains the reason

@@ -57,7 +57,7 @@ cdef void *run(void *argument) noexcept nogil:
     cdef Lookup *l = <Lookup *>argument
     look_up(l)
     atomic_add(&l.answered, 1, ACQUIRE_RELEASE)
-    # If this fails, the engine finds the answer when it gives up waiting.
+    # If the signal fails, the engine finds the answer when its wait times out.
     wake_signal(&l.wake)
     wake_close(&l.wake)
     lookup_drop(l)
@@ -70,7 +70,7 @@ cdef Lookup *lookup_start(const char *host, unsigned int port, const Wake *wake)
     cdef int error
     snprintf(l.host, sizeof(l.host), "%s", host)
     l.port = port
-    wake_copy(&l.wake, wake)        # after a failure, the signal does nothing
+    wake_copy(&l.wake, wake)        # if the copy fails, wake_signal() does nothing
     l.refs = 2
     error = pthread_create(&thread, NULL, run, l)
     if error == 0:

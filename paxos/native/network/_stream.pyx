@@ -23,7 +23,7 @@ cdef enum:
     FLUSH_BYTES = 16777216          # maximum bytes that one call of stream_flush sends
     IOVECS = 128
     UNPROVED_READS = 48             # a handshake that needs more reads is treated as an attempt to keep this node busy
-    UNPROVED_BYTES = 1024           # maximum bytes for each of these reads
+    UNPROVED_BYTES = 1024           # maximum bytes per read on an unauthenticated connection
 
 
 cdef bint _unproved(const Conn *conn) noexcept nogil:
@@ -77,7 +77,7 @@ cdef void _turn_away(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept n
         send(conn.fd, &magic, sizeof(magic), MSG_NOSIGNAL)
     elif out[0] == <uint8_t>magic:
         send(conn.fd, <const char *>b"\x15\x03\x03\x00\x02\x02\x0a", 7, MSG_NOSIGNAL)      # the alert unexpected_message
-    recv(conn.fd, out, room, 0)     # unread bytes would reset the connection, and the answer could be lost
+    recv(conn.fd, out, room, 0)     # closing with unread bytes would reset the connection, and the answer could be lost
     note(net, REASON_MAGIC if net.tls == NULL else REASON_TLS, conn)
     drop(net, conn)
 
@@ -180,7 +180,7 @@ cdef void stream_take_renewed(Net *net) noexcept nogil:
     context_free(net.tls)
     net.tls = renewed
     while i:
-        i -= 1                      # the last connection moves to the index of one that ends
+        i -= 1                      # iterate backwards: drop() moves the last connection into the freed slot
         _check_again(net, net.accepted[i])
     for i in range(net.peer_count):
         _check_again(net, net.peers[i].dialled)

@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t
 from paxos.native.network._sockets cimport iovec
 
 cdef struct Secret:
-    uint8_t name[16]                # travels unencrypted, and says which key a node uses
+    uint8_t name[16]                # identifies the key that a node uses; sent unencrypted
     uint8_t key[32]
 
 cdef struct TlsContext:             # how this node authenticates itself, and whom it trusts
@@ -12,7 +12,7 @@ cdef struct TlsContext:             # how this node authenticates itself, and wh
     uint32_t references
     char cluster[256]               # "paxos://CLUSTER/node/", as in the certificate of this node; "": it has none
     int64_t issued                  # when the certificate that expires first became valid, in seconds since the epoch
-    int64_t expires                 # when the first certificate expires: that of this node, or that of an authority
+    int64_t expires                 # earliest expiry time among the certificates of this node and its authorities
     uint32_t secret_count
     Secret secrets[4]               # this node dials with the first secret, and accepts all secrets
 
@@ -26,8 +26,8 @@ cdef struct Tls:                    # the session of one connection
     const Secret *secret
     size_t may_receive              # maximum bytes for the next system call; 0 once tls_read has made its single call
     bint more                       # true if another tls_read may return more
-    bint heard                      # true after the first bytes have arrived, unless they say that there is no TLS
-    bint closed                     # true after the socket has ended
+    bint heard                      # true after the first bytes have arrived, unless they show that the peer uses no TLS
+    bint closed                     # true after end of file or an error on the socket
     bint failed                     # true if the session cannot be used any more
     char why[320]                   # why the session failed; "": the socket was simply closed
     uint32_t obstacle               # the same reason, as a cause from _obstacle.pxd
@@ -42,10 +42,10 @@ cdef TlsContext *context_new(object credentials, uint32_t node) except NULL
 cdef void context_free(TlsContext *c) noexcept nogil            # `c` may be NULL; its sessions stay usable
 cdef Tls *tls_new(TlsContext *c, int fd, uint32_t dialled) noexcept nogil
 cdef void tls_free(Tls *t) noexcept nogil                       # `t` may be NULL
-# Continues the handshake, or decrypts bytes. Returns their number, which may be 0. Returns -1 after the session's end.
-# Takes at most `most` bytes from the socket.
+# Continues the handshake, or decrypts data. Returns the number of decrypted bytes, which may be 0, or -1 after the session has
+# ended. Reads at most `most` bytes from the socket.
 cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t room, size_t most) noexcept nogil
-# Encrypts the first bytes of `parts`, and returns their number. tls_flush sends them.
+# Encrypts a prefix of `parts`, and returns its length in bytes. tls_flush sends the encrypted bytes.
 cdef size_t tls_write(Tls *t, const iovec *parts, size_t count) noexcept nogil
 # Sends all encrypted bytes. Returns 0, EAGAIN if some are left, or another errno.
 cdef int tls_flush(Tls *t) noexcept nogil

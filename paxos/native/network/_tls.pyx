@@ -1,7 +1,7 @@
 # cython: language_level=3
 """TLS 1.3 between nodes (RFC 8446), with OpenSSL, on the engine's thread.
 
-Both sides prove that they belong to the cluster before any frame travels (rule 40). There are two ways:
+Both sides prove that they belong to the cluster before any frame is sent (rule 40). There are two ways:
 
 - A certificate of a trusted authority has the URI paxos://CLUSTER/node/ID among its alternative names. CLUSTER is the
   same as in the certificate of this node.
@@ -29,7 +29,7 @@ from paxos.native.protocol._types cimport FRAME_MAGIC, xrealloc, xzalloc
 from paxos.errors import ConfigError
 from paxos.native.network.obstacles import explain
 
-# The log uses the same texts as the status. These are copies, because the thread of an engine may outlive Python.
+# Log messages use the same texts as the status. The texts are copied, because the engine's thread may outlive Python.
 cdef const char *SENTENCES[OBSTACLE_OWN_EXPIRED + 1]
 cdef int cause
 for cause in (OBSTACLE_EXPIRED, OBSTACLE_NOT_YET_VALID, OBSTACLE_OWN_EXPIRED):
@@ -78,8 +78,8 @@ cdef extern from * nogil:
 
 cdef enum:
     RECORD = 16384                  # maximum bytes in one record
-    AT_ONCE = 65536                 # about this many bytes are encrypted for one system call, or read with one
-    KEY_RECORDS = 4096              # a key is replaced after this many records, far below the limit in section 5.5
+    AT_ONCE = 65536                 # approximate number of bytes sent or received per system call
+    KEY_RECORDS = 4096              # a key is replaced after this many records, far below the limit in RFC 8446, section 5.5
     CHAIN_BYTES = 16384             # maximum size of the certificates that a node presents
     CHAIN_LENGTH = 4                # maximum number of these certificates
 
@@ -91,7 +91,7 @@ def openssl_version():
 
 
 cdef const char *_reason() noexcept nogil:
-    """Returns the reason for the last failure of OpenSSL on this thread, and forgets it."""
+    """Returns the reason for the last failure of OpenSSL on this thread, and clears the error queue."""
     cdef const char *reason = o.ERR_reason_error_string(o.ERR_peek_error())
     o.ERR_clear_error()
     if reason == NULL:
@@ -134,14 +134,14 @@ cdef uint32_t _named(const o.X509 *certificate, char *cluster) noexcept nogil:
 
 
 cdef bint _cheap(const uint8_t *message, size_t size) noexcept nogil:
-    """Returns whether a Certificate message (section 4.4.2) has only a few certificates, and only named curves."""
+    """Returns whether a Certificate message (RFC 8446, 4.4.2) has only a few certificates, and only named curves."""
     cdef size_t at = 8, count = 0
     while at + 3 <= size:
         count += 1
         at += 3 + (<size_t>message[at] << 16 | <size_t>message[at + 1] << 8 | message[at + 2])
         if at + 2 <= size:
             at += 2 + (<size_t>message[at] << 8 | message[at + 1])
-    # The description of a curve names its field, with an identifier that begins with 1.2.840.10045.1.
+    # Explicit curve parameters include the field type, whose OID begins with 1.2.840.10045.1.
     return message[4] == 0 and count <= CHAIN_LENGTH and memmem(message, size, b"\x2a\x86\x48\xce\x3d\x01", 6) == NULL
 
 
@@ -167,7 +167,7 @@ cdef void _screen(int sent, int version, int type, const void *data, size_t size
 
 
 cdef int _check_peer(o.X509_STORE_CTX *check, void *unused) noexcept nogil:
-    """OpenSSL calls this function with the certificate of the other side. 0 ends the handshake."""
+    """OpenSSL calls this function with the certificate of the other side. Returning 0 aborts the handshake."""
     cdef Tls *t = <Tls *>o.SSL_get_app_data(
         <o.SSL *>o.X509_STORE_CTX_get_ex_data(check, o.SSL_get_ex_data_X509_STORE_CTX_idx()))
     cdef char cluster[256]
@@ -243,7 +243,7 @@ cdef bint tls_trusted(const Tls *t, const TlsContext *c) noexcept nogil:
     if check != NULL and o.X509_STORE_CTX_init(
             check, o.SSL_CTX_get_cert_store(<o.SSL_CTX *>c.ssl), o.SSL_get0_peer_certificate(<o.SSL *>t.ssl),
             o.SSL_get_peer_cert_chain(<o.SSL *>t.ssl)):
-        o.X509_STORE_CTX_set_flags(check, o.X509_V_FLAG_NO_CHECK_TIME)      # a session outlives its certificate
+        o.X509_STORE_CTX_set_flags(check, o.X509_V_FLAG_NO_CHECK_TIME)      # a session may outlive its certificate
         trusted = o.X509_verify_cert(check) == 1 and strcmp(c.cluster, t.context.cluster) == 0
     o.X509_STORE_CTX_free(check)
     o.ERR_clear_error()
@@ -274,7 +274,7 @@ cdef tuple _facts(o.X509 *certificate):
 
 
 cdef dict _load_certificates(o.SSL_CTX *ssl, object file, bint authorities):
-    """Gives the certificates in a file to `ssl`, unless that is NULL. Returns the same as holders()."""
+    """Loads the certificates from a file into `ssl`, unless `ssl` is NULL. Returns the same result as holders()."""
     cdef o.BIO *bio = _reader(file.data)
     cdef o.X509 *certificate = NULL
     cdef bint taken
@@ -304,7 +304,7 @@ cdef dict _load_certificates(o.SSL_CTX *ssl, object file, bint authorities):
 
 cdef int _load_key(o.SSL_CTX *ssl, object file, object certificate) except -1:
     cdef o.BIO *bio = _reader(file.data)
-    cdef o.EVP_PKEY *key = o.PEM_read_bio_PrivateKey(bio, NULL, NULL, b"")      # with NULL, OpenSSL asks at the terminal
+    cdef o.EVP_PKEY *key = o.PEM_read_bio_PrivateKey(bio, NULL, NULL, b"")      # a NULL password would make OpenSSL prompt
     o.BIO_free(bio)
     if key == NULL and b"ENCRYPTED" in file.data:
         raise ConfigError(f"{file.path} has a passphrase. Make a copy without a password: openssl pkey -in {file.path} "
@@ -597,7 +597,7 @@ cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t room, size_t most) noexcept n
         else:
             _fail(t)
     leave()
-    t.more = t.more or done == room or t.failed     # the poller does not report what waits inside OpenSSL
+    t.more = t.more or done == room or t.failed     # the poller does not report data that is buffered inside OpenSSL
     return -1 if t.failed and done == 0 else <ssize_t>done
 
 

@@ -28,7 +28,7 @@ class CredentialFile:
 
 
 class CertificateExpiry(NamedTuple):
-    """The certificate of a port that expires first. The times are seconds since the epoch."""
+    """The earliest-expiring certificate of a port. The times are seconds since the epoch."""
 
     expires: int
     issued: int
@@ -43,7 +43,7 @@ class CertificateExpiry(NamedTuple):
 class Credentials:
     """The secrets and certificates of a port. A node without certificates has none of the three files.
 
-    At a port for clients, the authorities are those of the clients, and may be missing.
+    For a client port, ``authorities`` holds the authorities that sign client certificates, and may be None.
     """
 
     secrets: tuple[bytes, ...] = field(repr=False)
@@ -56,7 +56,7 @@ class Credentials:
         return {*self.secrets, *(() if self.authorities is None else holders(self.authorities))}
 
     def judge(self, node: int) -> CertificateExpiry | None:
-        """Returns the first expiry, or None without certificates. Raises ConfigError if they cannot be used now.
+        """Returns the earliest expiry, or None without certificates. Raises ConfigError if the credentials are unusable now.
 
         :param node: the id of this node, or ``CLIENTS``.
         """
@@ -68,7 +68,7 @@ class Credentials:
             first = self.certificate if own or self.authorities is None else self.authorities
             return CertificateExpiry(*times, f"a certificate in {first.path}")
         now, found = time.time(), []
-        # Each certificate of the chain is needed. An authority that has expired does no harm beside a valid one.
+        # Every certificate in the chain must be valid. An expired authority is harmless if another authority is valid.
         for file, enough in ((self.certificate, all), (self.authorities, any)):
             if file is not None:
                 every = [CertificateExpiry(*one, f"a certificate in {file.path}") for one in holders(file).values()]

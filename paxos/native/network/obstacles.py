@@ -1,6 +1,6 @@
 """Explains why a node has no connection to a peer that answers. The keys are the causes of ``_obstacle.pxd``.
 
-All texts are constants, so nobody who answers at an address can put advice into the status.
+All texts are constants, so a remote process cannot inject advice into the status.
 """
 
 from __future__ import annotations
@@ -60,6 +60,6 @@ _CAUSES: Final = {
 
 
 def explain(own: str, cause: int) -> tuple[str, str]:
-    """Returns why the nodes with the name ``own`` cannot connect to a peer, and the advice."""
+    """Returns why a connection to a peer fails, and advice. ``own`` is the name that the text uses for the dialling nodes."""
     why, advice = _CAUSES.get(cause, ("it refuses for a reason that this release does not know", "Read both logs"))
     return why.format(own=own), advice

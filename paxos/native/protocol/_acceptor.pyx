@@ -29,7 +29,7 @@ from paxos.native.protocol._types cimport (
 )
 
 cdef enum:
-    BUFFERED_BYTES = 67108864       # limit for the values that a group keeps without a vote
+    BUFFERED_BYTES = 67108864       # limit on the values that a group buffers without voting for them
 
 
 cdef void acceptor_prepare(Replica *r, uint32_t index, const Prepare *p) noexcept nogil:
@@ -74,10 +74,10 @@ cdef void acceptor_prepare(Replica *r, uint32_t index, const Prepare *p) noexcep
 
 
 cdef void _buffer(Replica *r, uint32_t index, const Accept *a, Value *value) noexcept nogil:
-    """Keeps a value without a vote, for learner_notice. A far leader may choose more than alpha instances while a Learn is
-    under way. Without their values, each Learn would leave a new gap.
+    """Buffers a value for learner_notice without voting for it. A distant leader may choose more than alpha instances while a
+    Learn is in flight. If their values were not buffered, each Learn would leave a new gap.
 
-    The value goes into `report_value`, which a follower does not need. A candidate discards it.
+    The value is stored in `report_value`, which a follower does not otherwise use. Starting an election discards the value.
     """
     cdef Slot *s
     if r.role == ROLE_FOLLOWER and slack(r, index) != 0 and in_ring(r, a.instance) and value.size <= BUFFERED_BYTES // RING:
@@ -96,8 +96,7 @@ cdef bint acceptor_accept(Replica *r, uint32_t index, const Accept *a, Value *va
     if a.instance < min(r.chosen, r.leader_chosen) and ballot_compare(&a.ballot, &r.leader_ballot) == 0:
         return True                 # a heartbeat has overtaken this Accept, and has shown that the leader needs no answer
     if a.instance < r.chosen:
-        # This node knows the chosen value of this instance. It sends the value to the leader and does not vote
-        # (rule 3).
+        # This node already knows the chosen value of this instance, so it sends the leader that value, not a vote (rule 3).
         e = out_effect(&r.out, EFFECT_READ)
         e.peers = bit(index)
         e.instance = a.instance

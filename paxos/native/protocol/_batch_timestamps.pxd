@@ -1,8 +1,8 @@
 # cython: language_level=3
 """Timestamps: a leader adds the times and the version of the rules to each new batch (rule 37).
 
-A timestamp is a chunk of no node, for a state machine of the library. It is a part of the value. So it stays the same if the
-value is sent again, or if another leader proposes it again.
+A timestamp is a chunk with no origin node, addressed to a state machine of the library. The timestamp is part of the value, so it
+stays the same if the value is resent, or if another leader proposes the value again.
 """
 from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy, memset
@@ -45,5 +45,5 @@ cdef inline void stamp_read(const Value *batch, Stamp *stamp) noexcept nogil:
 
 
 cdef inline uint32_t proposed_count(const Value *value) noexcept nogil:
-    """Returns the number of values without the timestamp. Only for counters, because a value can imitate a timestamp."""
+    """Returns the number of values, excluding the timestamp. Use only for metrics: a value can imitate a timestamp."""
     return value.count - (value.size >= STAMP_SIZE and stamp_at(value, value.size - STAMP_SIZE))

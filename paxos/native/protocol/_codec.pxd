@@ -2,17 +2,16 @@
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from paxos.native.protocol._types cimport Effect, Frame, Outbox, Value, ValueHead
 
-# Returns the crc32c of `data`, continued from `crc`. To begin a new checksum, pass 0 as `crc`. This function needs no
-# GIL.
+# Returns the crc32c of `data`, continued from `crc`. To begin a new checksum, pass 0 as `crc`. Needs no GIL.
 cdef uint32_t crc32c(uint32_t crc, const void *data, size_t size) noexcept nogil
 
 cdef enum:
-    CRC_HISTORY = 8192                 # for fewer bytes, a new calculation takes no longer than crc_joined
+    CRC_HISTORY = 8192                 # below this size, recomputing a crc is no slower than crc_joined
 
-# Returns the crc32c of two texts in a row. `second` is the crc of the second text alone, which has `size` bytes.
+# Returns the crc32c of two concatenated byte strings, given the crc of each. `size` is the length of the second string.
 cdef uint32_t crc_joined(uint32_t first, uint32_t second, uint32_t size) noexcept nogil
-# Returns crc32c(crc, value.data, value.size). A long value keeps its crc. So its frame and its log record
-# together read it only once. Only one thread may call this for a value.
+# Returns crc32c(crc, value.data, value.size). A long value caches its crc, so its bytes are read only once for both its frame and
+# its log record. Only one thread may call this function for a given value.
 cdef uint32_t crc_with_value(uint32_t crc, const Value *value) noexcept nogil
 # Copies the value at the end of a frame that has passed frame_check.
 cdef Value *value_of_frame(const Frame *frame, const ValueHead *head) noexcept nogil

@@ -45,7 +45,7 @@ cdef uint32_t _tables[8][256]       # _tables[k][n] is the remainder of the byte
 
 
 cdef uint32_t _extend_by_tables(uint32_t crc, const uint8_t *data, size_t size) noexcept nogil:
-    """Computes crc32c on any processor, eight bytes in a step. Like the formats, it needs a little-endian machine."""
+    """Computes crc32c on any processor, eight bytes per step. Like the data formats, it needs a little-endian machine."""
     cdef uint64_t word
     crc = ~crc
     while size >= 8:
@@ -79,10 +79,10 @@ cdef bint _works(crc_function function) noexcept:
 
 
 cdef crc_function _of_google_crc32c() except? NULL:
-    """Returns the function in the C library of google-crc32c, or NULL. It uses the processor's instructions for crc32c.
+    """Returns the hardware-accelerated crc32c function from the C library of google-crc32c, or NULL.
 
-    The package does not promise this function, and some of its installations have no C library. It is not imported,
-    because it warns in that case.
+    The function is not part of the package's public API, and some installations have no C library. The package is not imported,
+    because the import warns if the C library is missing.
     """
     package = find_spec("google_crc32c")
     module = package and PathFinder.find_spec("_crc32c", package.submodule_search_locations or [])
@@ -129,7 +129,7 @@ cdef uint32_t crc32c(uint32_t crc, const void *data, size_t size) noexcept nogil
 
 
 cdef uint32_t _product(uint32_t a, uint32_t b) noexcept nogil:
-    """Multiplies two polynomials over GF(2), modulo that of crc32c. The highest bit is the coefficient of x**0."""
+    """Multiplies two polynomials over GF(2), modulo the crc32c polynomial. The highest bit is the coefficient of x**0."""
     cdef uint32_t product = 0
     cdef int i
     for i in range(31, -1, -1):
@@ -155,7 +155,7 @@ _make_powers()
 
 
 cdef uint32_t crc_joined(uint32_t first, uint32_t second, uint32_t size) noexcept nogil:
-    # A crc is linear: each further byte multiplies the share of the first text by x**8.
+    # A crc is linear: each further byte multiplies the contribution of the first string by x**8.
     cdef int k = 0
     while size:
         first = _product(first, _powers[k][size & 255])
@@ -229,7 +229,7 @@ cdef uint64_t frame_round(const Frame *frame) noexcept nogil:
 
 
 cdef bint _absurd(const Frame *frame, const uint8_t *body) noexcept nogil:
-    """Whether a frame has a counter that no cluster ever reaches (rule 32)."""
+    """Whether a frame contains a counter that is higher than any real cluster can reach (rule 32)."""
     cdef MembershipHead head
     if _round(frame.type, body) > ROUND_MAX:
         return True
@@ -242,8 +242,7 @@ cdef bint _absurd(const Frame *frame, const uint8_t *body) noexcept nogil:
 
 
 cdef int _check_chunks(const uint8_t *data, size_t size, uint32_t *values) noexcept nogil:
-    """Returns the number of chunks if they fill `data` exactly, else -1. Sets *values to the number of values in all
-    chunks."""
+    """Returns the number of chunks if they fill `data` exactly, else -1. Sets *values to the total number of values."""
     cdef size_t at = 0, end, chunks = 0
     cdef ChunkHead head
     cdef uint32_t i, length
@@ -357,7 +356,7 @@ cdef size_t value_at(uint8_t type, const uint8_t *body, ValueHead *head) noexcep
 
 
 cdef int _check_text(const uint8_t *text, size_t size) noexcept nogil:
-    """Checks an address that is followed by zeros. It has printable characters only, and at least one zero follows."""
+    """Checks a zero-padded address: printable characters only, followed by at least one zero."""
     cdef size_t i
     cdef size_t end = 0
     while end < size and 0x20 < text[end] < 0x7F:
@@ -369,8 +368,7 @@ cdef int _check_text(const uint8_t *text, size_t size) noexcept nogil:
 
 
 cdef int _check_body(uint8_t type, const uint8_t *body, size_t size) noexcept nogil:
-    """Checks the variable part of a body against the fixed part. Returns 0 if its size and content are right, else
-    -1."""
+    """Checks the variable part of a body against the fixed part. Returns 0 if its size and content are valid, else -1."""
     cdef size_t fixed = _fixed[type], at
     cdef ValueHead head
     cdef Learned learned
@@ -469,7 +467,7 @@ cdef uint32_t chain_next(uint32_t chain, uint64_t instance, const Value *value) 
     head[0] = instance
     head[1] = (<uint64_t>value.kind << 32) | value.size
     chain = _extend(chain, <const uint8_t *>head, 16)
-    # The kept crc of the value would hide damage in memory, which the chain must show (rule 19).
+    # Read the bytes again: the value's cached crc would hide memory corruption, which the chain must reveal (rule 19).
     return _extend(chain, value.data, value.size)
 
 
@@ -490,7 +488,7 @@ cdef Value *value_of_frame(const Frame *frame, const ValueHead *head) noexcept n
     cdef const uint8_t *data = <const uint8_t *>frame
     cdef size_t before = frame.length - head.size
     cdef Value *value = value_copy(head, data + before)
-    if value.size >= CRC_HISTORY:      # adding the crc of the first bytes a second time cancels it out
+    if value.size >= CRC_HISTORY:      # derive the value's crc from the frame's: adding the prefix's crc again cancels it
         value.known = 1ULL << 32 | crc_joined(_extend(0, data + 12, before - 12), frame.crc, value.size)
     return value
 

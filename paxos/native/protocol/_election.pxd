@@ -22,14 +22,14 @@ cdef bint election_won(Replica *r) noexcept nogil
 cdef void election_extend(Replica *r) noexcept nogil
 cdef void election_leader_heard(Replica *r, const Ballot *ballot) noexcept nogil
 cdef void election_leader_lost(Replica *r, uint32_t index) noexcept nogil
-# Reports that this node has not listened to the others for `time` ns. Their silence in this time does not count.
+# Reports that this node was not listening for `time` ns. That time does not count towards the timeouts for other nodes.
 cdef void election_deaf(Replica *r, int64_t time) noexcept nogil
-# Returns the bits of this node and of all members that this node has heard within the longest election timeout.
+# Returns the bits of this node and of all members that this node has heard from within the longest election timeout.
 cdef uint32_t election_heard(const Replica *r) noexcept nogil
 # Whether the members returned by election_heard are a quorum.
 cdef bint election_has_quorum(const Replica *r) noexcept nogil
-# Called by a leader that hears no quorum. Tells all members that this leader steps down.
+# Called by a leader that no longer hears from a quorum. Tells all members that this leader steps down.
 cdef void election_give_up(Replica *r) noexcept nogil
-# Whether a frame has a ballot so far above all known ones that no election can have led to it (rule 32).
+# Whether a frame has a ballot so far above all known ballots that no real election can have produced it (rule 32).
 cdef bint election_leaps(const Replica *r, const Frame *frame) noexcept nogil
 cdef bint election_relieved(const Replica *r, uint32_t index, const Relieve *body) noexcept nogil

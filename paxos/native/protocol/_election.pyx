@@ -5,12 +5,12 @@
         ^                            |                          |                            |
         +----- hears a leader, or is asked to promise a higher ballot -----------------------+
 
-If a node has not won by the end of its election timeout, it starts again with ASKING.
+If a node has not won by the end of its election timeout, it starts again as PRE_CANDIDATE.
 
-**ASKING.** The node asks the other voters whether they would agree to its ballot (PREVOTE). It does not raise its
-ballot yet. A node refuses if it hears a leader. So a node that was paused or cut off does not disturb the cluster.
-There is one exception. If proposals or reads wait on a node that reaches a quorum but not the leader, this node starts
-an election after some time, although the others refuse (rule 6).
+**PRE_CANDIDATE.** The node asks the other voters whether they would agree to its ballot (PREVOTE). It does not raise its ballot
+yet. A voter refuses if it still hears from a leader. So a node that was paused or cut off does not disturb the cluster. There is
+one exception. If a node has pending proposals or reads, and reaches a quorum but not the leader, it starts an election after some
+time, although the others refuse (rule 6).
 
 **PREPARING.** The node raises its ballot, logs its own promise, and asks the other voters for their promises (PREPARE).
 The log record must be durable before the node sends the first PREPARE, and before its own promise counts (rule 1).
@@ -46,10 +46,10 @@ cdef enum:
 
 
 cdef int64_t _leader_timeout(const Replica *r) noexcept nogil:
-    """Returns for how long this node must hear no leader before it agrees to an election.
+    """Returns how long the leader must be silent before this node agrees to an election.
 
-    The leader may have other options than this node. If it sends heartbeats less often, this node waits longer.
-    Otherwise this node would take a healthy leader for a dead one again and again.
+    The leader may have different options from this node. If the leader sends heartbeats less often, this node waits longer.
+    Otherwise this node would keep mistaking a healthy leader for a dead one.
     """
     return max(r.options.election_min, 3 * r.leader_every)
 
@@ -63,7 +63,7 @@ cdef bint _hears_leader(const Replica *r) noexcept nogil:
 
 
 cdef bint _reporting(const Replica *r) noexcept nogil:
-    """Whether the values in the promise of this node are still on their way. A new candidate would need them again."""
+    """Whether the values reported with this node's promise are still in flight. A new candidate would need them resent."""
     cdef uint32_t candidate = membership_index(&r.members, r.promised.node)
     # The reports are queued after the log write of the promise.
     return (ballot_compare(&r.promised, &r.leader_ballot) > 0 and moving(r, candidate)
@@ -93,8 +93,7 @@ cdef Ballot _own_ballot(const Replica *r, uint64_t round) noexcept nogil:
 
 
 cdef void _forget_leader(Replica *r) noexcept nogil:
-    """Begins the search for another leader. If this node is a follower, `heard_leader` becomes the start time of the
-    search."""
+    """Begins the search for another leader. On a follower, `heard_leader` is set to the start time of the search."""
     cdef Ballot none
     r.leader_every = 0
     if r.leader != 0:
@@ -111,13 +110,13 @@ cdef bint _wants_leader(const Replica *r) noexcept nogil:
 
 cdef void _ask(Replica *r) noexcept nogil:
     cdef Prevote *body
-    # True if a quorum has answered the last Prevote but refused, and requests wait on this node. In that case the other
-    # nodes hear a leader that this node does not hear.
+    # True if a quorum has answered the last Prevote but refused, and this node has pending requests. In that case the other nodes
+    # hear a leader that this node does not hear.
     cdef bint cut_off = r.role == ROLE_PRE_CANDIDATE and is_quorum(&r.members, r.chosen, r.promises) and _wants_leader(r)
     _forget_leader(r)
     r.role = ROLE_PRE_CANDIDATE
     r.granted = bit(r.self)
-    r.promises = bit(r.self)    # in role ASKING, `promises` contains the members that have answered
+    r.promises = bit(r.self)    # in ROLE_PRE_CANDIDATE, `promises` contains the members that have answered
     r.highest_round = max(r.highest_round, r.promised.round)
     r.asked = _own_ballot(r, r.highest_round + 1)
     memset(&r.released_by, 0, sizeof(Ballot))
@@ -142,8 +141,8 @@ cdef void _send_prepare(Replica *r, uint32_t reporting) noexcept nogil:
 
 
 cdef void _prepare_again(Replica *r) noexcept nogil:
-    """Repeats the Prepare, but not to members whose reports are arriving. While they arrive, the election goes on, and this
-    node refuses other candidates, because those would have to ask for the same values again."""
+    """Resends the Prepare, except to members whose reports are arriving. While reports arrive, the election deadline is extended,
+    and this node refuses other candidates, which would have to request the same values again."""
     cdef uint32_t i, reporting = 0
     if r.reports_at == 0:
         r.reports_at = r.now
@@ -159,8 +158,8 @@ cdef void _prepare_again(Replica *r) noexcept nogil:
 
 
 cdef void _begin_attempt(Replica *r, uint64_t first) noexcept nogil:
-    """Asks for promises for all instances from `first` on. A candidate discards the reports of earlier attempts. A
-    leader that asks new voters keeps them, because they were made for the same ballot."""
+    """Asks for promises for all instances from `first` on. A candidate discards the reports of earlier attempts. A leader that
+    asks new voters keeps the reports, because they belong to the same ballot."""
     cdef Slot *s
     cdef uint64_t i
     r.attempt += 1
@@ -195,14 +194,13 @@ cdef void _raise(Replica *r) noexcept nogil:
 
 
 cdef bint _bound(const Replica *r) noexcept nogil:
-    """Whether another leader may still hold a lease from this node. Then this node must not start an election
-    (rule 21)."""
+    """Whether another leader may still hold a lease from this node. If so, this node must not start an election (rule 21)."""
     cdef Ballot own = _own_ballot(r, 0)
     return leadership_bound(r, &own, &r.released_by)
 
 
 cdef bint _used_up(const Replica *r) noexcept nogil:
-    """Whether there is no higher round for a new ballot. The next round would be refused as absurd (rule 32)."""
+    """Whether the ballot rounds are exhausted. Other nodes would refuse the next round as out of range (rule 32)."""
     return max(r.highest_round, r.promised.round) >= ROUND_MAX
 
 
@@ -217,7 +215,7 @@ cdef bint _held_up(const Replica *r) noexcept nogil:
 
 
 cdef bint _waking(const Replica *r) noexcept nogil:
-    """Whether the leader may still sleep, because data delays the frame that should wake it."""
+    """Whether the leader may still be asleep, because the frame that should wake it is queued behind data."""
     return (r.options.group != 0 and r.leader != 0 and r.now - r.heard_leader < DELAY_MAX and moving(r, _leader_index(r))
             and link_sending(link_to(r, _leader_index(r)), r.now - r.options.election_min // 2))
 
@@ -242,8 +240,7 @@ cdef void election_tick(Replica *r) noexcept nogil:
 
 
 cdef void _probe(Replica *r) noexcept nogil:
-    """Sends a Prevote to all members, to see which of them answer. The members will refuse, because they hear a
-    leader."""
+    """Sends a Prevote to all members, only to see which of them answer. They will refuse, because they hear from a leader."""
     cdef Prevote *body = <Prevote *>frame_begin(r, FRAME_PREVOTE, others(r), 0, sizeof(Prevote))
     body.ballot = _own_ballot(r, r.promised.round)
     frame_end(r, NULL)
@@ -270,10 +267,9 @@ cdef void election_prevote(Replica *r, uint32_t index, const Frame *frame, const
         # Normally a follower gets messages only from the leader. The answers to this probe show which other members
         # this node hears. This node uses the answers when the next Prevote with `cut_off` arrives.
         _probe(r)
-        # This node hears both the leader and the sender, but the sender does not hear the leader. So this node tells
-        # the leader how many members it hears. If this node hears more members than the leader does, the leader hands
-        # over to this node. Then the leadership moves only once, and the sender need not start elections again and
-        # again.
+        # This node hears from both the leader and the sender, but the sender does not hear from the leader. So this node tells
+        # the leader how many members it hears from. If that number exceeds the leader's own, the leader hands over to this node.
+        # Then the leadership moves only once, and the sender need not keep starting elections.
         relieve = <Relieve *>frame_begin(r, FRAME_RELIEVE, bit(remote_leader(r)), 0, sizeof(Relieve))
         relieve.ballot = r.leader_ballot
         relieve.heard = election_heard(r)
@@ -287,9 +283,9 @@ cdef void election_prevote_reply(Replica *r, uint32_t index, const PrevoteReply 
     r.promises |= bit(index)
     if body.granted:
         r.granted |= bit(index)
-    # This node starts an election in two cases. In the first case, a quorum agrees. In the second case, a quorum
-    # answers but refuses, because it hears a leader that this node does not hear. Then this node starts an election
-    # only if proposals or reads wait on it, and only after a delay that doubles each time (rule 6).
+    # This node starts an election in two cases. In the first case, a quorum agrees. In the second case, a quorum answers but
+    # refuses, because it hears a leader that this node does not hear. Then this node starts an election only if it has pending
+    # proposals or reads, and only after a delay that doubles each time (rule 6).
     if is_quorum(&r.members, r.chosen, r.granted) or (
             is_quorum(&r.members, r.chosen, r.promises) and _wants_leader(r)
             and r.now - r.heard_leader >= (r.options.election_max + slack_of_voters(r)) << (r.forced + 1)):
@@ -301,8 +297,7 @@ cdef void election_prevote_reply(Replica *r, uint32_t index, const PrevoteReply 
 
 
 cdef void election_transferred(Replica *r, uint32_t index, const Transfer *body) noexcept nogil:
-    """Handles a TRANSFER, with which the leader asks this node to take over. This node starts an election without a
-    Prevote.
+    """Handles a TRANSFER, in which the leader asks this node to take over. This node starts an election without a Prevote.
 
     The leader can release only its own lease. After a change of the voters, there may be another leader with a lower
     ballot. If that leader holds a lease from this node, this node starts no election.
@@ -412,7 +407,7 @@ cdef void election_leader_lost(Replica *r, uint32_t index) noexcept nogil:
 
 
 cdef void election_deaf(Replica *r, int64_t time) noexcept nogil:
-    """Moves the times at which this node last heard the others, because it did not listen for `time` ns."""
+    """Shifts the election deadline and the last-heard times forward, because this node was not listening for `time` ns."""
     cdef uint32_t i
     r.election_deadline += time
     r.heard_leader += time

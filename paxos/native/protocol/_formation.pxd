@@ -22,7 +22,7 @@ cdef enum RefuseReason:             # why a node refuses a HELLO; its REFUSE fra
     REFUSE_OTHER_INCARNATION = 4    # the sender has a member's id but another incarnation: wiped disk or two processes
     REFUSE_OTHER_CONFIG = 5         # both nodes are empty, and their cluster= lists differ
     REFUSE_NO_VERSION = 6           # the nodes have no frame version in common
-    REFUSE_OLD_COPY = 7             # the sender runs on an old copy of its data directory, or a newer process runs
+    REFUSE_OLD_COPY = 7             # the sender runs on an old copy of its data directory, or a newer process has its id
     HELLO_NEWER = 8                 # no refusal yet: the sender is unknown, but its MEMBERS frame may list it
 
 cdef enum:
@@ -65,8 +65,8 @@ cdef void formation_start(Formation *f, int64_t now) noexcept nogil
 cdef void formation_try(Formation *f) noexcept nogil
 # Writes a MEMBERS frame into `out` and returns its size. Returns 0 if this node need not send a MEMBERS frame.
 cdef size_t formation_members(const Formation *f, uint8_t *out) noexcept nogil
-# Whether a MEMBERS frame contains a newer membership of this cluster that this node cannot learn from the log. Either the
-# sender is unknown, or this node is not a member any more (rule 30). Copies the membership in the frame to *m.
+# Whether a MEMBERS frame contains a newer membership of this cluster that this node cannot learn from the log. That is the case
+# if the sender is unknown, or if this node is not a member any more (rule 30). Copies the membership in the frame to *m.
 cdef bint formation_newer(const Formation *f, const Frame *frame, Membership *m) noexcept nogil
 # Writes a HELLO frame for node `node` into `out`. The frame has HELLO_FRAME bytes.
 cdef void formation_hello(Formation *f, uint32_t node, uint8_t *out) noexcept nogil

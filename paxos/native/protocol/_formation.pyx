@@ -3,16 +3,16 @@
 
     EMPTY --all members have said that they are empty--> FORMING --all hold the formation record durably--> FORMED
 
-**Forming a cluster.** The member with the lowest id is the coordinator. It logs the formation record. This record
-contains the signature, alpha, and the members with their incarnations. The coordinator tells other nodes about the
-formation only after the record is durable. So after a crash it continues with the same record. No node votes before the
-cluster is formed. The coordinator begins only while its host gives it a signature, in `fresh_hi` and `fresh_lo`: always
-with the option `auto_init`, and otherwise for the moment of `paxos init` (rule 66).
+**Forming a cluster.** The member with the lowest id is the coordinator. It logs the formation record. This record contains the
+signature, alpha, and the members with their incarnations. The coordinator tells other nodes about the formation only after the
+record is durable. So after a crash it continues with the same record. No node votes before the cluster is formed. The coordinator
+can begin only while its host provides a signature in `fresh_hi` and `fresh_lo`. With the option `auto_init` the host always
+provides one; otherwise it does so only during `paxos init` (rule 66).
 
-**Lost logs.** A node reports LOST instead of EMPTY if its damaged log was set aside, or if it has checkpoints but no
-log. Such a node forms no new cluster. Otherwise, nodes that have all lost their logs would replace the old cluster by a
-new, empty one. Only an operator may decide to start a new cluster. A node with the option `join` reports LOST, too: its
-host clears its bit in `empty`.
+**Lost logs.** A node reports LOST instead of EMPTY if its damaged log was quarantined, or if it has checkpoints but no log. Such
+a node forms no new cluster. Otherwise, nodes that have all lost their logs would replace the old cluster by a new, empty one.
+Only an operator may decide to start a new cluster. A node with the option `join` reports LOST, too: its host clears its bit in
+`empty`.
 
 **Joining.** An empty node may find that the other nodes already have a cluster. The empty node has a new incarnation,
 so it is not a member yet, even if a member has the same node id. It sends JOIN, gets the signature and the members in a
@@ -52,7 +52,7 @@ cdef void formation_init(Formation *f, uint32_t node, uint64_t inc_hi, uint64_t 
     membership_first(&f.members)
     f.fresh_hi = fresh_hi
     f.fresh_lo = fresh_lo
-    f.config_crc = fresh_lo == 0        # so no coordinator with `auto_init` takes in a node without it
+    f.config_crc = fresh_lo == 0        # `auto_init` is part of the crc, so a coordinator with it refuses nodes without it
     for i in range(f.members.count):
         f.members.members[i].inc_hi = 0
         f.members.members[i].inc_lo = 0
@@ -71,8 +71,7 @@ cdef bint _is_coordinator(const Formation *f) noexcept nogil:
 # ---- frames and records ----
 
 cdef size_t _write_form(const Formation *f, const Membership *m, bint whole, uint8_t *at) noexcept nogil:
-    """Writes a Form and the members in `m`. With `whole`, the members are always written as a membership. Returns the
-    size."""
+    """Writes a Form and the members in `m`, and returns the size. `whole` forces the full membership encoding."""
     cdef Form form
     form.sig_hi = f.sig_hi
     form.sig_lo = f.sig_lo
@@ -103,8 +102,8 @@ cdef size_t _finish_frame(const Formation *f, uint8_t type, size_t body, uint8_t
 
 
 cdef size_t _write_members(const Formation *f, uint8_t type, uint8_t *at) noexcept nogil:
-    """Writes a frame with the present members, because the first members may all have left. The fields about the
-    leadership are 0, because the receiver learns the leadership from the log."""
+    """Writes a frame with the current members, because the founding members may all have left. The fields about the leadership
+    are 0, because the receiver learns the leadership from the log."""
     cdef Membership m = f.members
     m.leadership = 0
     m.leader_as_of = 0
@@ -240,11 +239,12 @@ cdef int formation_answered(const Formation *f, const Frame *frame) noexcept nog
 cdef void formation_try(Formation *f) noexcept nogil:
     cdef uint32_t i
     if f.fresh_lo == 0:
-        return                          # nobody has consented (rule 66)
+        return                          # neither `auto_init` nor `paxos init` has allowed a formation (rule 66)
     if f.state != STATE_EMPTY or not _is_coordinator(f) or f.empty != f.members.present or f.met_formed != 0:
         return
     for i in range(f.members.count):
-        # A running copy of an empty directory also says that it is empty. The member itself may belong to a cluster.
+        # Each member must prove its address. A process on a copy of an empty directory also reports EMPTY, although the real
+        # member may belong to a cluster.
         if i != f.self and not starts_proved(&f.starts, f.members.members[i].node):
             return
     f.sig_hi = f.fresh_hi
@@ -259,7 +259,7 @@ cdef void formation_start(Formation *f, int64_t now) noexcept nogil:
         out_effect(&f.out, EFFECT_FORMED)
         return
     formation_try(f)
-    # If the formation record comes from the log, it is durable already. Then the coordinator continues with it.
+    # A formation record that was recovered from the log is already durable, so the coordinator can resume the formation.
     formation_durable(f, now, 0)
 
 
@@ -276,7 +276,7 @@ cdef int _receive_hello(Formation *f, const Frame *frame, const Hello *hello) no
             and hello.sig_lo == f.sig_lo and hello.config > f.members.version):
         return HELLO_NEWER
     if index == NOWHERE and f.state == STATE_EMPTY and hello.state == STATE_FORMED and f.fresh_lo == 0:
-        f.empty &= ~bit(f.self)         # the cluster of this node has grown beyond its cluster=, so it refuses init
+        f.empty &= ~bit(f.self)         # this node's cluster exists and has outgrown cluster=, so refuse `paxos init`
     if index == NOWHERE or index == f.self:
         return REFUSE_NOT_MEMBER
     member = &f.members.members[index]

@@ -7,8 +7,7 @@ from paxos.native.protocol._types cimport Ballot, Frame, HeartbeatReply, Value
 # Otherwise it sets the length of leases to `lease` ns.
 cdef Value *leadership_value(const Replica *r, bint takeover, uint64_t lease) noexcept nogil
 cdef void leadership_chosen(Replica *r, uint64_t instance, const Value *value) noexcept nogil
-# Called when the newest log record contains the present length of leases. After that record is durable, this node may
-# grant leases.
+# Called when the newest log record contains the current lease duration. After that record is durable, this node may grant leases.
 cdef void leadership_logged(Replica *r) noexcept nogil
 
 # ---- the leader ----
@@ -21,8 +20,7 @@ cdef int64_t leadership_lease(const Replica *r) noexcept nogil
 # Returns the row of the member that is most suitable to take over, or NOWHERE if no member can take over.
 cdef uint32_t leadership_best(const Replica *r) noexcept nogil
 cdef bint leadership_fit(const Replica *r, uint32_t index) noexcept nogil
-# Begins to hand over to a member. When all instances in flight are chosen, leadership_tell asks the member to take
-# over.
+# Begins a hand-over to a member. When all instances in flight are chosen, leadership_tell asks the member to take over.
 cdef void leadership_hand(Replica *r, uint32_t index) noexcept nogil
 cdef void leadership_tell(Replica *r) noexcept nogil
 cdef void leadership_freed(Replica *r, const Ballot *released) noexcept nogil
@@ -35,7 +33,7 @@ cdef void leadership_tick(Replica *r) noexcept nogil
 cdef uint64_t leadership_grant(Replica *r, const Ballot *ballot) noexcept nogil
 # Sets the end of a lease that an earlier step has granted. Called at the beginning of each step, after r.now was set.
 cdef void leadership_now(Replica *r) noexcept nogil
-# Whether a lease forbids this node to promise `ballot`. A promise is forbidden while another leader may hold a lease
-# from this node. A lease of the ballot `released` does not count, because its leader has given it up. `released` may be
+# Whether a lease forbids this node to promise `ballot`. A promise is forbidden while another leader may hold a lease from this
+# node. A lease granted under the ballot `released` is ignored, because that leader has given the lease up. `released` may be
 # NULL.
 cdef bint leadership_bound(const Replica *r, const Ballot *ballot, const Ballot *released) noexcept nogil

@@ -38,7 +38,7 @@ from paxos.native.protocol._types cimport (
 
 cdef enum:
     DRIFT_SHIFT = 6                 # the leader shortens its lease by 1/64, so each clock may be wrong by 0.7 %
-    # The wait before a hand-over to a higher priority is at most 1024 * election_max, by default ten minutes.
+    # The wait before a hand-over to a higher-priority member is at most 1024 * election_max, by default ten minutes.
     PREFERRED_MAX = 9
     LEVEL = 1024                    # a member can take over only if it lacks at most this many instances
 
@@ -67,16 +67,16 @@ cdef void leadership_chosen(Replica *r, uint64_t instance, const Value *value) n
     memcpy(&body, value.data, sizeof(Leadership))
     r.members.leader_as_of = instance + 1
     if body.takeover:
-        # A take-over does not change the length of leases. Perhaps the new leader did not know the newest length when
-        # it proposed this value.
-        # `paxos recover` makes the version higher than all versions of the old cluster. A node that joins the new cluster
-        # may learn all values from the log. Without this number, it would only count the take-overs in the log.
+        # A take-over does not change the lease duration, because the new leader may have proposed it without knowing the latest
+        # duration. `paxos recover` uses `body.number` to raise the version above all versions of the old cluster. Without that
+        # number, a node that joins the new cluster and learns all values from the log would count only the take-overs in that
+        # log.
         r.members.leadership = max(r.members.leadership, body.number) + 1
         r.members.leader = body.node
     else:
-        # The new length may be shorter than the old one. A node that restarts then waits only for the new length,
-        # although it may have granted a longer lease. So the leader, which is the first node that knows the new length,
-        # gives up all leases that it holds.
+        # The new lease duration may be shorter than the old one. A node that restarts then waits only for the new duration,
+        # although it may have granted a longer lease. So the leader, which learns the new duration first, gives up all its
+        # leases.
         memset(r.granted_until, 0, sizeof(r.granted_until))
         r.members.lease = body.number
     e = out_effect(&r.out, EFFECT_LEADERSHIP)
@@ -102,8 +102,7 @@ cdef void leadership_begin(Replica *r) noexcept nogil:
     r.prefer = 0
     r.leaving = False
     r.lease_wanted = 0
-    # This leader was elected, so all older leases have ended or were given up. This includes leases that this node
-    # granted.
+    # This leader was elected, so all older leases have ended or were given up, including leases that this node granted.
     r.grant_until = 0
     r.granting = 0
 
@@ -114,8 +113,8 @@ cdef void leadership_answered(Replica *r, uint32_t index, const Frame *frame,
     cdef int64_t until
     r.priority[index] = body.priority
     r.full = (r.full | bit(index)) if body.full else (r.full & ~bit(index))
-    # Perhaps the sender does not know the newest length of leases yet. If the sender then learned a shorter length and
-    # restarted, it would keep to this lease only for the shorter time. So this grant does not count.
+    # Ignore the grant if the sender may not know the latest lease duration yet. If the sender then learned a shorter duration and
+    # restarted, it would honor this lease only for the shorter time.
     if body.sent_at == 0 or body.sent_at > r.round or lease == 0 or frame.chosen < r.members.leader_as_of:
         return
     until = <int64_t>(body.sent_at + lease - (lease >> DRIFT_SHIFT))
@@ -149,9 +148,8 @@ cdef int64_t leadership_lease(const Replica *r) noexcept nogil:
 cdef uint64_t leadership_grant(Replica *r, const Ballot *ballot) noexcept nogil:
     if not votes(r) or r.members.lease == 0 or r.durable < r.lease_record:
         return 0
-    # This node grants no second lease while another leader's lease lasts. After a change of the voters there may be two
-    # leaders for a moment. The old voters elected one leader. The new voters elected another leader under a lower
-    # ballot.
+    # This node grants no second lease while another leader's lease lasts. After a change of the voters there may briefly be two
+    # leaders: one elected by the old voters, and one elected by the new voters under a lower ballot.
     if leadership_bound(r, ballot, NULL):
         return 0
     # This node grants a lease only after its promise of this ballot is durable. So even after a crash, it follows no
@@ -214,7 +212,7 @@ cdef uint32_t leadership_best(const Replica *r) noexcept nogil:
 
 
 cdef inline int64_t _hand_deadline(const Replica *r) noexcept nogil:
-    return r.now + r.options.election_min + 2 * slack_of_voters(r)      # the open instances come first
+    return r.now + r.options.election_min + 2 * slack_of_voters(r)      # the instances in flight must be chosen first
 
 
 cdef void leadership_hand(Replica *r, uint32_t index) noexcept nogil:
@@ -235,8 +233,7 @@ cdef void leadership_tell(Replica *r) noexcept nogil:
 
 
 cdef void leadership_leave(Replica *r) noexcept nogil:
-    """Hands over if this leader is about to lose its vote. It tries this only once, because new values wait during a
-    hand-over."""
+    """Hands over if this leader is about to lose its vote. Tries only once, because a hand-over blocks new values."""
     if not r.leaving and r.leader_settled and r.hand_to == 0 and not r.members.voters & bit(r.self):
         r.leaving = True
         if leadership_best(r) != NOWHERE:
@@ -248,7 +245,7 @@ cdef void leadership_tick(Replica *r) noexcept nogil:
     over for some time."""
     cdef uint32_t best
     if r.hand_to != 0:
-        r.hand_until = min(r.hand_until, _hand_deadline(r))     # just after a pause, the round trips seem far too long
+        r.hand_until = min(r.hand_until, _hand_deadline(r))     # measured round trips are inflated just after a pause
     if r.hand_to != 0 or not r.leader_settled:
         return
     best = leadership_best(r)
@@ -258,8 +255,8 @@ cdef void leadership_tick(Replica *r) noexcept nogil:
         r.prefer = best + 1
         r.prefer_since = r.now
     elif r.now - r.prefer_since >= (r.options.election_max * 2) << r.preferred:
-        # The wait doubles after each hand-over, because the preferred node may fail to take over or soon hand over
-        # again. This happens if only few members hear that node.
+        # The wait doubles after each hand-over, because the preferred node may fail to take over or soon hand over again. This
+        # happens if only a few members hear from the preferred node.
         if r.now - r.preferred_at >= r.options.election_max << (PREFERRED_MAX + 4):
             r.preferred = 0
         r.preferred = min(r.preferred + 1, <uint32_t>PREFERRED_MAX)

@@ -15,7 +15,7 @@ cdef void learner_serve(Replica *r, uint32_t index, const Learn *body) noexcept 
 cdef void learner_serve_expected(Replica *r) noexcept nogil
 cdef void learner_log_truncated(Replica *r, uint32_t index, const LogTruncated *body) noexcept nogil
 cdef void learner_learned(Replica *r, const Frame *frame) noexcept nogil
-# Sends a Learn if this node misses chosen instances, unless it is still waiting for the answer to an earlier Learn.
+# Sends a Learn if this node lacks chosen instances, unless it is still waiting for the answer to an earlier Learn.
 cdef void learner_ask(Replica *r) noexcept nogil
 # Called on a node without a vote that has heard no leader for a long time. Such a node cannot start an election. So it
 # asks one member after another for chosen values.

@@ -41,8 +41,8 @@ from paxos.native.protocol._types cimport (
 )
 
 cdef enum:
-    NEAR = 3000000                  # up to this slack in ns, a Learn is quicker than the next notice ...
-    SHORT_VALUE = 4096              # ... and worth it for a value of up to this many bytes
+    NEAR = 3000000                  # up to this slack in ns, sending a Learn is quicker than waiting for the leader's next notice
+    SHORT_VALUE = 4096              # sending a Learn instead of waiting for the notice pays off only up to this value size
     LEARN_BYTES = 1048576           # largest number of bytes that one LEARN asks for
 
 
@@ -99,7 +99,7 @@ cdef void _advance(Replica *r, Slot *s) noexcept nogil:
 
 
 cdef void _choose(Replica *r, Slot *s) noexcept nogil:
-    """Handles the chosen value of the next instance while the node runs."""
+    """Handles the chosen value of the next instance in normal operation, as opposed to recovery."""
     if s.value.kind == VALUE_BATCH:
         _settle_chunks(r, s.value)
     if s.own:
@@ -123,7 +123,7 @@ cdef void learner_advance(Replica *r) noexcept nogil:
 
 
 cdef inline bint _is_buffered(const Slot *s, const Ballot *ballot) noexcept nogil:
-    """Whether a slot has the value that was proposed under `ballot`, but no vote. See _buffer in _acceptor."""
+    """Whether a slot holds the value proposed under `ballot`, buffered without a vote. See _buffer in _acceptor."""
     return s != NULL and s.value == NULL and s.report_value != NULL and ballot_compare(&s.report_ballot, ballot) == 0
 
 
@@ -131,7 +131,8 @@ cdef void learner_notice(Replica *r, const Ballot *ballot, uint64_t own_from, ui
     cdef Slot *s
     while r.chosen < chosen and r.chosen >= own_from:
         s = slot_of(r, r.chosen)
-        # The host has only checked that its log has room for the notice. The rest is needed for a checkpoint.
+        # On a full disk, do not log buffered values: the host checked for room only for the notice, and a checkpoint needs the
+        # remaining space.
         if _is_buffered(s, ballot) and not r.disk_full:
             _fetched(r, s.report_value)
             continue
@@ -141,8 +142,7 @@ cdef void learner_notice(Replica *r, const Ballot *ballot, uint64_t own_from, ui
 
 
 cdef void learner_heard(Replica *r, uint32_t index, const Frame *frame) noexcept nogil:
-    """Stores the sender's watermark. If both nodes have the same watermark but different chain checksums, tells the
-    host."""
+    """Stores the sender's watermark. Notifies the host if both nodes have the same watermark but different chain checksums."""
     cdef Effect *e
     r.known[index] = frame.chosen
     if frame.chosen > r.heard_chosen or (frame.chosen == r.heard_chosen and frame.chosen > r.chosen and not r.learning):
@@ -187,8 +187,8 @@ cdef void learner_serve_expected(Replica *r) noexcept nogil:
 
 
 cdef void learner_log_truncated(Replica *r, uint32_t index, const LogTruncated *body) noexcept nogil:
-    """Handles the news that a member has deleted the instances that this node asked for. If this node still needs them,
-    it asks another member. If no member has them, it tells the host, which may fetch a checkpoint."""
+    """Handles a member's reply that it has deleted the requested instances. If this node still needs them, it asks another
+    member. If no member has the instances, this node notifies the host, which may fetch a checkpoint."""
     cdef Effect *e
     cdef uint32_t next
     r.first_instances[index] = body.first_instance
@@ -255,8 +255,8 @@ cdef inline uint32_t _able(const Replica *r) noexcept nogil:
 
 
 cdef uint32_t _source(const Replica *r) noexcept nogil:
-    """Returns the member to ask for missing values. A node without a vote prefers the members in its option `follow`.
-    If this node misses many instances, it asks the leader only if no other member can send the values."""
+    """Returns the member to ask for missing values. A node without a vote prefers the members in its option `follow`. If this
+    node lacks many instances, it asks the leader only if no other member can send the values."""
     cdef uint32_t i, k, best = NOWHERE
     cdef uint32_t able = _able(r)
     for i in range(r.options.follow_count if not votes(r) else 0):
@@ -293,8 +293,8 @@ cdef void learner_wonder(Replica *r) noexcept nogil:
 
 
 cdef bint _awaits_notice(Replica *r, uint32_t leader) noexcept nogil:
-    """Whether this node has the next value, and should await the notice instead of fetching. The answer to a read may show a
-    watermark just before the notice does."""
+    """Whether this node has already accepted the next value, and should wait for the leader's notice instead of fetching it. The
+    answer to a read may reveal a new watermark just before the notice arrives."""
     cdef const Slot *s = slot_of(r, r.chosen)
     cdef int64_t distance = slack(r, leader)
     return (distance != 0 and s != NULL and ballot_compare(&s.ballot, &r.leader_ballot) == 0 and r.leader_chosen <= r.chosen
@@ -302,8 +302,8 @@ cdef bint _awaits_notice(Replica *r, uint32_t leader) noexcept nogil:
 
 
 cdef bint _awaits_accept(Replica *r) noexcept nogil:
-    """Whether the news of a chosen value may have overtaken the Accept with this value. After the Accept, this node also
-    waits for the next notice."""
+    """Whether to delay fetching, because a new watermark may have overtaken the Accept that carries the chosen value. After the
+    Accept arrives, this node also waits for the leader's next notice."""
     cdef uint32_t leader = membership_index(&r.members, r.leader)
     if r.chosen >= r.gap_end:
         r.gap_end, r.gap_at = r.heard_chosen, r.now
@@ -314,7 +314,7 @@ cdef bint _awaits_accept(Replica *r) noexcept nogil:
 
 
 cdef uint64_t _end_of_gap(Replica *r) noexcept nogil:
-    """Returns where a long run of kept values begins. A short run is not worth another round trip."""
+    """Returns where fetching can stop: at a long run of buffered values. Skipping a short run is not worth a round trip."""
     cdef uint64_t i, run = 0
     for i in range(r.chosen + ALPHA, min(r.heard_chosen, r.chosen + r.slot_room)):
         run = run + 1 if r.leader != 0 and _is_buffered(slot_of(r, i), &r.leader_ballot) else 0
@@ -329,7 +329,7 @@ cdef void learner_ask(Replica *r) noexcept nogil:
     if r.chosen >= r.learn_end:
         r.learning = False          # the leader's notices have made the answer to the last Learn unnecessary
     if r.learning:
-        # After a pause or a partition, the measured round trip is far too long for a moment.
+        # Recompute the deadline: after a pause or a partition, the measured round trip is briefly far too long.
         r.learn_deadline = min(r.learn_deadline, r.now + answer_time(r, r.learn_peer) + r.options.resend // 4)
     if r.learning or r.heard_chosen <= r.chosen or _awaits_accept(r):
         return
@@ -396,8 +396,7 @@ cdef int learner_restore_value(Replica *r, uint64_t instance, Value *value) noex
 # ---- where the log begins ----
 
 cdef void learner_install(Replica *r, uint64_t instance, uint32_t chain, const Membership *members) noexcept nogil:
-    """Discards the slots of all instances that the checkpoint covers. Accepted values at `instance` and above stay
-    (rule 15)."""
+    """Discards the slots of all instances that the checkpoint covers. Keeps accepted values from `instance` on (rule 15)."""
     cdef Effect *e
     cdef Slot *s
     cdef uint64_t i
@@ -446,8 +445,7 @@ cdef int learner_restore_base(Replica *r, uint64_t first, const uint8_t *body, u
     if base.was_member > 1 or membership_read(&members, body + sizeof(RecordBase), size - sizeof(RecordBase)) != 0:
         return -1
     if members.version == 0 and not _same_nodes(&members, &r.members):
-        # Until the first change, the members must be those of the formation. Otherwise the record belongs to another
-        # cluster.
+        # Until the first change, the members must be the founding members. Otherwise the record belongs to another cluster.
         return -1
     if members.alpha:               # the replica of a group is made before this record is read
         r.alpha = r.members.alpha = members.alpha

@@ -28,7 +28,7 @@ cdef void membership_chosen(Replica *r, uint64_t instance, const Value *value) n
 cdef void membership_self(Replica *r) noexcept nogil
 # Called when the watermark has risen. Completes the last change if the watermark is high enough.
 cdef void membership_advance(Replica *r) noexcept nogil
-# Whether `node` is leaving in the table `old`, and has left in `m`. Both have the same version, because the end of a
+# Whether `node` is leaving in the table `old`, and has left in `m`. Both tables have the same version, because completing a
 # change does not raise the version.
 cdef bint membership_left(const Membership *old, const Membership *m, uint32_t node) noexcept nogil
 # Replaces the present membership by `m` if `m` is newer. `m` comes from a checkpoint, from a RECORD_BASE or from
@@ -38,7 +38,7 @@ cdef void membership_install(Replica *r, const Membership *m) noexcept nogil
 # lead there, the leader needs promises from a quorum of the voters at that instance. The values that these voters
 # reported must be chosen.
 cdef bint membership_led(const Replica *r) noexcept nogil
-# Whether this node is the only voter, and has accepted no other members. Then nobody can know newer ones.
+# Whether this node is the only voter, and has no accepted membership change pending. If so, no node has a newer membership.
 cdef bint membership_alone(const Replica *r) noexcept nogil
 # Returns the watermark at which the newest change is complete. An idle leader proposes no-ops to reach this watermark.
 cdef uint64_t membership_settled(const Replica *r) noexcept nogil

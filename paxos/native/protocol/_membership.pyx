@@ -28,10 +28,10 @@ after its own watermark has reached e. A candidate counts the new voter's promis
 the same instances. So the promise affects only instances from e on. The other nodes ignore the replaced incarnation as
 soon as they know of the change. If instances below e still need votes, the votes must come from the other old voters.
 
-**A table that is newer than the watermark.** A node may get such a table from another node, for example in a WELCOME.
-The table does not tell which nodes voted at instances below `as_of`. So the node votes and starts elections only after
-its watermark has reached `as_of`. A table from the node's own log does not cause such a wait, because the log has a
-watermark record after each change.
+**A table that is newer than the watermark.** A node may receive a newer table from another node, for example in a WELCOME. The
+table does not tell which nodes voted at instances below `as_of`. So the node votes and starts elections only after its watermark
+has reached `as_of`. A table from the node's own log does not cause such a wait, because the log has a watermark record after each
+change.
 """
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset, strcmp, strlen
@@ -82,7 +82,7 @@ cdef bint membership_alone(const Replica *r) noexcept nogil:
     for i in range(r.chosen, r.chosen + r.slot_room):
         s = slot_of(<Replica *>r, i)
         if s != NULL and s.value != NULL and s.value.kind == VALUE_CHANGE:
-            return False            # others may know that this change was chosen before the log of this node says so
+            return False            # other nodes may already know that this change is chosen, although this log does not show it
     return True
 
 
@@ -260,7 +260,7 @@ cdef void membership_chosen(Replica *r, uint64_t instance, const Value *value) n
         if next.members[i].node == 0:
             next.since[i] = 0
         elif not next.voters & bit(i):
-            # A member that leaves or gives up its vote still votes at instances below e.
+            # A member that leaves or gives up its vote still votes at instances before the change is in force.
             next.since[i] = r.members.since[i] if _same(&next.members[i], &r.members.members[i]) else instance + r.alpha
         elif r.members.voters & bit(i) and _same(&next.members[i], &r.members.members[i]):
             next.since[i] = r.members.since[i]
@@ -276,8 +276,8 @@ cdef void membership_chosen(Replica *r, uint64_t instance, const Value *value) n
 cdef void membership_advance(Replica *r) noexcept nogil:
     cdef Membership next
     cdef uint32_t i
-    # When e is chosen, a majority of the new voters holds all earlier values. Now the removed members lose their rows
-    # (rule 23).
+    # Once instance `in_force` is chosen, a majority of the new voters holds all earlier values. Only then do the removed members
+    # lose their rows (rule 23).
     if r.chosen < membership_settled(r) or r.members.before == r.members.voters:
         return
     next = r.members
@@ -298,8 +298,7 @@ cdef bint membership_left(const Membership *old, const Membership *m, uint32_t n
 
 cdef void membership_install(Replica *r, const Membership *m) noexcept nogil:
     cdef Effect *e
-    # The leadership and the table of members have separate versions. Each of them is replaced only if the one in `m` is
-    # newer.
+    # The leadership and the table of members have separate versions. Each is replaced only if its version in `m` is newer.
     if m.leader_as_of > r.members.leader_as_of:
         r.members.leadership = m.leadership
         r.members.leader_as_of = m.leader_as_of

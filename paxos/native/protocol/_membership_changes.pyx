@@ -20,12 +20,11 @@ from paxos.native.protocol._sleep cimport sleep_end
 from paxos.native.protocol._types cimport MEMBER_LEARNER, MEMBER_VOTER, Member, Membership, NOWHERE, xalloc
 
 cdef enum:
-    LEVEL = 512                     # a learner becomes a voter only if it misses at most this many instances
+    LEVEL = 512                     # a learner becomes a voter only if it lags by at most this many instances
 
 
 cdef bint _free(const Replica *r) noexcept nogil:
-    """Whether this leader may propose a change. The leader must be established, and the last change must be complete
-    (rule 24)."""
+    """Whether this leader may propose a change: it must be established, and the last change must be complete (rule 24)."""
     return r.leader_settled and r.change_at <= r.chosen and r.chosen >= membership_settled(r)
 
 
@@ -42,7 +41,7 @@ cdef bint changes_ask(Replica *r, const Membership *next) noexcept nogil:
 cdef void changes_join(Replica *r, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
     cdef int64_t heard = r.heard[index]
     sleep_end(r)
-    r.heard[index] = heard          # unlike the others, the old incarnation was not silent because the group slept
+    r.heard[index] = heard          # undo sleep_end's shift: the group's sleep does not explain the old incarnation's silence
     if r.role == ROLE_LEADER:
         r.joiner = index + 1
         r.joiner_hi = inc_hi
@@ -51,8 +50,8 @@ cdef void changes_join(Replica *r, uint32_t index, uint64_t inc_hi, uint64_t inc
 
 
 cdef bint _joins(Replica *r, Membership *next) noexcept nogil:
-    """Prepares a membership in which the new incarnation replaces the old one. Returns False if the old incarnation was
-    heard recently. Then two processes use the same node id, and the old incarnation stays the member."""
+    """Prepares a membership in which the new incarnation replaces the old one. Returns False if the old incarnation was heard
+    from recently. In that case two processes use the same node id, and the old incarnation stays the member."""
     cdef uint32_t index = r.joiner - 1
     cdef Member *m = &r.members.members[index]
     if (r.now >= r.joiner_until or index == r.self or (m.inc_hi == r.joiner_hi and m.inc_lo == r.joiner_lo)

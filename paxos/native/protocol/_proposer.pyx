@@ -17,9 +17,9 @@ whole. A node keeps its own chunks in `pending` until their outcome is known:
      |  +------ the leader refuses it ------- FORWARDED ---+
      +--------- another node is the leader ----^
 
-A QUEUED chunk was certainly not executed. A FORWARDED or PROPOSED chunk may be executed, because it has left this node
-or is in its log (rule 18). A FORWARD names the ballot of the leader that it is meant for. This leader takes each chunk
-at most once (rule 6). It also remembers the chunks that it has refused, so it ignores late copies of them.
+A QUEUED chunk was certainly not executed. A FORWARDED or PROPOSED chunk may be executed, because it has left this node or is in
+its log (rule 18). A FORWARD names the ballot of the leader that it is meant for. That leader processes each chunk at most once
+(rule 6). It also remembers the chunks that it has refused, so it ignores late copies of them.
 """
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
@@ -48,11 +48,11 @@ from paxos.native.protocol._types cimport (
 
 cdef enum:
     FORWARD_BYTES = 1048576         # one FORWARD contains at most this many bytes, or a single larger chunk
-    EXPIRE_EVERY = 10000000         # least ns between two checks of the deadlines of chunks
+    EXPIRE_EVERY = 10000000         # minimum ns between two checks of the deadlines of chunks
     SECOND = 1000000000
-    DOUBLINGS = 3                   # the pause between two copies of a frame doubles this many times
+    DOUBLINGS = 3                   # the retransmission interval of a frame doubles at most this many times
     FORWARD_WAIT = 30               # seconds until a chunk is forwarded again even if the leader is still sending data
-    SLOWER = 4                      # the other groups have this many times fewer heartbeats than the first
+    SLOWER = 4                      # the heartbeat interval of the other groups, as a multiple of that of the first group
     NOTICE_DELAY = 1000000          # ns after which a HEARTBEAT sends a new watermark if no Accept has sent it. See also
                                     # Replica.notice_wait
 
@@ -91,8 +91,7 @@ cdef inline bint _own(const Replica *r, const ChunkHead *head) noexcept nogil:
 
 
 cdef bint _stale(Replica *r, const ChunkHead *head) noexcept nogil:
-    """Whether the caller was already told that this chunk is not executed. Then the chunk must not be proposed
-    (rule 18)."""
+    """Whether the caller was already told that this chunk was not executed. Such a chunk must not be proposed (rule 18)."""
     cdef Pending *p
     if not _own(r, head):
         return False
@@ -107,9 +106,9 @@ cdef bint proposer_crowded(const Replica *r) noexcept nogil:
 # ---- flow control ----
 
 cdef int64_t proposer_distance(const Replica *r) noexcept nogil:
-    # A slack is three round trips. The trip to the voters is doubled, because a proposal may first wait for a free instance.
+    # slack() is three round trips. The trip to the voters counts twice, because a proposal may first wait for a free instance.
     if r.options.group == 0 and r.pending_first == r.pending_end:
-        return 0                    # no proposal waits, and the engine asks the first group again in each round
+        return 0                    # no proposal is pending, and the engine recomputes this for the first group in each round
     return (slack(r, remote_leader(r)) + 2 * slack_of_voters(r)) // 3
 
 
@@ -120,13 +119,13 @@ cdef int64_t _room(const Replica *r, uint32_t index) noexcept nogil:
 
 
 cdef int64_t _portion(const Replica *r, uint32_t index) noexcept nogil:
-    """Returns the best frame size for a member. A node acts only on whole frames, so a slow link needs several small ones."""
+    """Returns the best frame size for a member. A node acts only on whole frames, so a slow link needs small frames."""
     cdef const LinkState *link = link_to(r, index)
     return 2 * link.window // min(r.options.window, 8) if link.thin else INT64_MAX
 
 
 cdef int64_t _of_quorum(const Replica *r, int64_t (*limit)(const Replica *, uint32_t) noexcept nogil) noexcept nogil:
-    """Returns the highest limit that a quorum reaches. So the slowest nodes never set the pace."""
+    """Returns the highest value of `limit` that all members of some quorum reach. So the slowest nodes never set the pace."""
     cdef int64_t limits[32]
     cdef int64_t best = 0
     cdef uint32_t i, k, mask
@@ -159,7 +158,7 @@ cdef uint32_t _left_behind(const Replica *r) noexcept nogil:
 
 
 cdef bint _still_forwarding(const Replica *r, uint32_t old) noexcept nogil:
-    """Whether chunks from before the last election are on their way to the old leader. If so, refusals may still come."""
+    """Whether chunks from before the last election are still in flight to the old leader, which may yet refuse them."""
     return moving(r, old) and link_sending(link_to(r, old), r.promised_at + r.options.election_min)
 
 
@@ -189,7 +188,7 @@ cdef inline uint32_t _acceptors(const Replica *r, uint64_t instance) noexcept no
 
 
 cdef void _propose(Replica *r, Value *value) noexcept nogil:
-    """Proposes a value at the next instance. Takes over the caller's reference to the value."""
+    """Proposes a value at the next instance. Takes ownership of the caller's reference to the value."""
     cdef Slot *s = slot_take(r, r.next_instance)
     # The effect with the Accept comes first, so the host sends the Accept before it writes the log.
     value_unref(s.value)
@@ -271,7 +270,7 @@ cdef void _propose_batch(Replica *r, uint64_t most) noexcept nogil:
 cdef void _propose_batches(Replica *r, uint64_t end) noexcept nogil:
     """Proposes as many chunks as the links have room for. The others stay queued, so they are certainly not executed."""
     if r.next_instance == r.chosen and r.queue_head.next == NULL:
-        _propose_batch(r, 0)        # a lone call need not look at the links
+        _propose_batch(r, 0)        # a single chunk with no instance in flight needs no flow control
         return
     cdef int64_t room = _of_quorum(r, _room)
     cdef uint64_t most = min(<int64_t>r.options.batch_bytes, _of_quorum(r, _portion))
@@ -335,8 +334,7 @@ cdef void _propose_waiting(Replica *r) noexcept nogil:
     if r.next_instance <= r.takeover_end or r.hand_to != 0:
         return
     if r.next_instance == r.members.in_force and r.next_instance < end:
-        # Tells the removed members that all instances below the change are chosen. This is the last message that they
-        # get.
+        # Tell the removed members that all instances below the change are chosen. This is the last message that they get.
         proposer_heartbeat(r, others(r) & ~r.members.voters, False)
     # A membership change is proposed before other new values. Otherwise the change could wait forever, because the
     # other values might always fill the window.
@@ -385,15 +383,15 @@ cdef void proposer_durable(Replica *r) noexcept nogil:
 
 
 cdef inline int64_t _pause(const Replica *r, uint32_t index, const Value *value, uint32_t doublings) noexcept nogil:
-    """Returns the time before the next copy of an Accept. The part that covers network latency does not double, because the
-    earlier copies may all have gone to a nearby member."""
+    """Returns the delay before an Accept is retransmitted. The part that covers network latency does not double, because the
+    earlier retransmissions may all have gone to a nearby member."""
     cdef int64_t distance = 2 * slack(r, index)
     return distance + ((answer_time(r, index) - distance + disk_time(value.size)) << doublings)
 
 
 cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
-    """Returns the members in `missing` that are due another copy of the Accept. A member may ignore a frame, for example while
-    its disk is full. The pause doubles with each copy."""
+    """Returns the members in `missing` to which the Accept should be retransmitted now. A member may ignore a frame, for example
+    while its disk is full. The delay doubles with each retransmission."""
     cdef uint32_t i, under_way = 0
     cdef uint32_t doublings = min(s.rounds - 1, <uint32_t>DOUBLINGS)
     for i in range(r.members.count):
@@ -402,9 +400,9 @@ cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
     if s.under_way & ~under_way:
         s.arrived = r.now
     s.under_way = under_way
-    # A member without a connection gets its copy when it reconnects.
+    # A disconnected member gets the Accept again when it reconnects.
     missing &= ~under_way & ~(r.down if under_way else 0)
-    # All members share the timer. If the nearest one got its copies sooner, the others would never be due.
+    # Wait until all members are overdue. They share one timer, so early resends to the nearest would starve the others.
     for i in range(r.members.count):
         if missing & bit(i) and r.now - max(s.sent, s.arrived) < _pause(r, i, s.value, doublings):
             return 0
@@ -432,14 +430,14 @@ cdef int64_t idle_heartbeat(const Options *options) noexcept nogil:
 
 
 cdef inline bint _rests(const Replica *r) noexcept nogil:
-    """Whether this is the first group, and idle enough for fewer heartbeats. Never with leases, which could run out."""
+    """Whether this is the first group, and idle enough for fewer heartbeats. False with leases, which could expire."""
     return (r.options.group == 0 and r.now - r.accept_at >= SECOND and r.leader_settled and r.next_instance == r.chosen
             and not (r.members.lease or r.hand_to or r.prefer or r.joiner) and r.options.election_min >= 3 * r.options.heartbeat)
 
 
 cdef inline int64_t _every(const Replica *r) noexcept nogil:
-    """Returns the time between two heartbeats. The host notices failed nodes for all groups but the first, so the leaders
-    of these groups need fewer heartbeats. The interval stays below `election_min`, or members would seem silent."""
+    """Returns the time between two heartbeats. The host does failure detection for all groups except the first, so those groups
+    need fewer heartbeats. The interval stays below `election_min`, or members would seem silent."""
     if r.options.group == 0:
         return idle_heartbeat(&r.options) if _rests(r) else r.options.heartbeat
     return min(r.options.heartbeat * SLOWER, r.options.election_min * 2 // 3)
@@ -448,8 +446,8 @@ cdef inline int64_t _every(const Replica *r) noexcept nogil:
 cdef bint _spared(const Replica *r) noexcept nogil:
     """Returns whether the Accepts since the last heartbeat, and their answers, make the next heartbeat unnecessary.
 
-    This saves most heartbeats of a group that always has new values. The first group, and groups with leases, always need
-    their heartbeats. All others need one per second, because some facts, such as priorities, travel only in the replies.
+    This saves most heartbeats of a group that always has new values. The first group, and groups with leases, always need their
+    heartbeats. All other groups need one per second, because some facts, such as priorities, travel only in the replies.
     """
     cdef uint32_t i
     if (r.options.group == 0 or r.members.lease or not r.leader_settled or r.now - r.accept_at >= _every(r)
@@ -458,7 +456,7 @@ cdef bint _spared(const Replica *r) noexcept nogil:
     for i in range(r.members.count):
         if not others(r) & ~r.down & bit(i):
             continue
-        # A member that has not caught up cannot vote yet (rule 23). So it does not follow a leader that sends only Accepts.
+        # A member that has not caught up cannot vote yet (rule 23). Accepts alone do not make it follow this leader.
         if (r.now - r.heard[i] >= _every(r) or r.known[i] < r.members.in_force
                 or r.known[i] + r.alpha < r.next_instance):
             return False
@@ -561,8 +559,8 @@ cdef inline Pending *_to_forward(Replica *r, uint64_t seq, int state) noexcept n
 
 
 cdef uint64_t _forward(Replica *r, uint64_t first, uint64_t end, int state, int64_t room) noexcept nogil:
-    """Forwards the chunks `first` to `end` - 1 that are in state `state`, until `room` bytes are used up. Returns the number
-    of the next chunk."""
+    """Forwards the chunks `first` to `end` - 1 that are in state `state`, until `room` bytes are used up. Returns the sequence
+    number of the next chunk."""
     cdef uint64_t i = first, seq, size
     cdef uint64_t most = min(<int64_t>FORWARD_BYTES, _portion(r, remote_leader(r)))
     cdef uint32_t count, to = bit(remote_leader(r))
@@ -607,7 +605,7 @@ cdef uint64_t _oldest_forwarded(Replica *r) noexcept nogil:
 
 
 cdef void _plan_forward(Replica *r) noexcept nogil:
-    """Sets the timer for the oldest forwarded chunk. The pause doubles with each copy of this chunk."""
+    """Sets the retransmission timer for the oldest forwarded chunk. The delay doubles with each retransmission."""
     cdef uint64_t oldest = _oldest_forwarded(r)
     cdef int64_t pause = r.options.resend * 3 + answer_time(r, remote_leader(r)) + slack_of_voters(r)
     r.forward_due = 0
@@ -635,12 +633,12 @@ cdef bint _came_back(Replica *r, uint64_t seq) noexcept nogil:
 
 
 cdef bint _forward_lost(Replica *r) noexcept nogil:
-    """Whether the leader may have ignored the oldest forwarded chunk. The only acknowledgement is that it gets chosen."""
+    """Whether the leader may have ignored the oldest forwarded chunk. A chunk is acknowledged only by being chosen."""
     cdef const LinkState *link = link_to(r, remote_leader(r))
     cdef uint64_t oldest = _oldest_forwarded(r)
     cdef const Pending *next = &r.pending[(oldest + 1) & (r.pending_room - 1)]
     if next.seq == oldest + 1 and next.chosen != 0:
-        return True                 # the next chunk is chosen, although a leader proposes chunks in order of arrival
+        return True                 # a leader proposes in arrival order and the next chunk is chosen, so this one was lost
     if oldest != r.forward_first or link_sending(link, r.forward_since):
         return False
     if link.round_trip != 0 and _came_back(r, oldest):
@@ -665,7 +663,7 @@ cdef void proposer_forward_again(Replica *r) noexcept nogil:
 
 
 cdef void _notice(Replica *r) noexcept nogil:
-    """Sends a new watermark, unless the next Accept comes first. Members that wait for a value get the watermark at once."""
+    """Announces a new watermark, unless an Accept carries it first. Members that wait for a result are notified at once."""
     if r.noticed < r.chosen and r.notice_due == 0:
         r.notice_due = r.now + NOTICE_DELAY + r.notice_wait
     if r.notice_due == 0 or r.now < r.notice_due:
@@ -836,8 +834,7 @@ cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noe
     if r.role == ROLE_LEADER:
         reason = SETTLE_FULL if proposer_crowded(r) else SETTLE_OVERLOADED
     memcpy(&body, data, sizeof(Forward))
-    # A frame for another ballot gets no answer, because this node cannot tell whether it took the chunks under that
-    # ballot.
+    # Ignore a frame for another ballot: this node cannot tell whether it already queued the chunks under that ballot.
     if ballot_compare(&body.ballot, &r.ballot) != 0 or r.ballot.round == 0 or body.restart_count < o.restart_count:
         return
     if body.restart_count > o.restart_count:
@@ -853,7 +850,7 @@ cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noe
             r.counters.refused_frames += 1
             break
         if _take(r, o, head.seq):
-            # An empty queue takes a chunk of any size. The sender may have higher limits than this leader.
+            # An empty queue admits a chunk of any size, because the sender may have higher limits than this leader.
             if (r.role == ROLE_LEADER and reason != SETTLE_FULL
                     and (r.queue_bytes == 0 or r.queue_bytes + head.size <= r.options.queue_bytes)):
                 bytes = value_new(VALUE_BATCH, head.count, <uint32_t>sizeof(ChunkHead) + head.size)

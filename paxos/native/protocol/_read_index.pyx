@@ -17,14 +17,14 @@ and Practice", 2014, section 6.4.
 
 **Many reads.** One round of heartbeats confirms all reads that arrived before it, from all nodes. A node sends one
 READ_INDEX for all its reads that wait at that time. If it gets no answer, it sends the READ_INDEX again. A node may have
-several requests under way; group/calls/reads.py limits their number. Each keeps its own round and its own index. An answer also
-holds for all lower tokens, because their reads arrived earlier. So only the newest request is ever repeated.
+several requests in flight; group/calls/reads.py limits their number. Each request keeps its own round and its own index. An
+answer also holds for all lower tokens, because their reads arrived earlier. So only the newest request is ever repeated.
 
 **While the voters change,** a round needs answers from a quorum of the old voters and from a quorum of the new voters.
-A new voter counts only after the change is in force. From then on, the leader confirms reads only after two conditions
-are met: the new voters have promised its ballot, and the values that they reported are chosen. The reason is that the
-new voters may have elected another leader under a lower ballot. That leader may have chosen values that this leader
-does not know.
+The answer of a new voter counts only after the change is in force. From then on, the leader confirms reads only after two
+conditions are met: the new voters have promised its ballot, and the values that they reported are chosen. The reason is that the
+new voters may have elected another leader under a lower ballot. That leader may have chosen values that this leader does not
+know.
 """
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free
@@ -48,7 +48,7 @@ cdef void read_index_ask(Replica *r, uint64_t token) noexcept nogil:
 
 
 cdef Asked *_renew(Replica *r, uint32_t index) noexcept nogil:
-    """Returns the entry for a new request of a member. Its last request stays if a round for it is under way."""
+    """Returns the entry for a new request of a member. The previous request is kept if its round is in flight."""
     cdef Asked *asked = &r.asked_reads[index]
     if asked.read.token != 0 and asked.round != 0 and not asked.answered and r.earlier_count < EARLIER_MAX * r.members.count:
         r.earlier_reads = <Asked *>xrealloc(r.earlier_reads, (r.earlier_count + 1) * sizeof(Asked))
@@ -76,7 +76,7 @@ cdef void read_index_asked(Replica *r, uint32_t index, const ReadIndex *body) no
             and body.token <= asked.read.token):
         if body.token == asked.read.token and asked.answered:
             _tell_member(r, asked)  # the first answer was probably lost
-        return                      # the request is a repeated or an old one
+        return                      # a duplicate or stale request
     _renew(r, index).read = body[0]
 
 
@@ -175,7 +175,7 @@ cdef void _answer(Replica *r) noexcept nogil:
     for i in range(r.earlier_count):
         asked = &r.earlier_reads[i]
         if r.asked_reads[asked.member].read.token == 0 or r.asked_reads[asked.member].answered or _passed(r, asked):
-            continue                # the member is gone, or the answer to its newest request serves for this one
+            continue                # the member is gone, or the answer to its newest request also covers this request
         _confirm(r, asked)
         if not asked.answered:
             r.earlier_reads[remaining] = asked[0]

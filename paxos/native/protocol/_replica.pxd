@@ -49,7 +49,7 @@ cdef struct Slot:                   # what this node knows about one instance ab
     uint32_t rounds                 # if `own`: number of times that the Accept was sent
     int64_t sent                    # if `own`: time when the Accept was last sent
     uint32_t under_way              # if `own`: bits of the members to which the Accept was in flight at the last check
-    int64_t arrived                 # if `own`: time when this node last noticed that the Accept had reached one of them
+    int64_t arrived                 # if `own`: when this node last saw that the Accept had reached a member in `under_way`
     Ballot report_ballot            # ballot of `report_value`
     Value *report_value             # the value with the highest ballot among all values that promises have reported
     uint32_t reported               # bits of the members that have reported a value in the current attempt
@@ -58,7 +58,7 @@ cdef struct Chunk:                  # a chunk in the queue of a leader; any node
     Value *bytes                    # the ChunkHead and the values
     Chunk *next                     # next chunk in the queue
 
-cdef struct Pending:                # a chunk of this node. It stays until the host has handed on its instance
+cdef struct Pending:                # a chunk of this node; kept until the host has delivered its instance
     uint64_t seq
     int state                       # see ChunkState
     int64_t deadline                # time when this node stops waiting for the outcome
@@ -121,10 +121,10 @@ cdef struct Replica:
     uint64_t learn_end              # first instance after those that the last Learn asks for
     int64_t learn_deadline          # if the Learn is not answered by this time, this node asks another member
     uint32_t learn_peer             # row of the member that got this node's last Learn
-    int64_t accept_until            # until this time, this node waits for the Accept with the next value, and its notice
+    int64_t accept_until            # deadline for the Accept with the next value, and for the notice that it is chosen
     uint32_t accept_from            # id of the node that sends this Accept
-    uint64_t gap_end                # `heard_chosen` when this node found that it misses instances ...
-    int64_t gap_at                  # ... and the time of that
+    uint64_t gap_end                # value of `heard_chosen` when this node noticed that instances were missing
+    int64_t gap_at                  # time when `gap_end` was set
     int64_t answer_at               # time by which the member should have queued its answer to the last Learn
     uint64_t leader_chosen          # watermark in the last heartbeat of the present leader
     uint32_t shunned                # bits of the members that did not answer a recent Learn
@@ -139,7 +139,7 @@ cdef struct Replica:
     Ballot leader_ballot
     bint leader_settled             # true if the leader is established: it has chosen an instance under its own ballot
     uint64_t leader_settled_at      # the leader's take-over is complete when the watermark reaches this instance
-    int64_t leader_every            # time between two heartbeats of the leader, as the leader says; 0: not known
+    int64_t leader_every            # time between two heartbeats of the leader, as announced by the leader; 0: not known
     int64_t election_deadline       # time when this node starts an election if it has heard no leader until then
     int64_t heard_leader            # time when the leader was heard last, or when the search for a leader began
     Ballot asked                    # ballot in this node's last Prevote
@@ -150,7 +150,7 @@ cdef struct Replica:
     uint32_t attempt                # number of the newest request for promises (Prepare)
     uint64_t prepare_from           # first instance in the newest request for promises
     int64_t prepare_due             # time when Prepare is sent again
-    int64_t reports_at              # time by which the members should have queued their reports; 0: it has not come
+    int64_t reports_at              # time by which the members should have queued their reports; 0: not reached yet
     int64_t promised_at             # time when this node last answered a Prepare
     int64_t report_until            # until this time, this node waits for a large PROMISE_VALUE
     uint64_t highest_round          # highest round of all ballots that this node has seen
@@ -161,7 +161,7 @@ cdef struct Replica:
     uint64_t takeover_end           # instance of the take-over value; instances below it may repeat older values
     uint64_t next_instance          # instance of the next proposal
     bint throttled                  # true while new values wait for a checkpoint, or for room on the disks of others
-    Stamp stamp                     # the host sets this timestamp for new batches; `kind` 0: they get none
+    Stamp stamp                     # the host sets this timestamp for new batches; `kind` 0: no timestamp
     bint disk_full                  # true while the disk of this node is full
     uint32_t full                   # if this node is the leader: bits of the members whose disks are full
     uint32_t joiner                 # row that a new incarnation asks for, plus 1; 0: none
@@ -169,13 +169,13 @@ cdef struct Replica:
     uint64_t joiner_lo
     int64_t joiner_until            # time when the request of the new incarnation expires
     uint64_t change_at              # instance of the last membership change proposed under this ballot, plus 1
-    uint32_t admitted               # id of the only learner that may become a voter (rule 38); 0: each learner may
+    uint32_t admitted               # id of the only learner that may become a voter (rule 38); 0: any learner
     bint extending                  # true while this leader asks new voters to promise its ballot (rule 8)
     Membership *wanted              # next membership to propose, or NULL
     uint64_t noticed                # newest watermark that this leader has sent to the other members
     int64_t notice_due              # time when a heartbeat must send the newest watermark; 0: it was already sent
-    int64_t notice_wait             # the heartbeat for members that do not wait for a value may come this many ns later
-    uint32_t awaiting               # bits of the members that wait for a value, and have no notice of it yet
+    int64_t notice_wait             # ns by which the heartbeat may be delayed for members that are not waiting for a value
+    uint32_t awaiting               # bits of the members that are waiting for the notice that a value is chosen
     uint32_t down                   # bits of the members that the host cannot reach
     int64_t heartbeat_due           # time of the next heartbeat
     int64_t accept_at               # time when this leader last sent an Accept to all other members
@@ -184,23 +184,23 @@ cdef struct Replica:
     uint64_t queue_bytes
     Pending *pending                # chunks of this node: the chunk with number n is pending[n % pending_room]
     uint64_t pending_room           # a power of two, at most CHUNK_WINDOW
-    uint64_t delivered              # the host has handed on all chosen instances below this one
+    uint64_t delivered              # the host has delivered all chosen instances below this one
     uint64_t pending_first          # sequence number of the oldest chunk without an outcome
     uint64_t pending_end            # sequence number of the next new chunk
     uint64_t pending_scan           # the chunks from this sequence number on must still be forwarded or queued
     int64_t expire_due              # time of the next check for expired chunks; 0: no chunk waits
     int64_t forward_due             # time when unanswered chunks are forwarded again; 0: not planned
-    int64_t forward_at              # time when that was planned ...
-    uint64_t forward_first          # ... the oldest forwarded chunk at that time ...
-    uint64_t forward_end            # ... and the first one that was not forwarded yet
-    int64_t forward_since           # time since which `forward_first` is the oldest chunk, or of its last copy
-    uint32_t forward_copies         # number of these copies
+    int64_t forward_at              # time when `forward_due` was set
+    uint64_t forward_first          # oldest forwarded chunk at the time `forward_at`
+    uint64_t forward_end            # first chunk that was not yet forwarded at the time `forward_at`
+    int64_t forward_since           # time when `forward_first` became the oldest chunk, or was last resent
+    uint32_t forward_copies         # number of times that `forward_first` was resent
     bint settle_old                 # true if proposer_settle_old has not yet run for the present leader
     int64_t settle_due              # time when this node stops waiting for refusals from an old leader; 0: not waiting
     # reads
     uint64_t round                  # number of the newest heartbeat round that needs answers: a unique time in ns
     uint64_t read_token             # token of the newest read that waits on this node; 0: none
-    Asked *earlier_reads            # requests whose rounds are under way, and whose members have asked again; or NULL
+    Asked *earlier_reads            # requests in flight whose members have since sent a newer request; or NULL
     uint32_t earlier_count
     int64_t read_due                # time when this node asks the leader for the read index, or asks again
     # leadership: used while this node is the leader
@@ -224,12 +224,12 @@ cdef struct Replica:
     uint64_t lease_logged           # length of leases that this node last wrote to its log
     uint64_t lease_record           # the log record with `lease_logged`; leases are granted only after it is durable
     # sleep
-    bint asleep                     # true while nothing is under way, and all timeouts wait: see _sleep
+    bint asleep                     # true while the group is idle and all timeouts are suspended: see _sleep
     int64_t slept_at                # time when the sleep began
     int64_t quiet_since             # time since which this leader has had nothing to do
-    uint64_t quiet_at               # chosen watermark at that time
+    uint64_t quiet_at               # chosen watermark at the time `quiet_since`
     Counters counters
-    # Fields that few steps need, and one entry per member. They come last, so that the fields above share few cache lines.
+    # Rarely used fields and per-member arrays. They come last, so that the fields above share few cache lines.
     Prepare owed_prepare            # the Prepare that this node must still answer
     uint64_t known[32]              # per member: the watermark in its last frame
     uint64_t first_instances[32]               # per member: the first instance in its log, as reported by its last LOG_TRUNCATED
@@ -242,7 +242,7 @@ cdef struct Replica:
     Asked asked_reads[32]           # per member, including this node: its newest request for a read index
     int64_t granted_until[32]       # per member: end of the lease that the member has granted to this leader
     uint32_t priority[32]           # per member: priority in its last answer; 0: the member cannot take over
-    Membership members              # the last field, because of its addresses: the other fields then share few pages
+    Membership members              # last, because the addresses make it large: the other fields then share few pages
 
 
 cdef inline Slot *slot_of(Replica *r, uint64_t instance) noexcept nogil:
@@ -267,11 +267,11 @@ cdef inline const LinkState *link_to(const Replica *r, uint32_t index) noexcept 
     return &r.links[index if r.link_indexes == NULL or index == NOWHERE else r.link_indexes[index]]
 
 cdef inline int64_t slack(const Replica *r, uint32_t index) noexcept nogil:
-    """Returns the ns that the distance of a member adds to a timeout."""
+    """Returns the ns that the network latency to a member adds to a timeout."""
     return link_slack(link_to(r, index))
 
 cdef enum:
-    ROOM = 16                       # first number of slots and of pending chunks of the first group
+    ROOM = 16                       # initial number of slots and of pending chunks of the first group
     LITTLE_ROOM = 4                 # the same for all other groups: most of them never need more
 
 # Returns the slot of an instance. If the instance has no slot yet, it gets an empty one. Then pointers to other slots
@@ -287,8 +287,8 @@ cdef uint32_t others(const Replica *r) noexcept nogil
 cdef int64_t answer_time(const Replica *r, uint32_t index) noexcept nogil
 # Returns the largest slack of the voters that this node can reach. Any of them may be needed for a quorum.
 cdef int64_t slack_of_voters(const Replica *r) noexcept nogil
-# Whether a member that was last heard at the time `heard` must count as alive. Distance lengthens `timeout`. So does data
-# that holds up the frames of the member, for a limited time.
+# Whether a member that was last heard at the time `heard` is considered alive. Network latency extends `timeout`. Congestion that
+# delays the member's frames also extends it, up to a limit.
 cdef bint heard_within(const Replica *r, uint32_t index, int64_t heard, int64_t timeout) noexcept nogil
 # Whether data has moved on the link to a member within the longest election timeout.
 cdef bint moving(const Replica *r, uint32_t index) noexcept nogil

@@ -87,7 +87,7 @@ cdef int64_t slack_of_voters(const Replica *r) noexcept nogil:
 
 
 cdef bint _delayed(const Replica *r, uint32_t index) noexcept nogil:
-    """Whether data holds up the frames of a member, or the heartbeats that it should answer."""
+    """Whether congestion delays the frames from a member, or the heartbeats to that member."""
     cdef const LinkState *link = link_to(r, index)
     return link_crowded(link, r.now, r.options.election_min) or (
         r.role == ROLE_LEADER and link_sending(link, r.now - r.options.election_min // 2) and moving(r, index))

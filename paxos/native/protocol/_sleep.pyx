@@ -11,9 +11,9 @@ The first group of a node never sleeps. While other groups sleep, the host watch
 are alive (see native/engine/_alive). It reports a lost node with replica_peer. So a sleeping leader that has failed is
 replaced without its help.
 
-Sleep only stops timeouts. It does not change what a node has promised, accepted or learned. If a member misses the
-SLEEP, or if it still has something to do, its timeouts go on. Then its next frame ends the sleep of the others. Leases
-run out in real time, so a group that sleeps for long has none.
+Sleep only suspends timeouts. It does not change what a node has promised, accepted or learned. If a member misses the
+SLEEP, or if it still has something to do, its timeouts keep running. Then its next frame ends the sleep of the others. Leases
+expire in real time, so a group holds no lease after a long sleep.
 """
 from libc.stdint cimport uint32_t
 
@@ -32,7 +32,7 @@ cdef bint _idle(const Replica *r) noexcept nogil:
 
 
 cdef bint _done(const Replica *r) noexcept nogil:
-    """Whether this leader has nothing to do, and all members that it can reach know everything."""
+    """Whether this leader has nothing to do, and all members that it can reach know all chosen values."""
     cdef uint32_t i, heard = election_heard(r) & ~r.down
     if (not _idle(r) or not r.leader_settled or r.next_instance != r.chosen or r.noticed != r.chosen
             or r.queue_head != NULL or r.chosen < membership_settled(r) or r.wanted != NULL or r.joiner or r.extending
@@ -40,7 +40,7 @@ cdef bint _done(const Replica *r) noexcept nogil:
         return False
     for i in range(r.members.count):
         if r.members.members[i].node != 0 and r.members.members[i].role == MEMBER_LEARNER:
-            return False            # it becomes a voter as soon as it has caught up
+            return False            # a learner becomes a voter as soon as it has caught up
         if i != r.self and heard & bit(i) and r.known[i] != r.chosen:
             return False
         if r.asked_reads[i].read.token != 0 and not r.asked_reads[i].answered:
@@ -77,20 +77,20 @@ cdef void sleep_end(Replica *r) noexcept nogil:
     if not r.asleep:
         return
     r.asleep = False
-    # The others were silent because they slept. So this time does not count as silence.
+    # The others were silent because they slept. So the time asleep does not count toward the election timeout.
     election_deaf(r, r.now - r.slept_at)
     r.heartbeat_due = r.now
     r.quiet_since = r.now
 
 
 cdef bint sleep_ends(const Replica *r, const Frame *frame) noexcept nogil:
-    # These frames answer the last messages before the sleep, unless the sender knows more than this node.
+    # Late replies to messages from before the sleep do not wake the group, unless the sender has a higher watermark.
     return frame.type not in (FRAME_HEARTBEAT_REPLY, FRAME_ACCEPTED) or frame.chosen > r.chosen
 
 
 cdef bint sleep_disturbed(const Replica *r, uint32_t index, bint up) noexcept nogil:
-    # A leader tells a member that is back what it has missed, and steps down without a majority. Other members sleep on,
-    # unless they lose their leader.
+    # A leader wakes to update a member that has reconnected, or to step down after losing its majority. Other members wake only
+    # if they lose their leader.
     if r.role == ROLE_LEADER:
         return up or not is_quorum(&r.members, r.chosen, ~(r.down | bit(index)))
     return not up and r.members.members[index].node == r.leader

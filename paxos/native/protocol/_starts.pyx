@@ -6,7 +6,7 @@ from libc.string cimport memcpy, memmove, memset
 from paxos.native.protocol._membership cimport membership_has, membership_index
 from paxos.native.protocol._types cimport BLOCK, NOWHERE
 
-cdef uint64_t HALF = 0x80000000      # half of the numbers that the field `position` of a header can have
+cdef uint64_t HALF = 0x80000000      # half the range of the field `position` in a frame header
 
 if STARTS_MAX != MAX_STARTS + MAX_OWN_STARTS or STARTS_FRAME != sizeof(Frame) + STARTS_MAX * sizeof(Start):
     raise ImportError("paxos: the constants in _starts.pxd do not fit together")
@@ -135,11 +135,11 @@ cdef void starts_heard(Starts *s, const Membership *members, const Frame *frame)
         return
     entry = &s.entries[at]
     if (entry.inc_hi != frame.inc_hi or entry.inc_lo != frame.inc_lo) and s.met[at].node != 0:
-        starts_learn(s, members, &s.met[at])        # its incarnation was no member yet when it answered
+        starts_learn(s, members, &s.met[at])        # the sender's incarnation was not yet a member when it answered
     if entry.inc_hi != frame.inc_hi or entry.inc_lo != frame.inc_lo or s.greeted[at] != entry.number:
         return
-    # The header has only the lowest 32 bits of the position in blocks. The log has not grown by 8 TiB since the last
-    # frame. So the position is the one nearest to the last known position.
+    # The header has only the lowest 32 bits of the position in blocks. The log cannot have grown by 8 TiB since the last
+    # frame. So choose the high bits that give the position nearest to the last known position.
     blocks = entry.position // BLOCK
     heard = blocks >> 32 << 32 | frame.position
     if heard + HALF < blocks:

@@ -50,7 +50,7 @@ cdef struct Frame:                  # 64 bytes
     uint64_t inc_lo
     uint64_t chosen                 # chosen watermark n: the sender knows that instances 0 to n - 1 are chosen
     uint32_t chain                  # the sender's chain checksum of the values of instances 0 to n - 1
-    uint32_t position               # the sender's log is durable up to here, in blocks modulo 2**32; 0: not told
+    uint32_t position               # the sender's log is durable up to here, in blocks modulo 2**32; 0: not stated
 
 cdef struct Start:                  # one run of a node; also in records of type RECORD_STARTS
     uint64_t inc_hi
@@ -72,7 +72,7 @@ cdef struct Hello:                  # all releases use this layout; later releas
     uint32_t newest                 # newest frame version that the sender speaks
     Start own                       # the present run of the sender
     Start known                     # the newest run of the receiver that the sender knows; all zeros: none
-    char address[256]               # HOST:PORT at which the sender can be reached, as its own cluster= says; zeros follow
+    char address[256]               # the sender's HOST:PORT from its own cluster= option, padded with zeros
 
 cdef struct Refuse:                 # followed by `size` bytes of text; later releases may add fields after the text
     uint32_t reason                 # see RefuseReason
@@ -101,10 +101,10 @@ cdef struct ChunkHead:              # head of a chunk; a chunk holds the values 
 
 cdef struct Stamp:                  # the last value of a batch; see _batch_timestamps.pxd and native/engine/_timeline
     uint32_t kind                   # STAMP_KIND
-    uint32_t version                # version of the rules of the state machine; 0: it stays as it is
+    uint32_t version                # version of the rules of the state machine; 0: unchanged
     int64_t time                    # ns since 1970 that the wall clocks of a majority of the voters have reached
-    uint64_t clock                  # names the process of the leader, and so its steady clock; 0: the timestamp has no times
-    int64_t reading                 # this clock in ns, when the leader made the batch
+    uint64_t clock                  # identifies the leader's process, and so its steady clock; 0: the timestamp has no times
+    int64_t reading                 # reading of the leader's steady clock in ns when it made the batch
     uint64_t learned                # the leader knew that all instances below this one were chosen ...
     int64_t learned_at              # ... when its clock showed this reading
 
@@ -117,17 +117,17 @@ cdef struct Piece:                  # head of a piece of a large frame; the byte
 cdef struct Probe:                  # body of PROBE and RECEIPT; see native/network/_flow_control. Times are in ns
     int64_t sent_at
     int64_t since                   # time of the last receipt before the probe
-    int64_t oldest[2]               # per lane: time since which its first frame waits; 0: the lane is empty
-    uint64_t position               # bytes of the lanes before the probe, on this connection
-    uint32_t in_flight              # how many of them had no receipt
+    int64_t oldest[2]               # per lane: time when its oldest frame was queued; 0: the lane is empty
+    uint64_t position               # bytes that the lanes sent on this connection before the probe
+    uint32_t in_flight              # number of those bytes that no receipt had acknowledged yet
     # The receiver of the probe fills in the other fields.
-    uint32_t busy                   # 1: the receipt may wait behind data
+    uint32_t busy                   # 1: the receipt may be queued behind data
     int64_t arrived_at
     int64_t log_write               # duration of a log write
 
 cdef struct Prevote:
     Ballot ballot
-    uint32_t cut_off                # 1: requests wait on the sender, and it reaches a quorum but not the leader
+    uint32_t cut_off                # 1: the sender has pending requests, and can reach a quorum but not the leader
     uint32_t zero
 
 cdef struct PrevoteReply:
@@ -398,7 +398,7 @@ cdef enum:
     NOWHERE = 31                    # index of the last row, which always stays free; means "the node has no row"
     ADDRESS_MAX = 255               # longest HOST:PORT in bytes
     # No cluster ever reaches these numbers. If a counter is higher, somebody has forged it, or memory was damaged
-    # (rule 32). The highest counter must never become 0 again.
+    # (rule 32). A counter must never wrap around to 0.
     ROUND_MAX = 281474976710656     # 2**48: highest round of a ballot
     ROUND_LEAP = 4294967296         # 2**32: no node can miss this many elections
     INSTANCE_MAX = 72057594037927936    # 2**56: highest instance
@@ -407,7 +407,7 @@ cdef enum:
     LEASE_MAX = 60000000000         # longest lease in ns; an election may have to wait this long
     HEARTBEAT_MAX = 60000000000     # longest time between two heartbeats in ns
     FRAME_WHOLE = 131072            # largest frame in bytes that is sent whole; larger frames are sent in pieces
-    PIECE_MIN = 4096                # a frame of up to this many bytes is sent whole even on a thin link
+    PIECE_MIN = 4096                # a frame of up to this many bytes is sent whole even on a slow link
     CHUNK_WINDOW = 65536            # largest number of chunks without an outcome on one node; see also Origin.bits
 
 cdef enum ValueKind:

@@ -12,15 +12,15 @@ def new_signature() -> bytes:
 
 
 def id_of(signature: str) -> str:
-    """Returns the half of a signature that anybody may see. Frames have the other half (rule 32)."""
+    """Returns the public half of a signature. Frames carry the other half (rule 32)."""
     return signature[:16]
 
 
 def made_at(signature: str) -> int:
-    """Returns the second since 1970 in which a cluster was made. Its id is enough."""
+    """Returns the creation time of a cluster, in seconds since 1970. Also accepts the result of :func:`id_of`."""
     return int(signature[:10], 16)
 
 
 def age_of(signature: str) -> float:
-    """Returns the seconds since a cluster was made, as far as the wall clocks are right."""
+    """Returns the seconds since a cluster was made, assuming that the wall clocks are right."""
     return max(time.time() - made_at(signature), 0)

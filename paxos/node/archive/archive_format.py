@@ -31,23 +31,22 @@ from paxos.node.archive.stores import ObjectStore, in_parallel, open_store
 T = TypeVar("T")
 
 MAGIC: Final = b"PXARCHIV"
-#: The packs in a full volume. Each ``SUMMED``-th of them has the index of the volume so far.
+#: The number of packs in a full volume. Every ``SUMMED``-th pack contains the index of the volume so far.
 PACKS, SUMMED = 512, 32
-#: No object has more bytes, compressed or not.
+#: The maximum size of an object in bytes, compressed or not.
 LARGEST: Final = 1 << 29
 #: The first request for a head asks for this many bytes.
 USUAL_HEAD: Final = 1 << 16
-#: The floor of a dropped group that has left the window.
+#: The floor (see ``Notice.floors``) of a group that was dropped before the retention window began.
 GONE: Final = 1 << 62
 _NONCE: Final = 12  # bytes
-_CONTENT: Final = (
-    24  # the digits in a name that identify the content of an identity or of schemas; the time of the copy follows
-)
+# The name of an identity or schemas object starts with this many digits that identify the content. The upload time follows.
+_CONTENT: Final = 24
 _HEAD_AT: Final = len(MAGIC) + 2
 
 
 class Date(NamedTuple):
-    """A time in ms by two clocks. An object is old only if both say so (rule 76)."""
+    """A time in ms, read from two clocks. An object counts as old only if it is old by both clocks (rule 76)."""
 
     steady: int = 0
     """The time for which nodes have run with this archive. It never advances faster than real time."""
@@ -68,12 +67,12 @@ class Run(NamedTuple):
     chain: int
     earliest: int
     latest: int
-    """The lowest and the last time of their timestamps, in ns. 0: they have none. ``reset_time`` makes times go back."""
+    """The lowest and the last timestamp of the run in ns; 0: no timestamps. ``reset_time`` can make timestamps decrease."""
     data: bytes
 
 
 class Span(msgspec.Struct, array_like=True, gc=False):
-    """Describes runs that follow each other in one volume."""
+    """Describes consecutive runs in one volume."""
 
     first: int
     end: int
@@ -91,7 +90,7 @@ class Span(msgspec.Struct, array_like=True, gc=False):
         self.packs = _bitmap(int.from_bytes(self.packs) | int.from_bytes(later.packs))
 
     def numbers(self) -> list[int]:
-        """Returns the numbers of its packs."""
+        """Returns the numbers of the packs that hold this span."""
         bits = int.from_bytes(self.packs)
         return [number for number in range(bits.bit_length()) if bits >> number & 1]
 
@@ -140,7 +139,7 @@ class Volume:
         self.packs = self.size = 0
 
     def add(self, runs: Iterable[Run], head: Index) -> tuple[str, Index]:
-        """Returns the name and the head of the next pack. ``head`` has all but the spans."""
+        """Returns the name and the head of the next pack. The argument ``head`` is complete except for its spans."""
         self.packs += 1
         for run in runs:
             size, packs = len(run.data), _bitmap(1 << self.packs)
@@ -158,7 +157,7 @@ def pack_name(volume: str, number: int) -> str:
 
 
 class Saved(NamedTuple):
-    """A checkpoint in the archive. Its name has all these numbers, so a listing is enough to choose one."""
+    """A checkpoint in the archive. Its name encodes all fields, so a reader can choose a checkpoint from a listing alone."""
 
     group: int
     instance: int
@@ -186,9 +185,9 @@ class Notice(msgspec.Struct, frozen=True):
 
     date: Date = Date()
     floors: dict[int, int] = {}
-    """The instance of the oldest checkpoint that stays, or ``GONE``."""
+    """The instance of the oldest checkpoint that is retained, or ``GONE``."""
     dropped: dict[int, Date] = {}
-    """When a node has first seen that the group is dropped."""
+    """When a node first noticed that the group was dropped."""
 
 
 class Archive:
@@ -201,7 +200,7 @@ class Archive:
 
     @classmethod
     def at(cls, url: str | os.PathLike[str] | Archive, *, patient: bool = True) -> Archive:
-        """Returns the archive with this URL, without a request; see :func:`open_store`. Raises ConfigError."""
+        """Returns the archive with this URL, without contacting the store; see :func:`open_store`. Raises ConfigError."""
         if isinstance(url, Archive):
             return url
         parsed = ArchiveUrl.parse(url)
@@ -213,7 +212,7 @@ class Archive:
 
 
 class _Cipher:
-    """AES-256-GCM. The name of an object is authenticated with it, so no object can stand in for another one."""
+    """AES-256-GCM. The object's name is authenticated too, so one object cannot be substituted for another."""
 
     def __init__(self, file: str) -> None:
         try:
@@ -243,7 +242,7 @@ class _Cipher:
 
 
 class ClusterArchive:
-    """The objects of the cluster ``id_``. It touches no others. The methods block, and are thread-safe.
+    """Accesses only the objects of the cluster ``id_``. The methods block, and are thread-safe.
 
     They raise DamagedBackup if an object is damaged or missing, and StorageError if the store fails.
     """
@@ -255,7 +254,7 @@ class ClusterArchive:
     # -- any object
 
     def put(self, name: str, head: object, body: object = None) -> None:
-        """Makes an object. Other content needs another name, because a store may overwrite."""
+        """Writes an object. Never reuse a name for different content, because the store may overwrite the old object."""
         name = f"{self.id}/{name}"
         parts = [MAGIC + bytes([VERSION, self._cipher is not None])]
         framer = Framer(parts[0] + name.encode())
@@ -293,7 +292,7 @@ class ClusterArchive:
             raise unknown_version(f"{self.store.location}/{full}", version, VERSION)
         if encrypted != (self._cipher is not None):
             advice = "encrypted: add ?key=FILE to its URL" if encrypted else "not encrypted: a key needs a new location"
-            # A node with the wrong URL may have begun at the same time as the others. Its identity has no data.
+            # A node with the wrong URL may have started together with the others. Its identity object holds no data.
             odd = f". If the other URL fails as well, delete {full}" * name.startswith("identities/")
             raise StorageError(f"the archive {self.store.location} is {advice}{odd}")
         try:
@@ -309,11 +308,11 @@ class ClusterArchive:
         return DamagedBackup(f"{self.store.location}/{self.id}/{name} cannot be used: {why}")
 
     def names(self, folder: str, pattern: str = "[0-9a-f]{4,}") -> list[str]:
-        """Returns the names in a folder, without those that somebody else has put there."""
+        """Returns the names in a folder, ignoring unrelated files that do not match ``pattern``."""
         return [name for name in self.store.names(f"{self.id}/{folder}") if re.fullmatch(pattern, name)]
 
     def delete(self, names: Iterable[str]) -> None:
-        """If ``undeleted`` was given, a failure is added to it and not raised: a locked object must not stop an audit."""
+        """Appends failures to ``undeleted``, if given, instead of raising them: a locked object must not stop an audit."""
         try:
             self.store.delete([f"{self.id}/{name}" for name in names])
         except StorageError as error:
@@ -337,7 +336,7 @@ class ClusterArchive:
     # -- the kinds of objects
 
     def identities(self, damage: list[str] | None = None) -> dict[int, str]:
-        """Returns the numbers that name only this archive, with their signature. Raises unless ``damage`` is given."""
+        """Maps each number that identifies this archive to its signature. Raises on damage, unless ``damage`` is given."""
         noted = [] if damage is None else damage
         found = {number: signature for signature, number in self._heads("identities", tuple[str, int], noted).values()}
         if noted and damage is None:
@@ -364,14 +363,14 @@ class ClusterArchive:
         self.put(f"schemas/{content}{now.wall:012x}", schemas)
 
     def renew_descriptions(self, now: Date) -> None:
-        """Copies the identities and schemas that are older than the window, by the clock that the rules of a bucket use."""
+        """Re-uploads identities and schemas older than the window. Uses the wall clock, as a bucket's lifecycle rules do."""
         for folder in "identities", "schemas":
             heads, time_at = self._heads(folder, object, []), len(f"{folder}/") + _CONTENT
             for content, copies in groupby(heads, itemgetter(slice(time_at))):
                 ages = {name: (now.wall - int(name[time_at:] or "0", 16)) / 1000 for name in copies}
                 if not any(0 <= age <= self.window for age in ages.values()):
                     self.put(f"{content}{now.wall:012x}", heads[max(ages)])
-                # One old copy stays, because a restore may have listed the folder before the new one came.
+                # Keep one old copy, because a restore may have listed the folder before the new copy was written.
                 self.delete([name for name, age in ages.items() if age > self.window][:-1])
 
     def schemas(self, damage: list[str]) -> Schemas:

@@ -1,6 +1,6 @@
 """Keeps the archive of a node current. Once a second, it uploads the new chosen values of all its groups as one pack.
 
-The values come from the log, on other threads. So no write waits for the archive, and any node can go on where another one has
+Background threads read the values from the log. So no write waits for the archive, and any node can resume where another node
 stopped (rule 74).
 """
 
@@ -27,9 +27,9 @@ from paxos.node.cluster.groups import Groups
 
 #: The bytes of values that fill a pack, and that fill a volume. A restore may read a whole volume for one value.
 PACK_BYTES, VOLUME_BYTES = 16 << 20, 512 << 20
-#: ns after which an uploader looks again whether its archive is still the same. Somebody may have emptied the location.
+#: The ns between two checks of the archive's identity. Somebody may have emptied the location.
 CLAIM_EVERY: Final = 30 * 10**9
-#: The archive is audited and pruned after this share of its window, and for the first time after a tenth of that.
+#: The interval between audits, which also prune, as a share of the retention window. The first interval is a tenth as long.
 AUDIT_EVERY: Final = 1 / 28
 #: Seconds for which a write may wait for the archive without an alarm.
 BEHIND = 120.0
@@ -38,7 +38,7 @@ FLUSH, FLUSH_STEP = 3 * 10**9, 10**8
 
 
 class Archiver:
-    """The archive, as one node keeps it. Use it on the applying thread only."""
+    """Maintains the archive on behalf of one node. Use it on the applying thread only."""
 
     def __init__(
         self,
@@ -55,18 +55,18 @@ class Archiver:
         self._uploading: Task | None = None
         self._auditing: Task | None = None
         self._tail: LogTail | None = None
-        self._volumes: dict[bool, Volume] = {}  # by whether their values can expire
+        self._volumes: dict[bool, Volume] = {}  # keyed by whether their values can expire
         self._claim_at = self._stepped_at = 0
         self._audit_at = tasks.now() + int(requests.window * AUDIT_EVERY * 1e8)
         self._behind = False
-        self._unrenewed: list[int] = []  # the groups for which the alarm lasts
+        self._unrenewed: list[int] = []  # the groups that keep the alarm archive-unrenewed active
         self._flush: tuple[int, dict[int, int]] | None = None  # the end of the wait, and the watermarks to wait for
 
     def step(self, changed: Iterable[int]) -> None:
         """Call this once a second, with the groups that may have new values."""
         now = self._stepped_at = self._tasks.now()
         if not self._engine.formed() or self._groups.first.state.outside is not None:
-            return  # a removed node hears no news, so it must leave the queue
+            return  # a removed node receives no ArchiveNews, so it must leave the queue of uploaders
         self.backlog.look(changed)
         self._decline_troubled()
         self._uploaders.tell()
@@ -83,11 +83,11 @@ class Archiver:
             self._alarms.end("archive-unrenewed")
 
     def archive_id(self) -> int | None:
-        """Returns ``Uploaders.archive``. Any thread may ask."""
+        """Returns ``Uploaders.archive``. Thread-safe."""
         return self._uploaders.archive
 
     def flushed(self) -> bool:
-        """Returns whether a closing node may stop: the archive has its values, or it has waited long enough."""
+        """Returns whether a closing node may stop: its values are archived, or the wait has timed out."""
         now = self._tasks.now()
         if self._flush is None:
             self.backlog.look(self.backlog.groups)
@@ -165,7 +165,7 @@ class Archiver:
         return (has.end, has.chain) if self._uploaders.uploads(id_) else None
 
     async def _read(self, tail: LogTail, own: list[int]) -> bool:
-        """Reads the values for one pack. Returns whether the log has no further ones."""
+        """Reads the values for one pack. Returns whether the end of the log was reached."""
         watermarks = {id_: self.backlog.groups[id_].watermark() for id_ in own}
         span = self._engine.log_span()
         while not await self._tasks.run(partial(tail.read, *span, PACK_BYTES)):
@@ -176,9 +176,9 @@ class Archiver:
         return True
 
     async def _put(self, runs: list[Run]) -> None:
-        if self._gaps(runs):  # another node may have uploaded more than this one has heard
+        if self._gaps(runs):  # another node may have uploaded more than this node knows
             await self._find_gaps(self._note_all((await self._requests.make(read_coverage))[0]))
-        for id_ in self._gaps(runs):  # this node may have caught up by a checkpoint, while another one has the values
+        for id_ in self._gaps(runs):  # this node may have caught up from a checkpoint, while a peer has the values
             self._uploaders.decline(id_)
         await self._requests.put_schemas()
         # A volume expires as a whole, and a group without snapshots needs all its values for ever.
@@ -195,25 +195,25 @@ class Archiver:
         if not (runs := [run for run in own if self.backlog.of(run.group).may_lack(run)]):
             return
         date, volume = self._uploaders.date(), self._volumes.get(expires)
-        # Another node may begin these groups at the same time, at another instance. Each node reads the archive after its upload,
-        # so the later node sees both uploads. A new group of a running uploader is not worth these requests.
+        # Another node may start archiving these groups concurrently, from a different instance. Each node reads the archive after
+        # its upload, so the later node sees both. To save requests, a running uploader skips this for newly created groups.
         begun = {run.group for run in runs if not self.backlog.of(run.group).end and (run.first or volume is None)}
         is_full = volume is None or volume.packs == PACKS or volume.size >= VOLUME_BYTES
         if volume is None or is_full or date.steady - volume.begun.steady > self._requests.window * LATEST * 1000:
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
         head = index_of([groups[run.group] for run in runs], date.steady)
         name, head = volume.add(runs, replace(head, reached=self.backlog.reached()))
-        # Report a gap before the upload: this process may end before the store answers, and no other would notice the gap.
+        # Report a gap before the upload: this process may end before the store answers, and no other node would notice it.
         self._report_gap(self._gaps(runs), "the log no longer had these values")
         await self._requests.make(lambda archive: archive.put(name, head, runs), sum(len(run.data) for run in runs))
-        await self._find_gaps(begun)  # before the news is sent: a node that has heard it does not search for gaps
+        await self._find_gaps(begun)  # do this before sending ArchiveNews: its receivers do not search for gaps
         for run in runs:
             coverage = self.backlog.of(run.group).with_values(run, len(run.data), 1, date.steady)
             self._uploaders.uploaded(run.group, coverage)
         self._uploaders.tell()
 
     def _gaps(self, runs: list[Run]) -> list[int]:
-        """Returns the groups whose runs do not continue what the archive has."""
+        """Returns the groups whose runs are not contiguous with the archived values."""
         gaps, reached = {}, {run.group: self.backlog.of(run.group) for run in runs}
         for run in runs:
             has = reached[run.group]
@@ -246,9 +246,8 @@ class Archiver:
     async def _claim(self) -> None:
         signature, unique, date = self._engine.signature(), self._requests.unique(), self._uploaders.date()
         numbers = await self._requests.make(lambda archive: archive.claim(signature, unique, date), 0)
-        if (
-            numbers[0] == self._uploaders.archive
-        ):  # otherwise check again soon: another node may be adding a lower number
+        # If the number has changed, check again soon: another node may be adding a lower number.
+        if numbers[0] == self._uploaders.archive:
             self._claim_at = self._tasks.now() + CLAIM_EVERY
             return
         with suppress(StorageError):  # the audit reports a failure. Renew now: this process may end before an audit
@@ -265,17 +264,18 @@ class Archiver:
         self._uploaders.tell()
         self._checkpoints.consider(self.backlog.groups)
         await self._find_gaps(suspects)
-        with suppress(StorageError):  # the audit repeats it, and reports a failure
+        with suppress(StorageError):  # the audit retries the renewal, and reports a failure
             await self._checkpoints.renew()
 
     def _note_all(self, coverage: dict[int, Coverage]) -> set[int]:
-        """Returns the groups that wait for a checkpoint. Their uploader may have died before it reported a gap."""
+        """Records coverage. Returns the groups that need a checkpoint: their uploader may have died before reporting a gap."""
         for id_, has in coverage.items():
             self.backlog.note(id_, has)
         return {id_ for id_, has in coverage.items() if has.first > has.checkpoint}
 
     def _report_unrenewed(self, ids: list[int]) -> None:
-        # A folder has no lifecycle rules, so an alarm that cannot end would only hide others.
+        # In a folder, ignore groups that cannot make checkpoints: no lifecycle rule deletes their objects, and a permanent alarm
+        # would only hide other alarms.
         if self._requests.is_folder:
             ids = [id_ for id_ in ids if self.backlog.groups[id_].group.checkpoints.able]
         if ids and set(ids) != set(self._unrenewed):
@@ -292,7 +292,7 @@ class Archiver:
         self._unrenewed = ids
 
     async def _audit(self) -> None:
-        """Renews and prunes. Replaces what the archive has lost, for example by a rule of the bucket."""
+        """Renews and prunes the archive. Replaces lost objects, such as those deleted by a lifecycle rule of the bucket."""
         self._checkpoints.consider(self.backlog.groups)
         self._requests.undeleted.clear()
         believed = {id_: self.backlog.of(id_).restorable for id_ in self.backlog.groups if self._uploaders.uploads(id_)}
@@ -310,7 +310,7 @@ class Archiver:
                 if not await self._requests.once(lambda archive: archive.schemas([]).bound):
                     self._requests.forget_schemas()
                     await self._requests.put_schemas()
-                self._claim_at = 0  # an idle cluster would never notice that its location was emptied
+                self._claim_at = 0  # claim again: otherwise an idle cluster would not notice an emptied location
             if undeleted := self._requests.undeleted:
                 raise StorageError(f"{undeleted[0]}. If the bucket locks its objects, set ?days= to at least that time")
         except StorageError as error:

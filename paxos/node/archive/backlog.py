@@ -1,4 +1,4 @@
-"""Tracks the instances of each group that are archived, and those that still wait."""
+"""Tracks which instances of each group are archived, and which are not yet."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.node.archive.archive_format import GONE, ClusterArchive, Date, Run, Saved, Span
 from paxos.node.cluster.restore_group import CHAIN
 
-#: The cost of an instance and of a pack, in checkpoint bytes. Higher costs shorten a restore, but store more checkpoints.
+#: The replay cost of an instance and a pack, in checkpoint bytes. Higher costs mean faster restores but more checkpoints.
 INSTANCE_COST, PACK_COST = 1 << 10, 12 << 10
 
 
@@ -27,7 +27,7 @@ class Coverage(NamedTuple):
     """The instance, the bytes and the version of the newest checkpoint."""
     cost: int = 0
     since: int = 0
-    """The replay cost of the instances after that checkpoint in bytes, and the steady time in ms when the first arrived."""
+    """The replay cost in bytes of the instances after ``checkpoint``, and the steady time in ms of their first upload."""
 
     @property
     def restorable(self) -> int:
@@ -58,7 +58,7 @@ class Coverage(NamedTuple):
 
 
 def read_coverage(archive: ClusterArchive) -> tuple[dict[int, Coverage], int]:
-    """Returns what an archive has of each group, and its newest steady time. Blocks, and raises StorageError."""
+    """Returns the coverage of each group, and the archive's newest steady time. Blocks, and raises StorageError."""
     found: dict[int, Coverage] = defaultdict(Coverage)
     steady = max([notice.date.steady for notice in archive.notices([]).values()], default=0)
     for saved in archive.checkpoints():
@@ -74,7 +74,7 @@ def read_coverage(archive: ClusterArchive) -> tuple[dict[int, Coverage], int]:
 
 
 def read_gaps(archive: ClusterArchive) -> set[int]:
-    """Returns the groups that lack values between two archived ones. Blocks, and raises StorageError."""
+    """Returns the groups whose archived values have a gap. Blocks, and raises StorageError."""
     found = [each for _, index in archive.volumes([]) for each in index.spans.items()]
     gaps, ends = set[int](), dict[int, int]()
     for first, end, group in sorted((span.first, span.end, group) for group, spans in found for span in spans):
@@ -99,15 +99,15 @@ def read_ages(archive: ClusterArchive, ids: set[int], now: Date) -> dict[int, fl
 
 
 class Tracked:
-    """A group of this node. A dropped one stays until the archive has its last values."""
+    """A group of this node. A dropped group is tracked until its last values are archived."""
 
     __slots__ = ("first", "group", "row", "waiting")
 
     def __init__(self, group: GroupRuntime, row: GroupRow | None) -> None:
         self.group, self.row = group, row
-        #: The first instance of its log at its start. Earlier ones may be older than the archive.
+        #: The first instance in the group's log when the group started. Earlier instances may predate the archive.
         self.first = group.engine.recovered().first_instance
-        #: Chosen watermarks that are not restorable yet, each with the time in ns since which its first value may wait.
+        #: Chosen watermarks that are not restorable yet, each with the earliest time in ns at which its wait may have begun.
         self.waiting: deque[tuple[int, int]] = deque()
 
     def chosen(self) -> int:
@@ -128,7 +128,7 @@ class Tracked:
 
 
 class Backlog:
-    """Knows which groups wait for the archive, and holds their log. Use it on the applying thread, except for ``age``."""
+    """Tracks the groups with unarchived values, and pins their logs. Use it on the applying thread, except for ``age``."""
 
     def __init__(self, table: GroupTable, now: Callable[[], int]) -> None:
         self._table, self._now = table, now
@@ -138,7 +138,7 @@ class Backlog:
         self._reached: dict[int, int] = {}
         self._new: list[int] = []
         self.groups: dict[int, Tracked] = {}
-        #: The groups with chosen values that no restore would have.
+        #: The groups with chosen values that cannot be restored from the archive yet.
         self.pending: dict[int, Tracked] = {}
 
     def watch(self, group: GroupRuntime) -> None:
@@ -149,7 +149,7 @@ class Backlog:
         group.checkpoints.retention.hold_from(self.of(group.id).end)
 
     def of(self, id_: int) -> Coverage:
-        """Returns what the archive has of a group. The history of a restored group begins with its first checkpoint."""
+        """Returns the archive's coverage of a group. The history of a restored group begins with its first checkpoint."""
         if (known := self._coverage.get(id_)) is not None:
             return known
         row = tracked.row if (tracked := self.groups.get(id_)) else None
@@ -174,7 +174,7 @@ class Backlog:
         return lacking | dict.fromkeys(filter(self._table.was_dropped, self._coverage.keys() - self._table.rows), GONE)
 
     def is_foreign(self, tracked: Tracked) -> bool:
-        """Returns whether the archive is ahead of the group's leader. If that lasts, the archive holds another history."""
+        """Returns whether the archive is ahead of the group's leader. If this persists, their histories differ."""
         group = tracked.group
         return not group.closed and group.leads() and 0 < tracked.chosen() < self.of(group.id).end
 
@@ -195,7 +195,7 @@ class Backlog:
             tracked.row = self._table.rows.get(id_, tracked.row)
             waiting, chosen = tracked.waiting, tracked.chosen()
             if not waiting or chosen > waiting[-1][0]:
-                # During a long outage, the entries lie ever further apart.
+                # Merge nearby entries, so that the queue stays short during a long outage.
                 near = waiting and since - waiting[-1][1] < (since - waiting[0][1]) // 16
                 waiting.append((chosen, waiting.pop()[1] if near else since))
             self.pending[id_] = tracked
@@ -212,7 +212,7 @@ class Backlog:
             self.forget(id_)
 
     def forget(self, id_: int) -> None:
-        """Gives up a closed group."""
+        """Stops tracking a closed group."""
         self.groups.pop(id_, None)
         self.pending.pop(id_, None)
 

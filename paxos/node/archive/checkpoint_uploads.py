@@ -27,16 +27,16 @@ from paxos.node.archive.uploaders import DECLINED, Uploaders
 PART = 8 << 20
 #: A checkpoint is due when the cost of the newer values reaches both the size of the last checkpoint and this many bytes.
 LEAST_COST = 64 << 20
-#: A node makes a checkpoint for that reason only after this share of the window, which is an hour by default.
+#: The minimum delay before replay cost triggers a new checkpoint, as a share of the retention window (default: an hour).
 SOONEST: Final = 1 / 168
-#: Values expire only below a checkpoint. So a checkpoint covers each value after this share of the window (default: a day).
+#: Values expire only below a checkpoint. So each value gets a checkpoint within this share of the window (default: a day).
 LATEST: Final = 1 / 7
-#: Even an idle group gets a new checkpoint after RENEW_AFTER of the window. The alarm comes after RENEWED_WITHIN.
-#: So each moment has a checkpoint that is less than a window older, and a bucket may delete objects after two windows.
+#: Even an idle group gets a new checkpoint after RENEW_AFTER of the window. The alarm is raised after RENEWED_WITHIN.
+#: So every restore point has a checkpoint less than one window before it, and a bucket may delete objects after two windows.
 RENEW_AFTER, RENEWED_WITHIN = 1 / 2, 3 / 4
-#: The number of groups whose checkpoints are under way. Most of them wait for their checks.
+#: The maximum number of concurrent checkpoint uploads. Most of them wait for their checks.
 AT_ONCE: Final = 16
-#: ns for which a checkpoint waits for its checks.
+#: The timeout in ns for the checks to confirm a checkpoint.
 CONFIRMED_WITHIN: Final = 120 * 10**9
 
 
@@ -62,13 +62,13 @@ class CheckpointUploads:
         self._free = free
         self._queue: dict[int, None] = {}
         self._under_way: dict[int, tuple[Task, int]] = {}  # by group: the task, and the least instance that it uploads
-        self._demanded: dict[int, int] = {}  # by group: the least instance
+        self._demanded: dict[int, int] = {}  # by group: the minimum instance of the requested checkpoint
         self._old: dict[int, int] = {}  # by group: the instance of the checkpoint that needs a renewal
-        #: By group: why its last attempt has failed, and the time of the next one.
+        #: By group: why the last upload failed, and the time of the retry.
         self.obstacles: dict[int, tuple[str, int]] = {}
 
     def demand(self, id_: int) -> None:
-        """Asks for a new checkpoint, because the archive has less than its coverage says."""
+        """Asks for a new checkpoint, because the archive lacks data that the recorded coverage includes."""
         self._demanded[id_] = self._backlog.of(id_).end
 
     async def renew(self) -> list[int]:
@@ -137,7 +137,7 @@ class CheckpointUploads:
     async def _attempt(self, tracked: Tracked, least: int) -> None:
         group = tracked.group
         try:
-            # A renewal needs a new instance. Its pack repeats the facts in the old heads, and the old checkpoint can expire.
+            # A renewal needs a new instance. That instance's pack repeats the old metadata, so the old checkpoint can expire.
             renews = group.applied + 1 == self._backlog.of(group.id).checkpoint < least
             # An idle state may have changed since its last check. Check first: a later check would make a new checkpoint due.
             if renews or (
@@ -173,7 +173,8 @@ class CheckpointUploads:
         raise StorageError(f"this node has not applied instance {least - 1}")
 
     async def _await_checks(self, group: GroupRuntime, instance: int, *, ask: bool) -> None:
-        """Asks for a sample whenever no check is due. ``ask``: also at once, because busy groups take few samples."""
+        """Waits until checks confirm ``instance``, and requests a sample whenever no check is due. ``ask``: request one at once
+        too, because busy groups take few samples."""
         applier = group.applier
 
         def confirmed() -> bool | None:

@@ -1,7 +1,7 @@
-"""Deletes the objects of an archive that have left its window (rule 76).
+"""Deletes the objects of an archive that are older than its retention window (rule 76).
 
 A notice first names the expired objects, and new restores ignore them. The deletion follows a day later. So a restore that is
-under way keeps its files, and needs no right to write.
+under way keeps its files, and needs no write permission.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable
     for saved in archive.checkpoints("parts"):
         if saved not in staying and now.since(saved.date) > archive.window:  # else its upload may be under way
             _delete_folder(archive, f"parts/{saved.name}")
-    # A lock of the bucket may last for a whole window.
+    # The bucket's object lock may last for a whole window.
     archive.delete(name for name in ripe[:-1] if now.since(notices[name].date) > archive.window)
 
     last = next(reversed(notices.values()), Notice())
@@ -61,7 +61,7 @@ def _founded(notice: Notice, checkpoints: list[Saved]) -> dict[int, int]:
 
 
 def _raise_floors(archive: ClusterArchive, floors: dict[int, int], old: list[Saved]) -> dict[int, str]:
-    """Raises each floor to the newest of the ``old`` checkpoints that the archive gives back intact."""
+    """Raises each floor to the newest of the ``old`` checkpoints that can be read back intact."""
     damage = {}
     for saved in reversed(old):
         if saved.instance > floors.get(saved.group, 0):

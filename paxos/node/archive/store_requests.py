@@ -1,4 +1,4 @@
-"""Makes the requests of a node to its archive, repeats them, and raises the alarm if they fail."""
+"""Makes the requests of a node to its archive, retries them, and raises the alarm if they fail."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ T = TypeVar("T")
 #: Like ``Background.run``.
 RunApart = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], object]], object]
 
-#: The pauses in seconds between the attempts of a request. At the last pause, which repeats, the node raises the alarm.
+#: The pauses in seconds between the attempts of a request. The last pause repeats, and reaching it raises the alarm.
 PAUSES: Final = 0.5, 1.0, 5.0
 #: Another node takes over if a request needs more than ``TIMEOUT`` seconds, plus one second for each ``SLOW`` bytes.
 TIMEOUT, SLOW = 5.0, 256 << 10
-#: A request hangs after this many seconds, and one more for each ``SLOW`` bytes. Less time would cause gaps at slow stores.
+#: A request counts as hung after this many seconds, plus one per ``SLOW`` bytes. A lower limit would cause gaps on slow stores.
 HANGS: Final = 120.0
 
 
@@ -41,10 +41,10 @@ class Requests:
         self._engine, self._alarms = first.engine.node, first.alarms
         self._process = f"{self._engine.incarnation} {self._engine.restart_count} {salt.hex()}"
         self._first = first
-        self._schemas: Schemas | None = None  # the last ones that this process has uploaded
+        self._schemas: Schemas | None = None  # the schemas that this process uploaded last
         self._numbers = itertools.count()
         self.window, self.is_folder = archive.window, isinstance(archive.store, FolderStore)
-        #: The error of each request that has raised the alarm, and is still repeated.
+        #: The error of each request that has raised the alarm, and is still being retried.
         self.failing: dict[object, str] = {}
         #: The errors of the deletions since the last audit began.
         self.undeleted: list[str] = []
@@ -56,11 +56,11 @@ class Requests:
         return bool(self.failing or self._hanging)
 
     def unique(self) -> int:
-        """Returns a number for a name that no other process uses."""
+        """Returns a number that no other process uses, for naming an object."""
         return int.from_bytes(hashlib.sha256(f"{self._process} {next(self._numbers)}".encode()).digest()[:7])
 
     async def once(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
-        """Makes one attempt. ``size`` is the number of bytes; None: it may take any time. Raises StorageError."""
+        """Makes one attempt. ``size`` is the number of bytes; None: no timeout. Raises StorageError."""
         archive = ClusterArchive(self._archive, id_of(self._engine.signature()), self.undeleted)
         archive.window = max(self._uploaders.windows.values())
         ended: Future[T] = Future()
@@ -76,7 +76,7 @@ class Requests:
         return await ended
 
     async def make(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
-        """Repeats :meth:`once` until it succeeds."""
+        """Retries :meth:`once` until it succeeds."""
         pauses = iter(PAUSES)
         try:
             while True:

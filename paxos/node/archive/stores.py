@@ -24,11 +24,11 @@ from paxos.native.log._data_dir import sync_directory
 T = TypeVar("T")
 R = TypeVar("R")
 
-#: A folder leaves a quarter of its volume free, or this many bytes and inodes if that is less. A node may use the same volume.
+#: A FolderStore leaves a quarter of its volume free, up to this many bytes and inodes, because a node may share the volume.
 RESERVE, RESERVED_INODES = 8 << 30, 1 << 18
-#: A patient reader repeats a request for ``OUTAGE`` seconds, ``PAUSE`` seconds apart. It warns every ``TELL_EVERY`` seconds.
+#: With ``patient``, a read is retried for ``OUTAGE`` seconds, ``PAUSE`` seconds apart. It warns every ``TELL_EVERY`` seconds.
 OUTAGE, PAUSE, TELL_EVERY = 900.0, 2.0, 30.0
-#: The variables of the environment that configure the connections to a bucket, without a prefix such as ``AWS_``.
+#: The environment variables that configure the connections to a bucket, without a prefix such as ``AWS_``.
 CLIENT_OPTIONS: Final = (
     "ALLOW_HTTP",
     "TIMEOUT",
@@ -47,7 +47,7 @@ _NO_CREDENTIALS: Final = re.compile(
 
 
 class _Away(StorageError):
-    """The same request may succeed later."""
+    """A transient failure: the same request may succeed later."""
 
 
 class ObjectStore(Protocol):
@@ -65,14 +65,14 @@ class ObjectStore(Protocol):
         """Returns up to ``most`` bytes of an object, or None if it does not exist."""
 
     def names(self, folder: str) -> list[str]:
-        """Returns the last parts of the names of the objects and folders in a folder, in sorted order."""
+        """Returns the base names of the objects and folders in a folder, in sorted order."""
 
     def delete(self, names: Sequence[str]) -> None:
-        """Deletes those of the objects that exist."""
+        """Deletes objects, ignoring any that do not exist."""
 
 
 def open_store(url: ArchiveUrl, *, patient: bool) -> ObjectStore:
-    """Returns the store without using it. ``patient``: reads wait for an unreachable bucket. Raises ConfigError."""
+    """Returns the store without contacting it. ``patient``: reads wait for an unreachable bucket. Raises ConfigError."""
     return FolderStore(Path(url.location)) if url.is_folder else Bucket(url.location, patient=patient)
 
 
@@ -114,7 +114,7 @@ class FolderStore:
             ("inodes", volume.f_files, volume.f_favail - len(Path(name).parts), RESERVED_INODES),
         ):
             reserve = min(total // 4, most)
-            # A notice may use half the reserve: a full archive shrinks only after one. Some file systems report a total of 0.
+            # A notice may use half the reserve, because pruning needs a notice first. Some file systems report a total of 0.
             if total and left < (reserve // 2 if "/expired/" in name else reserve):
                 raise StorageError(
                     f"{self.location} is full, because an archive leaves {reserve:,} {unit} of its volume free. "
@@ -136,7 +136,7 @@ class FolderStore:
             for name in names:
                 (self._path / name).unlink(missing_ok=True)
             for folder in {(self._path / name).parent for name in names}:
-                for left in folder.glob(".[0-9a-f]*.unfinished"):  # left by a crash; a running upload is just repeated
+                for left in folder.glob(".[0-9a-f]*.unfinished"):  # left by a crash; a running upload is just retried
                     left.unlink(missing_ok=True)
                 with suppress(OSError):  # the folder is not empty
                     folder.rmdir()
@@ -157,7 +157,7 @@ class Bucket:
                 f"the archive {location} needs the package obstore: install the extra `archive`"
             ) from error
         self._errors = obstore.exceptions
-        # Object lock needs a checksum header, and some stores refuse one. A deletion in bulk always has one.
+        # Object lock needs a checksum header, but some stores reject it. Bulk deletes always send it, so they are disabled.
         s3 = {"disable_bulk_delete": True}
         configs: Any = [s3, s3 | {"checksum_algorithm": "sha256"}] if location.startswith("s3") else [{}]
         retries: Any = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
@@ -171,7 +171,7 @@ class Bucket:
                 ]
         except StorageError as error:
             raise ConfigError(f"the archive cannot be used: {error}") from None
-        self._store = self._clients[0]  # the one that has made the last upload
+        self._store = self._clients[0]  # the client that made the last upload
 
     @contextmanager
     def _request(self) -> Iterator[None]:
@@ -206,7 +206,7 @@ class Bucket:
             else:
                 self._store = client
                 return
-        if self.get(name, 1) is None:  # a lock may refuse the repetition of an upload whose answer was lost
+        if self.get(name, 1) is None:  # an object lock may reject the retry of an upload whose response was lost
             raise StorageError(". Then: ".join(dict.fromkeys(refusals)))
 
     def _read(self, request: Callable[[], R]) -> R:
@@ -258,14 +258,14 @@ class Bucket:
 
 
 def _client_options(location: str) -> Any:
-    """If obstore gets one of these options, it no longer looks for the others in the environment."""
+    """Collects all options from the environment: once obstore is given one option, it no longer reads the others there."""
     prefix = {"s3": "AWS_", "gs": "GOOGLE_", "az": "AZURE_"}[location[:2]]
     options = {"timeout": "5m"}  # an object may take this long on a slow link
     return options | {name.lower(): value for name in CLIENT_OPTIONS if (value := os.environ.get(prefix + name))}
 
 
 def _explained(error: str) -> str:
-    """Leaves out all credentials. A server may repeat the key and the token in its answer, and a URL may have a signature."""
+    """Returns the error text without credentials. A server may echo the key and the token, and a URL may contain a signature."""
     if re.search("<Code>(NoSuchBucket|ContainerNotFound)<", error):
         return "the bucket does not exist: create it, or correct its name"
     if re.search(r" http://.* builder error", error):
@@ -286,7 +286,7 @@ def _explained(error: str) -> str:
 
 
 def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:
-    """Uses no pool, because the exit of the process would wait for its threads, and so for a store that hangs."""
+    """Runs ``work`` on a daemon thread. A thread pool is joined at exit, so a hung store would keep the process alive."""
     future: Future[R] = Future()
 
     def run() -> None:
@@ -303,7 +303,7 @@ def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:
 
 
 def in_parallel(store: ObjectStore, request: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
-    """Like ``map``, with up to ``store.parallel`` requests under way."""
+    """Like ``map``, with up to ``store.parallel`` requests in flight."""
     under_way: deque[Future[R]] = deque()
     for item in items:
         if store.parallel == 1:

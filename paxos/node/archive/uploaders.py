@@ -17,26 +17,26 @@ from paxos.node.archive.backlog import Backlog, Coverage, Tracked
 
 #: Seconds after which a silent node leaves the queue.
 SILENT: Final = 3.5
-#: After this many ns, a node tells the others that a group still waits. Their news may be lost, or they may lack the values.
+#: After this many ns, a node reports a group as overdue. The others' news may have been lost, or they may lack the values.
 OVERDUE: Final = 4 * 10**9
-#: For this many ns, a node leaves a group to the others after it could not upload it.
+#: After failing to upload a group, a node leaves that group to the other nodes for this many ns.
 DECLINED: Final = 30 * 10**9
-#: The highest steady time in ms that a node adopts. Any object may supply the time, which must fit into ``ArchiveNews``.
+#: The highest steady time in ms that a node adopts. The time may come from any object, and must fit into ``ArchiveNews``.
 LONGEST: Final = 1 << 47
 
 
 class Uploaders:
-    """The queue, as one node sees it. ``wall()`` reads the wall clock in ns. Use it on the applying thread."""
+    """The queue of uploaders, as one node sees it. ``wall()`` reads the wall clock in ns. Use it on the applying thread."""
 
     def __init__(self, first: GroupRuntime, backlog: Backlog, wall: Callable[[], int], window: float) -> None:
         self._peers, self._engine = first.peers, first.engine.node
         self._backlog, self._wall = backlog, wall
-        #: The number that names the archive of this node. The same path may be another folder on each machine.
+        #: The number that identifies this node's archive. A path cannot: it may be a different folder on each machine.
         self.archive: int | None = None
         self._rank = 0
-        #: By node with this archive: its retention in seconds. The entry stays while the node is down.
+        #: The retention in seconds of each node that shares this archive. The entry stays while the node is down.
         self.windows = {self._engine.node_id: window}
-        self._heard: dict[int, tuple[ArchiveNews, int]] = {}  # by node: its last news, and when they expire
+        self._heard: dict[int, tuple[ArchiveNews, int]] = {}  # by node: its last message, and the expiry time
         self._declined: dict[int, int] = {}  # by group: until when
         self._lacking: dict[int, None] = {}  # the declined groups of which this node has no further values
         self._untold: dict[int, None] = {}  # the groups whose coverage goes into the next `ArchiveNews`
@@ -47,7 +47,7 @@ class Uploaders:
         return Date((self._engine.now() + self._offset) // 10**6, max(self._wall(), 0) // 10**6)
 
     def enter(self, archive: int, steady: int) -> None:
-        """Joins the queue of an archive whose steady time is at least this one."""
+        """Joins the queue of an archive and advances the steady time to at least ``steady``."""
         self.archive = archive
         self._advance(max([steady, *(news.steady for news in self._others().values())]))
         self.step_back()
@@ -67,7 +67,7 @@ class Uploaders:
         self._declined[id_] = self._engine.now() + DECLINED
 
     def uploads(self, id_: int) -> bool:
-        """Returns whether this node is the uploader of a group. Any thread may ask."""
+        """Returns whether this node is the uploader of a group. Thread-safe."""
         tracked = self._backlog.groups.get(id_)
         if tracked is None or self.archive is None or tracked.group.state.differs:
             return False
@@ -84,7 +84,7 @@ class Uploaders:
         self._untold[id_] = None
 
     def tell(self) -> None:
-        """Sends the news of this node. Call this at least once a second."""
+        """Sends this node's ``ArchiveNews`` to its peers. Call this at least once a second."""
         now, up = self._engine.now(), self._engine.peers()
         self._heard = {node: heard for node, heard in self._heard.items() if now < heard[1] and up.get(node)}
         self._declined = {id_: until for id_, until in self._declined.items() if now < until}

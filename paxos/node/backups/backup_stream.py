@@ -84,7 +84,7 @@ class BackupStream(PartStream):
         return self
 
     def progress(self) -> tuple[int, int] | None:
-        """Returns the bytes of the awaited checkpoint so far, and its estimated final size. None: no checkpoint advances."""
+        """Returns the current and the estimated final size of the awaited checkpoint, or None if none is making progress."""
         return None if (group := self._taking.awaited) is None else group.checkpoints.advance()
 
     def _fetch(self) -> bytes:
@@ -95,7 +95,7 @@ class BackupStream(PartStream):
         with self._closing:
             if not self._stop.done():
                 self._stop.set_result(None)
-            if self._reading.acquire(blocking=False):  # otherwise the read closes again at its end
+            if self._reading.acquire(blocking=False):  # otherwise the running read calls close() when it ends
                 try:
                     self._parts.close()
                 finally:
@@ -126,7 +126,7 @@ class _Taking:
         if not self._partial:
             self._catch_up(first)
             self._check_all_here()
-        schemas = first.agreed.versions.schemas  # the checkpoint has at least these
+        schemas = first.agreed.versions.schemas  # the checkpoint has at least these schemas
         manifest = self._checkpoint(first)
         # Use the table in the checkpoint, as a restore will. The table of the node may be newer by now.
         table = self._read(first, manifest.instance, partial(table_in, first.checkpoints.store, manifest))
@@ -157,7 +157,7 @@ class _Taking:
             raise PaxosError(f"node {node} lacks {len(away)} of {len(rows)} groups: {named}. {_PARTIAL}")
 
     def _left_out(self, row: GroupRow, error: PaxosError) -> GroupHead:
-        """Returns the record for a group without a checkpoint. Raises an error if the backup cannot do without it."""
+        """Returns the record for a group without a checkpoint. Raises an error if the group must not be omitted."""
         if isinstance(error, NodeClosed) or self._stop.done():
             raise error
         table = self._groups.table
@@ -219,7 +219,7 @@ class _Taking:
         except (DamagedCheckpoint, OSError, CheckpointFailed) as error:
             if self._groups.first.closed:
                 raise self._groups.first.state.gone() from error
-            if isinstance(error, DamagedCheckpoint):  # otherwise an idle group would offer it to each later backup
+            if isinstance(error, DamagedCheckpoint):  # else later backups of an idle group would reuse this checkpoint
                 group.tasks.background.soon(partial(group.checkpoints.on_damage, instance, str(error)))
             why = group.state.gone() if group.closed else error
             raise PaxosError(

@@ -1,10 +1,10 @@
-"""Sends what a running node has on its disk about one group, for ``paxos inspect``.
+"""Sends a running node's stored data for one group, for ``paxos inspect``.
 
 The tool builds the state and decodes the commands. The node only reads files, on the thread of the stream. It makes no
 checkpoint, because that would shorten the log. It needs neither its state machines nor a majority.
 
-An excerpt is a series of records. Each has its size in four bytes. A :class:`Head` comes first. The pieces of checkpoints
-may follow, and then instances. An empty record is the end.
+An excerpt is a series of records. Each is prefixed with its size in four bytes. A :class:`Head` comes first. The pieces of
+checkpoints may follow, and then instances. An empty record is the end.
 """
 
 from __future__ import annotations
@@ -81,9 +81,9 @@ def excerpt_of(
 ) -> Generator[bytes]:
     """Yields the bytes of an excerpt with the instances ``first`` to ``end - 1``, as far as the node has them.
 
-    Without ``first``, the excerpt has a checkpoint, and the instances after it. Without ``end``, too, it has all
-    checkpoints that the log continues, and the instances from the earliest start on. With ``wall``, the checkpoint is from
-    before this time in ns, and the last instance is the first one that reaches this time. Raises PaxosError.
+    Without ``first``, the excerpt has a checkpoint and the later instances. If ``end`` is omitted too, it has all checkpoints
+    from which the log can be replayed, and the instances from the earliest starting point. With ``wall`` (ns), the checkpoint
+    predates that time, and the excerpt ends with the first instance at or after that time. Raises PaxosError.
     """
     try:
         with ExitStack() as pins:
@@ -140,7 +140,7 @@ def _records(
         pace()
         if instance[0] < end:
             yield _encode(instance)
-        # A timestamp above the newest one is from before a reset of the time, so earlier times may follow.
+        # A timestamp later than the current agreed time predates a time reset, so earlier times may follow.
         if instance[0] + 1 >= end or (wall is not None and wall <= wall_of(instance[1]) <= group.agreed.times.wall):
             return
 
@@ -148,7 +148,7 @@ def _records(
 def _instances(
     group: GroupRuntime, log: ChosenLog, first: int, checkpoints: list[Manifest]
 ) -> Iterator[tuple[int, Runs]]:
-    """Leaves out the instances that the node deletes meanwhile. A slow reader must not keep the log from getting shorter."""
+    """Yields instances, skipping those that the node deletes meanwhile. A slow reader must not block log truncation."""
     while True:
         oldest = log.oldest(group.engine.first_instance())
         try:

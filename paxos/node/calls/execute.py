@@ -71,16 +71,16 @@ def checked(group: GroupRuntime, values: Sequence[bytes], machine: int, head: in
 
 
 def limits(group: GroupRuntime) -> tuple[int, int]:
-    """Returns the most bytes and values of a batch."""
+    """Returns the maximum size in bytes and the maximum number of values of a batch."""
     size, count = group.proposals.chunk_limits
     return min(size - HEAD - 4, MOST_BYTES), max(min(count - 1, MOST_VALUES), 1)
 
 
 def outcomes_of(call: Proposing, answer: Answer) -> list[object]:
-    """Returns the result or the answer code of each value of a batch. Raises the caller's error if the answer has none."""
+    """Returns the result or the answer code of each value of a batch. Raises an error if the whole batch has no outcome."""
     if answer.code is AnswerCode.EXPIRED:
         raise call.retry.for_caller(NotAvailable("the call has expired before its value was chosen"))
-    if answer.code is AnswerCode.FULL:  # an attempt that is still under way may find room
+    if answer.code is AnswerCode.FULL:  # an attempt that is still in flight may yet succeed
         raise call.retry.for_caller(Overloaded(_FULL))
     if answer.result is None:
         raise OutcomeUnknown(f"the group has answered {answer.code.name}, so it has no outcome for the call")
@@ -96,9 +96,9 @@ async def send_batch(
     expires: int,
     first: Future[Answer] | None = None,
 ) -> list[object]:
-    """Proposes a batch until its outcome is known, and returns its results. Raises PartialOutcome if some values have none.
+    """Proposes a batch until its outcome is known, and returns the results. Raises PartialOutcome if any result is missing.
 
-    ``name`` returns the id of the caller, the number, and the present watermark. ``first`` is an attempt that was made already.
+    ``name`` returns the caller id, the batch number and the current watermark. ``first`` is an attempt that has already begun.
     """
     answer = None if first is None else await call.answer(first)
     while answer is None:
@@ -117,7 +117,7 @@ async def send_batch(
 async def _send_new(
     node: NodeRuntime, group: GroupRuntime, deadline: int, machine: int, values: list[bytes]
 ) -> list[object]:
-    """Gives a batch of this node its expiry and its number, and sends it."""
+    """Assigns an expiry and a number to a local batch, and sends the batch."""
     call, length = Proposing(node, group, deadline), max(deadline - group.engine.now(), 0)
     # This batch has no keys, so the lifetime of keys does not limit its expiry.
     expires = (await call.choose_expiry(length)).lifetime_start + min(length + MARGIN, LONGEST)
@@ -195,7 +195,7 @@ def execute(
     timeout: float,
     machine: int,
 ) -> None:
-    """Begins a call that ``CallCollector.add`` has not taken."""
+    """The slow path: begins a call that ``CallCollector.add`` declined."""
     seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
     (value,) = checked(group, (value,), machine)
     collector = group.proposals.collector

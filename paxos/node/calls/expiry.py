@@ -1,4 +1,4 @@
-"""The expiry and the repeated attempts of ``execute`` and ``abandon`` (rule 39)."""
+"""The expiry and the retries of ``execute`` and ``abandon`` (rule 39)."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ class Proposing:
     """Makes the attempts of one call of ``execute`` or ``abandon``, on any thread. ``deadline`` is a time of the engine in ns.
 
     The coroutines raise the error for the caller if the call has failed. ``proposed_at`` is the time of a first attempt that
-    compiled code has made. If the group has a leader, the call may take ``more`` seconds after the deadline. Otherwise its client
-    would resend a value that is merely delayed by a slow link.
+    compiled code has made. If the group has a leader, the call may take ``more`` seconds after the deadline. Without this
+    extension, the client would resend a value that is merely delayed by a slow link.
     """
 
     __slots__ = ("_more", "_proposed_at", "group", "node", "retry")
@@ -62,11 +62,11 @@ class Proposing:
                 break
             has_time = await self.answer(self.propose([EMPTY]), empty=True) is not None
         now = max(now, seen)  # the clock of this node may be slow
-        # A later abandon() outlasts this expiry.
+        # Cap the expiry, so that the record of a later abandon() outlives this call.
         return Expiry(max(now, 1), min(now + max(length, 0) + MARGIN, seen + lifetime))
 
     def propose(self, chunk: list[bytes], machine: int | None = None) -> Future[Answer]:
-        """Begins an attempt. ``chunk`` is one record, or a record and its values. ``machine`` takes the values."""
+        """Begins an attempt. ``chunk`` is one record, or a record and its values. ``machine`` applies the values."""
         attempt: Future[Answer] = Future()
         self._proposed_at = self.group.engine.now()
         left = max(self.retry.until + self._extension() - self._proposed_at / 1e9, 0)
@@ -80,7 +80,7 @@ class Proposing:
         return attempt
 
     async def answer(self, attempt: Future[Answer], *, empty: bool = False) -> Answer | None:
-        """Returns the answer to an attempt. None: it has failed, and it is time for the next one."""
+        """Returns the answer to an attempt, or None if the attempt failed and a retry is now due."""
         try:
             answer = await attempt
         except Exception as error:
@@ -94,7 +94,7 @@ class Proposing:
         if empty and isinstance(error, OutcomeUnknown):
             error = self.group.state.refusal(None) or NotAvailable(_NO_MAJORITY)
         group, tasks = self.group, self.node.tasks
-        # After other errors, the client should try another node.
+        # Only these errors extend the deadline. After any other error, the client should try another node.
         more = self._extension() if isinstance(error, Overloaded | OutcomeUnknown) else 0
         pause = self.retry.after(error, group.engine.now() / 1e9 - more, final=group.state.refusal(None) is not None)
         over: Future[None] = Future()

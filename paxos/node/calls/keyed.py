@@ -36,7 +36,7 @@ from paxos.node.calls.execute import Sender, checked, limits, outcomes_of
 from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.runtime import NodeRuntime
 
-#: The bytes that the record adds to a value that travels alone.
+#: The bytes that the record adds to a batch with a single value.
 HEAD: Final = KeyedCalls.LAYOUT.size + KeyedCalls.EACH
 
 _ERRORS: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
@@ -75,8 +75,8 @@ def _chunk(
     values: list[bytes],
 ) -> list[bytes]:
     """Returns the record of a batch and its values, or a record that contains its only value."""
-    # The record names one version, because the node knows the schema of no later one. So a command that gets its key always
-    # fits. The key of a command that does not fit is sent all the same: it may have an outcome, or this node may lag.
+    # The record is tied to one version, because this node knows no later schema. So a command whose key gets recorded always fits
+    # the schema. If a command does not fit, still send its key: the key may already have an outcome, or this node may lag.
     taking = group.agreed.typed.taking
     owner = taking.classes.get(machine)
     version = 0 if owner is None else taking.version
@@ -89,7 +89,7 @@ def _chunk(
 
 
 class _KeyedBatch:
-    """A batch that needs no name, because its calls have keys. ``callers`` are their completions, if this node has them."""
+    """A batch whose calls have keys, so it needs no batch number. ``callers`` are the completions of local calls."""
 
     def __init__(
         self,
@@ -102,10 +102,10 @@ class _KeyedBatch:
     ) -> None:
         self._call, self._machine, self._user = call, machine, user
         self._requests, self._values, self._callers = requests, values, callers
-        self._outcomes: dict[int, object] = {}  # of the calls that need no more attempts, by their indexes
+        self._outcomes: dict[int, object] = {}  # by index: the outcomes of finished calls
 
     async def send(self, expiry: Expiry, attempt: Future[Answer] | None = None) -> list[object]:
-        """Proposes the calls until each has an outcome. Ends like ``send_batch``. ``attempt`` is a first one, with all calls."""
+        """Retries until each call has an outcome, like ``send_batch``. ``attempt`` is a first try of all calls, if begun."""
         count = most = len(self._values)
         while sent := (range(count) if attempt else self._waiting()[:most]):
             try:
@@ -115,13 +115,13 @@ class _KeyedBatch:
                         return results
                     self._take(sent, results)
             except Exception as error:
-                # A client does not know the limits of this node. After an unknown outcome, the refusal is in `__cause__`.
+                # Split oversized batches: clients do not know this node's limits. OutcomeUnknown has the refusal in `__cause__`.
                 if isinstance(error.__cause__ or error, ValueTooLarge) and len(sent) > 1:
                     most = len(sent) // 2
                 elif not self._outcomes:
                     raise self._call.retry.for_caller(error)  # noqa: B904 (it has its cause)
                 else:
-                    for index in self._waiting():  # an error of another class would look like a result
+                    for index in self._waiting():  # anything but a PaxosError would look like a result
                         self.fail(index, copied(error) if isinstance(error, PaxosError) else in_doubt(error))
             attempt = None
         outcomes = [self._outcomes[index] for index in range(count)]
@@ -197,9 +197,9 @@ def execute(
     timeout: float,
     machine: int,
 ) -> None:
-    """Begins a call that ``CallCollector.add_keyed`` has not taken."""
+    """The slow path: begins a call that ``CallCollector.add_keyed`` declined."""
     seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
-    # `validate` may replace the value, so only the request is the same in each call.
+    # `validate` may replace the value, so the request keeps the original value, which is the same in every retry.
     request = required_key(key), value if type(value) is bytes else memoryview(value).tobytes()
     (value,) = checked(group, (request[1],), machine, HEAD)
     collector = group.proposals.keyed

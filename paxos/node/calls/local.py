@@ -75,13 +75,13 @@ class LocalGroup:
     ) -> None:
         self._runtime = runtime
         self._applying = applying
-        #: Only the fast paths use this group directly: a closed group refuses them. `reference` may have a newer one.
+        #: May be stale; `reference` may have a newer group. Only fast paths use this directly, since a closed group rejects them.
         self._last = group
         self._reference = reference
 
     @property
     def group(self) -> GroupRuntime:
-        """The group. Raises NotAvailable while it is on other nodes, and finds it after its return."""
+        """The group. Raises NotAvailable while only other nodes host the group, and works again once it moves back."""
         group = self._found() or self._last
         if type(group) is GroupRuntime and group.state.moved_away:
             self._last = group = self._runtime.groups.get(group.name, group.id)
@@ -94,7 +94,7 @@ class LocalGroup:
 
     @property
     def id(self) -> int:
-        """The id of the group, also if other nodes hold it. 0: the first group, or one that was not found yet."""
+        """The id of the group, even if other nodes hold it. 0: the first group, or one that was not found yet."""
         return self._last.id if self._reference is None else self._reference.id
 
     @property
@@ -115,7 +115,7 @@ class LocalGroup:
         reference = self._reference
         if reference is not None and (group := reference.group) is not None:
             if group.id == reference.seen and (group.state.tombstoned or group.state.closed):
-                reference.bind(group.id)  # the handle was made for this group, so it must not work in a later one
+                reference.bind(group.id)  # the handle belongs to this group, not to a later one with the same name
             if group.id == reference.id:
                 self._last = group
                 self._reference = reference = None
@@ -125,7 +125,7 @@ class LocalGroup:
             self._runtime.lookups.call(reference, done, timeout, begin)
 
     def _end_after(self, done: Completion, timeout: float, late: Callable[[], PaxosError]) -> None:
-        """Ends a call that has no time limit of its own."""
+        """Adds a timeout to a call that has none of its own."""
 
         def end() -> None:
             if not done.done():
@@ -247,7 +247,7 @@ class LocalGroup:
                     attempt.set_exception(error)
                 return
         begin = partial(self._read, queries, single, consistency, max_staleness, machine, with_cursor)
-        if reference is not None and consistency == "stale" and max_staleness is None:  # it needs no other node
+        if reference is not None and consistency == "stale" and max_staleness is None:  # this read needs no other node
             reference.bind(self.group.id)
             begin(self.group, done, timeout)
         else:
@@ -421,19 +421,19 @@ class LocalNode(LocalGroup):
         super().__init__(runtime, applying, runtime.first, None)
 
     def leave_to_parent(self) -> object:
-        """Makes each later call raise NodeClosed, because this process is a forked child. Returns what must stay alive."""
+        """Makes later calls in this forked child raise NodeClosed. Returns the inherited runtime, which must not be freed."""
         inherited, self._applying.forked = self._runtime, True
         self._runtime = self._last = ELSEWHERE
         return inherited
 
     def named(self, name: str, id_: int = 0) -> LocalGroup:
-        """Returns the calls of a group. With ``id_``, they never reach another group with this name."""
+        """Returns the backend of a group. With ``id_``, its calls never reach another group with the same name."""
         reference = self._runtime.lookups.reference(name, id_)
         group = reference.group or cast("GroupRuntime", Absent(self._runtime.groups, reference))
         return LocalGroup(self._runtime, self._applying, group, reference)
 
     def of(self, group: GroupRuntime) -> LocalGroup:
-        """Returns the calls of a group that the caller has found."""
+        """Returns the backend of a group that the caller has already looked up."""
         return self if group is self._last else LocalGroup(self._runtime, self._applying, group, None)
 
     def create_group(

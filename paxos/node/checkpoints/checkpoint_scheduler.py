@@ -13,7 +13,7 @@ from paxos.native.engine._node_engine import NodeEngine
 from paxos.node.checkpoints.trial_snapshots import TrialSnapshots
 from paxos.node.upkeep import Upkeep
 
-#: Checkpoints are due if the replay time that they would save exceeds their total price by this many ns.
+#: Checkpoints are due if the replay time that they would save exceeds their total cost by this many ns.
 REPLAY: Final = 3_000_000_000
 #: The largest number of groups that make a checkpoint at the same time.
 AT_ONCE: Final = 4
@@ -21,7 +21,7 @@ AT_ONCE: Final = 4
 MIRRORS: Final = 3
 #: A group whose state machine is busy on its own thread keeps its turn for the mirror for this many ns.
 SLOT_HELD: Final = 3_000_000_000
-#: While the log is long, all groups are checked for old log with this many ns between two passes.
+#: The ns between two passes that look for groups that pin old log segments. Passes run only while the log is long.
 PASS_EVERY: Final = 200_000_000
 #: The largest number of groups that one call checks.
 CHECKED_AT_ONCE: Final = 64
@@ -52,7 +52,7 @@ class CheckpointScheduler:
         self._busy: list[GroupRuntime] = []  # groups that make a checkpoint
         self._mirrored: dict[int, GroupRuntime] = {}  # by id: the groups that make a checkpoint with a mirror
         self._promised: tuple[int, int] | None = None  # the id of the group that gets the next mirror, and until when
-        self._unchecked: deque[int] = deque()  # the groups that the present pass has not checked for old log yet
+        self._unchecked: deque[int] = deque()  # the groups that the present pass has not checked yet
         self._seconds = 0
         self._pass_at = 0  # the earliest time of the next pass
         #: The ids of the groups whose checkpoint waits until others are made, and whether it needs a mirror. The
@@ -62,7 +62,7 @@ class CheckpointScheduler:
         self._savings: dict[int, float] = {}  # by group; see `CheckpointManager.saving`
 
     def oldest_log_user(self) -> CheckpointManager:
-        """Returns the checkpoints of the group that needs the oldest part of the log."""
+        """Returns the checkpoint manager of the group that needs the oldest part of the log."""
         return self._running.get(self._engine.oldest_log_user() or 0, self._running[0]).checkpoints
 
     def start_if_due(self) -> None:
@@ -75,7 +75,7 @@ class CheckpointScheduler:
             and self._engine.now() >= self._pass_at
             and self._engine.log_used() * 2 >= oldest.budget()
         ):
-            # The engine names only one group at a time. Waiting for each next name would be far too slow, so check all groups.
+            # The engine reports only the oldest user of the log. Handling one group at a time is far too slow, so check them all.
             self._unchecked.extend(self._running)
             self.start_waiting()
 
@@ -88,9 +88,9 @@ class CheckpointScheduler:
         self._upkeep.add(self._trials.step, changed)
         if self._running[0].checkpoints.timed:  # all groups have the same policy
             unsaved = [id_ for id_, group in self._running.items() if group.checkpoints.newest <= group.applied]
-            self._upkeep.add(_start_if_due, unsaved, urgent=True)  # the budget must not overrule an option
+            self._upkeep.add(_start_if_due, unsaved, urgent=True)  # the upkeep budget must not delay timed checkpoints
         self._upkeep.add(self._note_saving, changed)
-        if sum(self._savings.values()) >= REPLAY:  # a starting node replays all groups, also those that are idle by now
+        if sum(self._savings.values()) >= REPLAY:  # a starting node replays all groups, even those that are idle by now
             self._upkeep.add(_shorten_replay, self._savings, urgent=True)
             self._upkeep.add(self._note_saving, self._savings)
             self._savings = {}
@@ -99,7 +99,7 @@ class CheckpointScheduler:
         self._savings.pop(group.id, None)
         if (saving := group.checkpoints.saving()) and group.checkpoints.may_make():
             self._savings[group.id] = saving
-        return saving > 0 and group.id not in self._savings  # the checkpoint under way may fail
+        return saving > 0 and group.id not in self._savings  # check again later: the running checkpoint may fail
 
     def _forget_finished(self) -> None:
         self._busy = [group for group in self._busy if group.checkpoints.running and not group.closed]
@@ -108,9 +108,9 @@ class CheckpointScheduler:
         }
 
     def _crowded(self) -> bool:
-        """Whether enough groups are making a checkpoint.
+        """Whether the limit on concurrent checkpoints is reached.
 
-        If one of these checkpoints hangs, the others would probably hang, too. So callers then need not wait for a turn.
+        If one of these checkpoints hangs, the others would probably hang, too. So the limit does not apply then.
         """
         self._forget_finished()
         return len(self._busy) >= AT_ONCE and not any([group.checkpoints.hangs for group in self._busy])
@@ -144,7 +144,7 @@ class CheckpointScheduler:
         return True
 
     def start_waiting(self) -> None:
-        """Begins checkpoints that have waited for others. Then checks further groups for old log."""
+        """Begins queued checkpoints. Then continues the search for groups that pin old log segments."""
         if not (self.waiting or self._unchecked):
             return
         for id_ in self._ready(AT_ONCE):

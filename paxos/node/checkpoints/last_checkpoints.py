@@ -1,11 +1,11 @@
-"""Gives each small typed state a checkpoint when its node closes. The next start then replays no value, and may have other code.
+"""Gives each small typed state a checkpoint when its node closes. The next start then replays no value, and may use new code.
 
-First the node proposes nothing more, and applies what is under way. So each value is in the checkpoint of the node that has
+First the node stops proposing, and applies the values in flight. So each value is in the checkpoint of the node that has
 proposed it. The checkpoints are written after the last instance. They replace neither the log nor a regular checkpoint.
-Like any checkpoint, they store the checksums that are not in the log yet. So the comparison goes on after the start (rule 19).
+Like any checkpoint, they store the checksums that are not in the log yet. So the comparison resumes after a restart (rule 19).
 
-If the code has stopped a group, its objects may reflect a half-applied instance. So the node rebuilds the state before that
-instance, while it still has this code. Corrected code can begin there; see ``paxos admin accept-code`` (rule 38).
+If a failure in user code has stopped a group, its objects may reflect a half-applied instance. So the node rebuilds the state
+before that instance, while it still has this code. Corrected code can begin there; see ``paxos admin accept-code`` (rule 38).
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.timestamps import Timestamps
 from paxos.node.platform import Platform
 
-#: The longest wait for the values under way, and the time between two looks at them, in seconds.
+#: The longest wait for the values in flight, and the polling interval, in seconds.
 SETTLE = 2.0
 SETTLE_STEP: Final = 0.002
-#: Seconds for the open transactions of databases. Writers at other nodes may wait meanwhile.
+#: Seconds that open database transactions get to finish. Writers at other nodes may wait meanwhile.
 FINISH = 0.25
-#: A node still votes for this many s after its ``Closes``. A timestamp may be on its way, and a stop drops unsent messages.
+#: Seconds that a node keeps voting after it sent ``Closes``: a timestamp may be in flight, and stopping drops unsent messages.
 LINGER: Final = 0.02
 #: The time limit for the checkpoints of all groups, in seconds.
 WRITE = 5.0
@@ -57,7 +57,7 @@ class _SmallCopy(CopyMonitor):
 
 
 class Closing:
-    """The close of one node."""
+    """The shutdown steps of one node."""
 
     def __init__(self, platform: Platform, kinds: Kinds) -> None:
         self._kinds = kinds
@@ -67,7 +67,7 @@ class Closing:
         self._kept = platform.policy.kept
         self._until: int | None = None
         self._earliest = self._finish_by = 0
-        self._goals: dict[int, int] = {}  # by group: the instances that were chosen when its own proposals had ended
+        self._goals: dict[int, int] = {}  # by group: the chosen watermark when this node's last proposal ended
 
     def settle(self, first: GroupRuntime, groups: Collection[GroupRuntime], timestamps: Timestamps) -> bool:
         """Refuses new proposals. Returns whether the node may stop applying. Call this on the applying thread."""
@@ -94,7 +94,7 @@ class Closing:
             return False
         if (group.proposals.waiting or applier.unproven()) and has_majority(group):
             return True
-        # Other nodes may propose for ever, so the goal does not move.
+        # Fix the goal once, because other nodes may keep proposing for ever.
         return group.applied + 1 < self._goals.setdefault(group.id, engine.chosen())
 
     def make_checkpoints(self, groups: Collection[GroupRuntime], seconds: float) -> None:
@@ -120,7 +120,7 @@ class Closing:
 
     def _write(self, group: GroupRuntime, copy: CopyMonitor) -> None:
         engine, applier = group.engine, group.applier
-        store = CheckpointStore(engine.files())  # the group's own store no longer reads
+        store = CheckpointStore(engine.files())  # the group's own store refuses reads by now
         end, members, older = applier.applied + 1, engine.membership(), store.list()
         if older and older[0].instance >= end:
             return  # a regular checkpoint has just been completed
@@ -148,7 +148,7 @@ class Closing:
         made = make_machines(self._kinds.factory(group.kind))
         if any(made[id_] is each for id_, each in typed.machines.items()):
             raise CheckpointFailed("the factory has returned the failed object, and no new one")
-        factory = {id_: partial(made.pop, id_) for id_ in made}  # no second attempt may get a used object
+        factory = {id_: partial(made.pop, id_) for id_ in made}  # a retry must not reuse an object
         revision = failed.results.revision
         job = MirrorJob(
             str(self._directory), node.node_id, node.incarnation, cut, factory, group=group.id,

@@ -1,7 +1,7 @@
 """Tells the operator which group takes too much of the disk, and stops a group that has used up its share.
 
 A group that cannot make checkpoints keeps its values in files; see :mod:`paxos.group.checkpoints.unapplied`. All such groups of a
-node share as many bytes as the budget of the log, in equal parts.
+node split an allowance equally. The allowance is as large as the log budget.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class LogBudget:
         self._budget = budget
         self._long_since: int | None = None  # the time since which the log has been too long
         self._reported = 0  # the size of the log at the last alarm; 0: the log has been within its budget since then
-        self._told: dict[int, GroupRuntime] = {}  # the groups with files that have had their alarm, by id
+        self._told: dict[int, GroupRuntime] = {}  # by id: the groups whose copied values have raised an alarm
         self._abstaining: set[int] = set()
 
     def check(self) -> None:

@@ -19,15 +19,13 @@ _NOWHERE: Final = types.SimpleNamespace(write=len)
 
 
 class TrialSnapshots:
-    """Tries each group with new values. Use it on the applying thread only."""
+    """Takes a trial snapshot of each group that has new values. Use it on the applying thread only."""
 
     def __init__(self) -> None:
-        self._tried: WeakKeyDictionary[GroupRuntime, tuple[int, int]] = (
-            WeakKeyDictionary()
-        )  # the instance; the next time
-        self._failed: WeakKeyDictionary[GroupRuntime, str] = (
-            WeakKeyDictionary()
-        )  # why the last trial of a group has failed
+        # By group: the instance of the last trial, and the earliest time of the next trial.
+        self._tried: WeakKeyDictionary[GroupRuntime, tuple[int, int]] = WeakKeyDictionary()
+        # By group: why its last trial failed.
+        self._failed: WeakKeyDictionary[GroupRuntime, str] = WeakKeyDictionary()
 
     def step(self, group: GroupRuntime) -> bool:
         """Does one step of upkeep for a group that may have new values."""
@@ -46,7 +44,7 @@ class TrialSnapshots:
         try:
             small = [machine for machine in machines if is_small(machine)]
             for machine in small:
-                begin_snapshot(machine, _NOWHERE)  # a commit has encoded each row of a table already
+                begin_snapshot(machine, _NOWHERE)  # skips table rows: their commits already encoded them
         except Exception as error:
             if failures.last is None:
                 self._failed[group] = f"a trial has shown that {error_text(error)}"

@@ -1,7 +1,8 @@
 """Decides when the groups compare their values, results and states with those of other nodes (rule 19).
 
-These checks wait for the budget of upkeep, which may take minutes with many groups. So each node also sends the checksums of all
-its changed groups to each peer, in one message a second. A difference there decides nothing. It only makes the checks urgent.
+These checks are limited by the upkeep budget, so they may be delayed for minutes with many groups. So each node also sends the
+checksums of all its changed groups to each peer, in one message a second. A mismatch in that message is not conclusive. It only
+makes the checks of that group urgent.
 """
 
 from __future__ import annotations
@@ -29,8 +30,8 @@ class Comparisons:
         self._untold: dict[int, None] = {}
         self._differing: dict[int, int] = {}  # by group: until when its checks are urgent
         self._awaited: dict[int, int] = {}  # the same for groups whose sample the archive needs (rule 75)
-        self._found: set[int] = set()  # the differences that the other nodes have not heard of
-        self._uncompared: dict[int, tuple[int, int]] = {}  # by group, the oldest first: the time and the end of a state
+        self._found: set[int] = set()  # the groups with a mismatch that was not yet reported to the other nodes
+        self._uncompared: dict[int, tuple[int, int]] = {}  # by group, oldest first: a state's time and end instance
         #: The seconds for which the oldest state has waited for its comparison. Any thread may read it.
         self.lag = 0.0
         self._first.peers.on(LatestChecksums, self._on_checksums)
@@ -98,7 +99,7 @@ class Comparisons:
                 same_range and any(map(_differ, results.totals(end), totals))
             ):
                 found.append(id_)
-        self._found.update(found)  # only the leader can begin a check
+        self._found.update(found)  # report these to the peers, because only the leader can begin a check
         self._upkeep.add(self._check_fast_group, fast)
         self._hurry([*found, *message.differing])
 

@@ -1,10 +1,11 @@
 """Keeps the checksums of the last instances across a restart, if the log does not have them yet (rule 19).
 
-The log gets the checksums some seconds after the values, or never if the group fails. If all nodes stop earlier, and start with
-other code, they may all agree on other results. So each node stores its own checksums, and its next replay must match them.
+The log gets the checksums some seconds after the values, or never if the group fails. If all nodes stop before then and restart
+with different code, they may all agree on changed results. So each node stores its own checksums, and its next replay must match
+them.
 
 - A closing node writes them durably, with a sample of each state.
-- A running node writes those of its failed groups, and of its typed states in memory, to a second file. It does so in the
+- A running node writes the checksums of its failed groups, and of its typed states in memory, to a second file. It does so in the
   background, and without a sync. This file outlasts ``kill -9``. A loss of power may damage it, but not the first file.
 """
 
@@ -63,7 +64,7 @@ def _end(tail: Check | None) -> int:
 
 
 def _unsure(group: GroupRuntime) -> bool:
-    """A tail must have the verdict of each failed call below its end. Otherwise it would say that the call has succeeded."""
+    """Whether a verdict is pending. Checksums stored without the verdict would record a failed call as successful."""
     return group.applier.unproven() or bool(group.applier.failed_calls.open)
 
 
@@ -74,15 +75,15 @@ class ShutdownChecksums:
         self._files = files
         self._incarnation = incarnation
         self._background, self._writes = background, Serial(background)
-        self._stored = stored_checksums(files, incarnation)  # those of earlier processes
+        self._stored = stored_checksums(files, incarnation)  # the checksums from earlier processes
         self._next = dict(self._stored)
-        #: The groups that need ``notice`` if they apply more than this instance, by id.
+        #: By group id: an instance. Call ``notice`` once the group has applied a later instance.
         self.watched: dict[int, int] = {}
-        self._waiting: list[GroupRuntime] | None = None  # these wait for the end of the pause; None: no pause
+        self._waiting: list[GroupRuntime] | None = None  # the groups that wait for the end of the pause; None: no pause
         self._unwritten = self._written = self._warned = False
 
     def of(self, group: int) -> Check | None:
-        """Returns what an earlier process has computed for a group."""
+        """Returns the checksums that an earlier process has computed for a group."""
         return self._stored.get(group)
 
     def _encoded(self, size: int = 0) -> bytes:
@@ -107,7 +108,7 @@ class ShutdownChecksums:
 
     def _follow(self, group: GroupRuntime, change: StateChange) -> None:
         if change is StateChange.DIVERGE or isinstance(group.state.error, Diverged):
-            tail = self.of(group.id)  # the results of this process must not keep the right code from starting
+            tail = self.of(group.id)  # discard this run's checksums: they would keep the correct code from starting
         elif change is StateChange.FAIL and not (group.state.differs or _unsure(group)):
             tail = max(self._next.get(group.id), group.applier.machines.results.before_failure, key=_end)
         else:
@@ -152,7 +153,7 @@ class ShutdownChecksums:
                 self._unwritten, self._written = False, True
                 with suppress(FileExistsError):
                     self._files.create(RECENT).close()
-                # Write in place, because some file systems write a file to the disk when it replaces another one.
+                # Write in place, because some file systems flush a file to disk when it is renamed over another one.
                 with self._files.open(RECENT, write=True) as file:
                     file.write(0, self._encoded(file.size))
 
@@ -164,7 +165,7 @@ class ShutdownChecksums:
             self._warned = error is not None
             then()
 
-        with suppress(RuntimeError):  # Python starts no work at its exit. The close still stores the checksums
+        with suppress(RuntimeError):  # no work can start at interpreter exit; closing still stores the checksums
             self._writes.run(work, done)
 
     # -- a closing node

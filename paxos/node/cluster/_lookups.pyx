@@ -7,7 +7,7 @@ from paxos.errors import UnknownGroup
 from paxos.group.tasks.completion import complete_raised, complete_with, nanoseconds
 
 
-# Objects from a free list do not count for the garbage collector, which would otherwise run during each burst of calls.
+# Objects from a free list do not trigger the garbage collector, which would otherwise run during each burst of calls.
 @cython.final
 @cython.freelist(1024)
 cdef class Reference:
@@ -85,7 +85,7 @@ cdef class FastLookups:
         self.first_state, self.first_applier, self.first_chosen = first.state, first.applier, first.engine.chosen
 
     cdef working(self, name):
-        """Returns the group with this name if it takes calls at this node, and nothing speaks against it. Else None."""
+        """Returns the group with this name if it is ready for calls on this node, else None."""
         id_ = self.table.names.get(name) if type(name) is str else None
         group, row = self.running.get(id_), self.table.rows.get(id_)
         if group is None or row is None or id_ in self.failed or id_ in self.table.dropping or not group.state.serves:
@@ -100,7 +100,7 @@ cdef class FastLookups:
         if group is None:
             group = self._group_for(name, id_)
         reference.name, reference.id, reference.seen, reference.group = name, id_, 0, group
-        # If chosen instances wait to be applied, one of them may drop the group. The caller then means the next group.
+        # A chosen but unapplied instance may drop the group. The handle must then refer to the next group with this name.
         if group is not None and not self.first_state.closed and self.first_chosen() <= self.first_applier.applied + 1:
             reference.seen = group.id
         return reference

@@ -1,4 +1,4 @@
-"""Spreads the leaderships of the groups over the nodes, and moves them away from a node that is far or has a slow disk.
+"""Spreads the leaderships of the groups over the nodes, and moves them away from a node with high latency or a slow disk.
 
 Each node hands over only groups that it leads itself, and never to a node with a lower priority. First the busy groups are
 spread. Then the other groups are moved to even out the totals. Only groups with the same voters are counted together. Otherwise
@@ -23,7 +23,7 @@ from paxos.status import Leader
 
 #: ns for which a node gets no groups after it has handed over all its own.
 SPARED: Final = 60 * 10**9
-#: ns until a node that has taken over none of the groups offered to it may get groups again.
+#: The back-off in ns before groups are offered again to a node that took none of the last offer.
 GIVE_AGAIN: Final = 10 * 10**9
 #: The largest number of groups that a node hands over at a time, because its view of the leaders may be out of date.
 MOST: Final = 50
@@ -48,7 +48,7 @@ class Balancer:
         self._scores = scores
         # By group: the version of the leadership that an operator has given to this node, and the score at that time.
         self._appointed: dict[int, tuple[int, float]] = {}
-        self._offers: dict[int, tuple[int, int]] = {}  # by group: its offers to better nodes, and the time of the next
+        self._offers: dict[int, tuple[int, int]] = {}  # by group: hand-over attempts so far, and the time of the next
         self._balanced_for: object = None  # the candidates when the leaderships were last found well spread
         # By (voters, busy), then by node: how many such groups the node led when it was offered more, and the time of the offer.
         self._given: dict[tuple[Voters, bool], dict[int, tuple[int, int]]] = {}
@@ -104,7 +104,7 @@ class Balancer:
                     "log write, and that node needs %.0f ms in all", group_title(group.name),
                     to, *(1000 * seconds for seconds in (*self._scores.lost_with(voters), score)),
                 )  # fmt: skip
-            self._offers[id_] = offers + 1, now + (10**9 << min(offers, 9))  # new values wait during each attempt
+            self._offers[id_] = offers + 1, now + (10**9 << min(offers, 9))  # back off: each attempt stalls writes
             self._scores.rest(voters)
             group.engine.transfer(to, False)
 
@@ -118,7 +118,7 @@ class Balancer:
             self._appointed[message.group] = message.version, self._scores.present(self._voters(message.group))
 
     def _may_give(self, id_: int) -> bool:
-        """Returns whether this node leads a group, and may hand it over. An operator's choice holds until the node gets worse."""
+        """Whether this node leads a group and may hand it over. A leader chosen by an operator stays until its score worsens."""
         group, (version, score) = self._groups[id_], self._appointed.get(id_, (0, 0.0))
         if version and group.leadership.now == Leader(group.node_id, version):
             voters = self._voters(id_)
@@ -180,7 +180,7 @@ class Balancer:
                 name = repr(led[-1].name) if led[-1].name else "the first one"
                 raise NotAvailable(f"no other voter has taken over {len(led)} groups in time, such as {name}")
             wanted = [to] if to else self._willing()
-            # Groups that nobody takes must not keep the others from their turn.
+            # Fewest attempts first, so that groups that no node takes over do not starve the others.
             for group in sorted(led, key=attempts.__getitem__)[:MOST]:
                 nodes = [node for node in wanted if node in group.members.now.voters] or [0]
                 group.engine.transfer(nodes[attempts[group] // ATTEMPTS % len(nodes)], True)

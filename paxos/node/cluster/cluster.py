@@ -47,7 +47,7 @@ from paxos.status import GroupInfo
 
 #: Seconds between two attempts to report the kinds of this node.
 REPORT_AGAIN: Final = 0.25
-#: A refused request for a group is repeated only while this many ns, or half of its time, are left. A later attempt would
+#: A refused request for a group is retried only while this many ns, or half its timeout, are left. A later attempt would
 #: run into the deadline, and its error would hide the reason of the refusal.
 LAST_ATTEMPT: Final = 500_000_000
 #: The last timestamp of the first group confirms the wall clock of this node if they differ by at most this many ns.
@@ -101,9 +101,8 @@ class ClusterRuntime:
         self.deployment = Deployment(groups, versions, tasks)
         self.rollbacks = Rollbacks(first, versions, self.deployment, tasks)
         self._reporting: Task | None = None
-        self._old_below = (
-            0  # until this node has applied the instances below this one, the table may name dropped groups
-        )
+        # The table may list dropped groups until this node has applied all instances below this one.
+        self._old_below = 0
 
     def start(self) -> None:
         """Starts the first group, and with it the engine."""
@@ -127,7 +126,7 @@ class ClusterRuntime:
     def _has_old_groups(self) -> bool:
         """Whether the table may still name groups from before ``paxos recover``.
 
-        The records that replace these groups are in this node's own log. So a caller that waits needs no other node.
+        The records that replace these groups are in this node's own log. So waiting for them does not depend on other nodes.
         """
         if not self._old_below or not self._first.state.serves or self._first.state.needs_checkpoint:
             return False
@@ -138,7 +137,7 @@ class ClusterRuntime:
         self.versions.notice(first)
         groups = self._groups
         groups.follow_table()
-        # Each read of the first group comes here, so the check must be cheap.
+        # This runs for each read of the first group, so the check must be cheap.
         if groups.table.revision != self._told_revision or len(groups.running) != self._told_running:
             self._tell_of_groups()
         self._drops.follow_table()
@@ -150,14 +149,14 @@ class ClusterRuntime:
             self._reporting = first.tasks.start(self._report_kinds())
 
     def _tell_of_groups(self) -> None:
-        # The first two numbers name the set of groups at any node. The others change when a group moves or starts here.
+        # The first two numbers identify the set of groups at any node. The others change when a group moves or starts here.
         table = self._groups.table
         self._told_revision, self._told_running = table.revision, len(self._groups.running)
         self.groups_hash = hash((table.newest, len(table.rows), self._told_revision, self._told_running))
         self.group_changes.tell(self.groups_hash)
 
     def tend_members(self, active: Mapping[int, None]) -> None:
-        """Makes the members of the named groups follow those of the cluster. Call this every second.
+        """Makes the members of the named groups match those of the cluster. Call this every second.
 
         The groups ``active`` have had events since the last call.
         """
@@ -178,10 +177,10 @@ class ClusterRuntime:
     # -- the kinds of this node
 
     def _must_report_kinds(self) -> bool:
-        """Whether the table needs the kinds of this node. Without groups it needs none, so ``kinds=`` then costs nothing."""
+        """Whether the table needs the kinds of this node. Only named groups need them, so an unused ``kinds=`` is free."""
         if not self.steps.any() or self._table.kinds.get(self._first.node_id) == self._reported:
             return False
-        # The versions come first, because the first group of a kind begins with the highest one that its nodes know.
+        # Report the versions first, because the first group of a kind begins with the highest version that its nodes know.
         return self._first.leadership.settled and self.versions.reported
 
     async def _report_kinds(self) -> None:
@@ -220,7 +219,7 @@ class ClusterRuntime:
         self._tasks.start(self._drop(name, force, deadline), completion)
 
     def set_voters(self, completion: Completion, name: str, voters: Iterable[int] | None, timeout: float) -> None:
-        """Gives a group other voters. None: all voters of the cluster. ``completion`` gets the group after it has them."""
+        """Changes the voters of a group. None: all cluster voters. ``completion`` gets the group once the change is complete."""
         checked_name("group", name)
         deadline = self._tasks.now() + nanoseconds(timeout)
         wanted = voter_ids(voters)
@@ -305,7 +304,7 @@ class ClusterRuntime:
             raise obstacle
 
     def _check_first_of_kind(self, name: str, kind: str, voters: list[tuple[int, str]]) -> PaxosError | None:
-        """Returns why a kind cannot get its first group yet, or None. That group binds the schema in the
+        """Returns why a kind cannot get its first group yet, or None. Creating that group binds the kind to the schema in the
         version entries (rule 38)."""
         if self._table.has_groups(kind) or self._table.find(name) is not None:
             return None
@@ -321,7 +320,7 @@ class ClusterRuntime:
     async def _confirmed_wall(self, deadline: int) -> int:
         """Returns the present time in ns, as the wall clocks of a majority confirm it.
 
-        An epoch never falls. So if one clock far ahead set the epoch, later restores would not get distinct epochs (rule 43).
+        An epoch never decreases. If a clock far ahead set the epoch, later restores would not get distinct epochs (rule 43).
         """
         if abs((own := self._wall()) - self._first.agreed.times.wall) <= CLOCKS_AGREE:
             return own
@@ -355,7 +354,7 @@ class ClusterRuntime:
         return found
 
     def _leaving(self, members: Iterable[tuple[int, str]], kind: str) -> list[int]:
-        """Returns those of the members that a new group must do without, because they leave the cluster.
+        """Returns the members that a new group must exclude because they are leaving the cluster.
 
         A node that waits for its successor is a normal voter, unless it died before it could report the kind.
         """

@@ -78,6 +78,6 @@ class DroppedFiles:
             if folder.name[6:].isdecimal() and gone(int(folder.name[6:])):
                 remove_tree(folder, lambda: files.hurried)
                 names.append(folder.name)
-        for folder in list(self._directory.glob(f"{DISCARDED}/*/*")):  # an empty parent may be about to get its folder
+        for folder in list(self._directory.glob(f"{DISCARDED}/*/*")):  # skips empty parents: a move may be in progress
             remove_tree(folder.parent, lambda: files.hurried)
         return len(names)

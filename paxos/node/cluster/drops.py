@@ -1,6 +1,6 @@
-"""Drops groups, so that no name ever stands for two groups that both work (rule 41).
+"""Drops groups, so that no name ever refers to two working groups (rule 41).
 
-A drop has three steps. Each is a record in a log, so the nodes finish a drop by themselves, also after a restart.
+A drop has three steps. Each is a record in a log, so the nodes finish a drop by themselves, even after a restart.
 
 1. ``BeginDrop`` marks the group in the table of groups.
 2. The nodes of the group propose a ``Tombstone`` in the log of the group. No node applies the instance with this record, or a
@@ -44,7 +44,7 @@ class Drops:
         self._table_changed = Signal()
 
     def follow_table(self) -> None:
-        """Call this after the groups of the node have followed the table."""
+        """Call this after the running groups have been updated to match the table of groups."""
         self._table_changed.notify()
         for id_ in self._table.dropping:
             if id_ in self._running and id_ not in self._finishing:
@@ -82,7 +82,7 @@ class Drops:
 
 
 async def _propose_tombstone(group: GroupRuntime, deadline: int) -> None:
-    """Returns when the proposal has ended. No node applies a tombstone, so a chosen one ends with an error, too."""
+    """Returns when the proposal has ended. No node applies a tombstone, so the proposal fails even if it is chosen."""
     ended: Future[None] = Future()
     group.proposals.propose_unapplied(ended, Tombstone(group.id).encode(), deadline)
     await ended.wait()

@@ -1,4 +1,4 @@
-"""The steps by which the members of all groups follow those of the cluster.
+"""The steps that reconcile the members of each group with the members of the cluster.
 
 :mod:`paxos.group.members.group_members` has the rules.
 """
@@ -57,9 +57,9 @@ class MemberSteps:
         self._table = table
         self._running = running
         self._unfit: dict[int, None] = {}  # groups whose members may not be those that the cluster wants
-        self._fitted: object = None  # the state of the cluster that all other groups fit
+        self._fitted: object = None  # the cluster state that all groups outside `_unfit` match
         self._asked: dict[tuple[bytes, ...], int] = {}  # the time at which records were last proposed
-        self._questions = 0  # counts the questions for the members of groups
+        self._questions = 0  # counts the membership requests, to rotate among the nodes
         self._expected = False  # whether the program has asked this node for a group
         self._down_since: dict[int, int] = {}  # the members without a connection, and since when
         self._leaves_since: dict[int, int] = {}  # on the leader: the node whose turn it is to leave, and since when
@@ -71,8 +71,8 @@ class MemberSteps:
     def find_members(self) -> None:
         """Asks for the members of the groups whose members on this node are out of date.
 
-        The group cannot supply its members if all those that this node knows were replaced, either while this node was away, or
-        before it got the group. Then only the table of groups names nodes that know the group.
+        All members that this node knows may have been replaced, while this node was down or before it got the group. Then only
+        the table of groups names nodes that can be asked.
         """
         for id_, version in self._table.versions.items():
             group = self._running.get(id_)
@@ -97,7 +97,7 @@ class MemberSteps:
         leaving = dict.fromkeys(cluster.departing, 0) | self._table.leaving
         staying = staying_voters(cluster.members(0), leaving)
         rows, groups = self._table.rows, self._running
-        # Forget groups that others lead: an event reports a new leadership. Keep applying groups, whose events are delayed.
+        # Forget groups led by other nodes: a new leadership causes an event. Keep groups busy applying, whose events are delayed.
         there = [id_ for id_ in self._unfit if id_ in rows and id_ in groups]
         self._unfit = {id_: None for id_ in there if groups[id_].leads() or groups[id_].applier.applying}
         for id_ in [id_ for id_ in self._unfit if groups[id_].leads()][:MOST_CHECKED]:
@@ -105,7 +105,7 @@ class MemberSteps:
                 break
             row, group = rows[id_], groups[id_]
             del self._unfit[id_]
-            self._unfit[id_] = None  # the others come first the next time
+            self._unfit[id_] = None  # move the group to the end of the queue
             if row.restoring:  # the initial checkpoint would undo a change (rule 73)
                 continue
             members, chosen = group.members.read()
@@ -140,7 +140,7 @@ class MemberSteps:
         return {node for node, up in self._first.engine.node.peers().items() if not up}
 
     def _announced(self, group: int, members: MembershipTable, after: MembershipTable) -> bool:
-        """Whether the table of groups knows the learner that a change adds. If not, tells the table."""
+        """Whether the table of groups knows the learner that a change adds. If not, proposes a record that announces it."""
         for node in after.learners - members.learners:
             if self._table.joining.get(group, {}).get(node) != members.version:
                 self.propose_once(NodeJoining(group, members.version, node).encode())
@@ -148,7 +148,7 @@ class MemberSteps:
         return True
 
     def _hosts(self, row: GroupRow, members: MembershipTable, staying: frozenset[int]) -> frozenset[int] | None:
-        """Returns the voters that a group on some nodes should have. None: first, the table must name other hosts."""
+        """Returns the desired voters of a group with selected hosts, or None if its hosts in the table must change first."""
         hosts = keep = frozenset(row.hosts)
         unable = {node for node in staying if row.kind not in self._table.kinds.get(node, (row.kind,))}
         unable |= self._down_since.keys()
@@ -191,7 +191,7 @@ class MemberSteps:
         elif row.departing or (
             row.role == VOTER and 2 * len((left := cluster.voters - {node}) - down.keys()) <= len(left)
         ):
-            # The removal cannot go on now, so another node may leave. A departing node stays marked, and a voter stays.
+            # The removal is blocked, so give the turn to another node. A departing node stays marked; a voter keeps its vote.
             self.propose_once(NodeLeaving(node, None).encode())
         else:
             return row.role != LEAVING
@@ -202,7 +202,7 @@ class MemberSteps:
         return node in self._leaves_since and self._first.engine.now() - self._leaves_since[node] >= GRACE_PERIOD
 
     def propose_once(self, *records: bytes) -> None:
-        """Proposes records in this order, but not again within some seconds."""
+        """Proposes records in this order, unless the same records were proposed in the last ``ASK_AGAIN`` seconds."""
         now = self._first.engine.now()
         self._asked = {asked: at for asked, at in self._asked.items() if now - at < ASK_AGAIN * 10**9}
         if records not in self._asked:
@@ -225,7 +225,7 @@ class MemberSteps:
         return [name for name in names if name not in given_up]
 
     def waits_for(self, node: int, given_up: Collection[str]) -> list[str]:
-        """Returns sentences that say what the changes of the members wait for. ``node`` is to leave; 0: none."""
+        """Returns sentences that say what the changes of the members wait for. ``node`` is the node to remove, or 0."""
         reached = {self._first.node_id, *(peer for peer, up in self._first.engine.node.peers().items() if up)}
         found = waits_for(self._first.members.now, self._infos(), reached)
         if node and (others := self._table.leaving.copy().keys() - {node}):
@@ -245,7 +245,7 @@ class MemberSteps:
             # Nodes leave one at a time, but this node is to replace the one that is leaving. Queuing would deadlock them.
             return bool(self.held(node, given_up))
         if other := self._waiting_for(node):
-            # The records go together, so that a request to remove the other node cannot take the turn between them.
+            # Propose both records at once, so that a request to remove the other node cannot take the turn between them.
             self.propose_once(NodeLeaving(other, None).encode(), NodeLeaving(node, 0).encode())
             return True
         return not self.leave(node, 0) or bool(self.held(node, given_up))
@@ -265,7 +265,7 @@ class MemberSteps:
         return self._table.leaving.get(node)
 
     def leave(self, node: int, instead: int) -> bool:
-        """Notes that ``instead`` takes the place of ``node`` in all groups. Returns whether this is chosen."""
+        """Proposes that ``instead`` replace ``node`` in all groups. Returns whether that record is already chosen."""
         if self.successor(node) == instead:
             return True
         self.propose_once(NodeLeaving(node, instead).encode())
@@ -276,7 +276,7 @@ class MemberSteps:
         return self._table.removed if self._first.applier.table_applied + 1 >= as_of else None
 
     def note_removal(self, node: int) -> bool:
-        """Notes that a node is removed. Returns whether this is chosen."""
+        """Proposes a record of the node's removal. Returns whether that record is already chosen."""
         if node not in self._table.removed:
             self.propose_once(NodeRemoved(node).encode())
         return node in self._table.removed

@@ -52,7 +52,7 @@ class Builder(Protocol):
 class Groups:
     """All groups of a node. Use it on the applying thread only, except where a method says otherwise.
 
-    At first, ``running`` has only the first group. ``changes`` is the listener of its ``table``.
+    Initially, ``running`` holds only the first group. ``changes`` listens to ``table``.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class Groups:
         self._versions = versions
         self._files = files
         self._following = False  # whether a change has left the queue, but is not carried out yet
-        self._restores = 0  # the restores of the first group that this object has handled
+        self._restores = 0  # the number of restores of the first group that this object has handled
         # The groups in a checkpoint that are not started yet. Meanwhile, the engine votes in them.
         self._unstarted: dict[int, GroupRow] = {}
         #: Why the state machine of a group could not be made, by id.
@@ -131,7 +131,7 @@ class Groups:
     def _follow_checkpoint(self) -> None:
         """Adapts the groups of this node to a table that was restored from a checkpoint.
 
-        The log may have newer groups than the checkpoint. They stay, because they hold the votes of this node.
+        The log may have newer groups than the checkpoint. Those groups are kept, because they hold the votes of this node.
         """
         for id_ in [id_ for id_ in self._engine.group_ids() if self.table.was_dropped(id_)]:
             self._drop(id_)
@@ -139,7 +139,7 @@ class Groups:
         self._files.erase()
 
     def take_changed(self) -> dict[int, None]:
-        """Returns the ids of the groups that are new or have other hosts since the last call."""
+        """Returns the ids of the groups that are new or have changed hosts since the last call."""
         changed, self._changed = self._changed, {}
         return changed
 
@@ -159,12 +159,12 @@ class Groups:
         return row is not None and not self._lives_here(row) and self.first.node_id not in row.voters
 
     def _start(self, row: GroupRow) -> None:
-        """Starts the group if this node is to hold it."""
+        """Starts the group if this node should host it."""
         self._unstarted.pop(row.id, None)
         self._changed[row.id] = None
         if not self._lives_here(row):
             self._moved[row.id] = None
-            # A node that the group is leaving may still lead it, and then has to change its members.
+            # Keep running a group that is moving away: this node may still lead it, and must then change its members.
             if self.first.node_id not in row.voters and row.id not in self._logged:
                 return
         if row.id in self.running:
@@ -208,7 +208,7 @@ class Groups:
             self.running[group.id], self.appliers[group.id] = group, group.applier
 
     def _follow_own_membership(self, change: StateChange) -> None:
-        """Stops all groups after this node has been removed or replaced. The node would never hear of a drop or a successor."""
+        """Stops all groups after this node has been removed or replaced. It would otherwise miss later drops and re-creations."""
         if change is StateChange.LEAVE:
             for group in self.snapshot().values():
                 if group.id:
@@ -247,7 +247,7 @@ class Groups:
         group.close(gone)
 
     def free_moved(self) -> None:
-        """Frees the groups that have moved away, as soon as a checkpoint has all their values that this node knows.
+        """Frees the groups that have moved away, as soon as a checkpoint covers all their locally known values.
 
         If such a group returns, this node continues with the checkpoint.
         """
@@ -315,10 +315,10 @@ class Groups:
             return None  # the table has just changed on another thread
 
     def has_followed(self, name: str) -> bool:
-        """Whether this node has tried to start the group with this name, if it has to."""
+        """Whether this node has tried to start the group with this name, or does not need to."""
         row = self.table.find(name)
         if row is not None and (row.restoring or self._lacks_initial_checkpoint(row)):
-            return row.restoring  # a call fails at once during a restore, but waits for a node that is only late
+            return row.restoring  # a call fails at once during a restore, but waits for a node that merely lags
         if row is None or row.id in self.running or not self._lives_here(row):
             return True
         self._start_now(row)
@@ -343,7 +343,7 @@ class Groups:
         """
         row = self.table.find(name)
         if row is not None and id_ not in (0, row.id):
-            # A restore gives each group a new id, and the table does not say why an id has ended.
+            # A restore gives each group a new id, and the table does not say why an old id is gone.
             behind = "" if self.table.was_dropped(id_) else ", or this node has not caught up"
             raise UnknownGroup(
                 f"this handle is out of date: group {name!r} has been dropped and created again, or the cluster was restored "

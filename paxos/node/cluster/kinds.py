@@ -20,7 +20,7 @@ from paxos.machine.statemachine import (
 
 
 def _classes(factory: object) -> list[type[StateMachine] | None]:
-    """Returns the class of each state machine that a factory makes. None: only a call of a function can tell."""
+    """Returns the class of each state machine that a factory makes. None: unknown until the factory is called."""
     if isinstance(factory, Mapping):
         return [each for make in factory.values() for each in _classes(make)]
     while isinstance(factory, functools.partial):
@@ -63,9 +63,9 @@ class Kinds:
                 logger.warning("the kind %r has raised %r, so its schema is not known", kind, error)
 
     def learn(self, kind: str) -> None:
-        """Finds out the schemas of a kind, unless they are known. Raises each exception of the user's factory.
+        """Finds out the schemas of a kind, unless they are known. Propagates any exception from the user's factory.
 
-        Only an object shows its schema. The first group of the kind gets this object, so the factory is not called in vain.
+        The schema can be read only from an object. The first group of the kind reuses that object, which saves a factory call.
         """
         if self.codes[kind] is not None:
             return
@@ -78,7 +78,7 @@ class Kinds:
         self.codes[kind], self._spare[kind] = code_of(machines), machines
 
     def objects(self, kind: str) -> Mapping[int, StateMachine]:
-        """Returns state machines of a kind that belong to no group. Raises each exception of the user's factory."""
+        """Returns state machines of a kind that belong to no group. Propagates any exception from the user's factory."""
         if kind not in self._spare:
             self._spare[kind] = make_machines(self._source(kind))
         return self._spare[kind]
@@ -119,7 +119,7 @@ class Kinds:
         return machines
 
     def check_versions(self, kind: str, factory: StateMachineFactory, machines: Mapping[int, StateMachine]) -> None:
-        """Raises ConfigError if new state machines know other versions than this node has reported for their kind."""
+        """Raises ConfigError if new state machines support different versions from those reported for their kind."""
         made = known_versions({id_: type(machine) for id_, machine in machines.items()})
         if factory is self._factories.get(kind) and made != self.versions.get(kind, made):
             raise ConfigError(

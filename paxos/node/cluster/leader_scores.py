@@ -1,7 +1,7 @@
 """Finds out whether this node is badly suited to lead. The balancer acts on the result.
 
-The score of a node is its round trip to the nearest majority of some voters, plus the time of its log write. Each node judges
-only itself, and tells the others for which voters it declines to lead. So no node gets a group that it would hand back.
+The score of a node is its round trip to the nearest majority of a set of voters, plus the time of its log write. Each node judges
+only itself, and tells the others for which voter sets it declines to lead. So no node gets a group that it would hand back.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ FACTOR, MARGIN = 2, 0.01
 EVERY, LOSSES = 5, 4
 #: ns for which a node declines to lead after it has handed over. It may have been slow only because it was the leader.
 REST: Final = 600 * 10**9
-#: A longer round trip is ignored while more than this many bytes are queued: any other leader would fill its links, too.
+#: A rise in round-trip time is ignored while more than this many bytes are queued: any other leader would fill its links, too.
 FULL: Final = 8192
 
 
@@ -52,7 +52,7 @@ class Scores:
         self._heard: dict[int, tuple[int, Delays]] = {}  # by node: its newest message, and the time of arrival
         self._losses: dict[Voters, list[Delays]] = {}  # this node's delays in the last lost comparisons
         self._rests: dict[Voters, tuple[int, int]] = {}  # the end and the length of the last rest
-        #: For the voters whose groups this node should hand over: the scores and ids of the better nodes, the best first.
+        #: By voter set whose groups this node should hand over: the scores and ids of the better nodes, best first.
         self.better: dict[Voters, list[tuple[float, int]]] = {}
         first.peers.on(AskDelays, self._receive)
         first.peers.on(Delays, self._receive)
@@ -77,7 +77,7 @@ class Scores:
         now, own = self._engine.now(), self._own()
         self._compare_at = now + EVERY * 10**9
         self._heard = {node: heard for node, heard in self._heard.items() if now - heard[0] < 3 * EVERY * 10**9}
-        # No node can beat a low score, so nodes in a LAN send nothing.
+        # A score below MARGIN cannot be beaten, so nodes in a LAN exchange no messages.
         doubtful = [voters for voters in pools if MARGIN < _distance(own, voters) + (own.log_write or 0) < math.inf]
         lost = {voters: better for voters in doubtful if (better := self._better(own, voters, willing))}
         self._losses = {voters: [*self._losses.get(voters, ()), own][-LOSSES:] for voters in lost}
@@ -118,7 +118,7 @@ class Scores:
         return {(node, voters) for node, (_, delays) in self._heard.items() for voters in delays.declines}
 
     def rest(self, voters: Voters) -> None:
-        """Declines to lead for a while. Call this at a hand-over to a better node. A rest soon after another is twice as long."""
+        """Declines to lead for a while. Call this at a hand-over to a better node. Uses exponential back-off."""
         now = self._engine.now()
         end, length = self._rests.get(voters, (now, 0))
         if now >= end:

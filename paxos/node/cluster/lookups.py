@@ -1,6 +1,6 @@
 """Finds the group for a call that names it, although the table of groups on this node may be out of date (rule 42).
 
-A call that finds a working group uses it: if that group is dropped already, its log has a tombstone, and the call cannot succeed.
+A call that finds a running group uses it. This is safe: if the group was already dropped, its tombstone makes the call fail.
 Only a call that finds its group unknown or dropped asks the first group, with a linearizable read. Afterwards the table has
 every create and drop that returned before the call.
 """
@@ -48,7 +48,7 @@ class Lookups(FastLookups):
         try:
             return self._groups.find(checked_name("group", name), id_)
         except (NotAvailable, UnknownGroup):
-            return None  # only the calls of the handle fail, as at a client
+            return None  # as with a client, creating the handle succeeds, and only its calls fail
 
     def find(self, name: str, id_: int) -> GroupRuntime | None:
         """Like :meth:`Groups.find`. Also returns None while calls wait for this name, so that no call overtakes them."""
@@ -96,7 +96,7 @@ class Lookups(FastLookups):
                 begun.set_result(None)
 
     async def _catch_up(self, call: NamedCall) -> None:
-        """Waits until this node has applied all that the first group has chosen before now."""
+        """Waits until this node has applied everything that the first group had chosen when this call began."""
         first = self._groups.first
         answer: Future[object] = Future()
         seconds = self._left(call)

@@ -1,7 +1,7 @@
 """Finds the groups that can never elect a leader again, for the alarm ``majority-lost``.
 
-A voter that has lost its disk gets its vote back only from a majority of the group (rule 10). So does the successor of a
-removed voter. A group may lack that majority although all its nodes run, so its errors alone would not show the cause.
+A voter that has lost its disk gets its vote back only from a majority of the group (rule 10). The same holds for the successor of
+a removed voter. A group may lack that majority although all its nodes run, so its errors alone would not show the cause.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 
-#: A group raises the alarm after this many ns. It waits because a new host briefly knows only the group's first members.
+#: A group raises the alarm after this many ns. The delay is needed because a new host briefly knows only initial members.
 GRACE_PERIOD: Final = 10 * 10**9
 #: The largest number of groups that one call checks again.
 MOST: Final = 200
@@ -43,7 +43,7 @@ class LostMajorities:
                 if id_ and _lost_voters(group, present):
                     self._since.setdefault(id_, now)
         for id_ in list(self._since)[:MOST]:
-            since = self._since.pop(id_)  # the other groups come first the next time
+            since = self._since.pop(id_)  # moves the group to the end of the queue
             if id_ not in self._running:
                 continue
             group = self._running[id_]

@@ -11,7 +11,7 @@ from paxos.group.system.group_table import GroupTable
 
 #: A group raises the alarm after it has lacked voters for this many ns, if the cluster has no node for it.
 WITHOUT_NODES: Final = 3 * 10**9
-#: The same if the cluster has enough nodes. A new voter needs some time to catch up.
+#: The delay before that alarm if the cluster has enough nodes. A new voter needs some time to catch up.
 WITH_NODES: Final = 60 * 10**9
 #: The largest number of alarms in one second.
 MOST: Final = 50
@@ -25,7 +25,7 @@ class Shortage(NamedTuple):
 
 
 class MissingVoters:
-    """Watches all groups of the ``table``, also those on other nodes. Use it while the ``first`` group is not applying."""
+    """Watches all groups of the ``table``, including those on other nodes. Use it while the ``first`` group is not applying."""
 
     def __init__(self, first: GroupRuntime, table: GroupTable) -> None:
         self._first = first

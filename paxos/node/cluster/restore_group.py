@@ -1,4 +1,4 @@
-"""Gives a new group an old state, while the cluster runs (rule 73). :mod:`paxos.offline.backups.restore_group` is the tool.
+"""Restores an old state into a new group of a live cluster (rule 73). :mod:`paxos.offline.backups.restore_group` is the tool.
 
 The old state comes as the *initial checkpoint*. Its instance ``start`` is far above any instance that the empty group chooses.
 
@@ -74,7 +74,7 @@ class GroupRestorer:
         self._lacking: list[GroupRuntime] = []
 
     def tend(self) -> None:
-        """Call this every second. No leader tells a node that it lacks the initial checkpoint, so each node must ask."""
+        """Call this every second. Looks for missing initial checkpoints, because no leader announces them."""
         for ticket, restore in list(self._restores.items()):
             if restore.made.done() and restore.group not in self._table.restoring:
                 del self._restores[ticket]
@@ -89,11 +89,12 @@ class GroupRestorer:
             group.state.await_initial_checkpoint(group in self._lacking)
 
     async def plan(self, name: str, kind: str, voters: list[int] | None, deadline: int) -> SeedPlan:
-        """Raises the errors that are certain before the tool begins its long work."""
+        """Returns the plan. Fails early if the restore cannot succeed, before the tool begins its long work."""
         first = self._first
         if kind not in self._kinds:
             raise ConfigError(f"this node does not know the kind {kind!r}, only {[*self._kinds[1:]]}; add it to kinds=")
-        # Only kinds= promises separate states. The first group may have its state in a global, or in a file.
+        # Only classes in kinds= are required to keep their objects independent. The first group may have its state in a global,
+        # or in a file.
         for machine in () if kind else map(unwrapped, first.applier.by_id.values()):
             if not machine.restore.__module__.startswith("paxos."):
                 raise ConfigError(
@@ -137,7 +138,7 @@ class GroupRestorer:
             restore.group = row.id
             return row
 
-        self._tasks.start(create(), restore.made)  # it goes on without its caller, so that `cancel` finds the group
+        self._tasks.start(create(), restore.made)  # the task outlives its caller, so that `cancel` finds the group
         row, versions = await restore.made, self._first.agreed.versions
         return row.id, row.epoch, versions.version_of(kind), versions.rules_of(kind).code
 
@@ -203,7 +204,7 @@ class GroupRestorer:
         return False
 
     async def cancel(self, ticket: str, group: int, deadline: int) -> bool:
-        """Drops the group, unless it is open. Returns whether it is surely gone. ``group`` is 0 if the tool lacks the id."""
+        """Drops the group, unless its restore has finished. Returns whether it is surely gone. ``group`` is 0 if unknown."""
         if not group and (restore := self._restores.get(ticket)) is not None:
             async for _ in self._tasks.attempts(deadline):
                 if restore.made.done():

@@ -20,12 +20,12 @@ from paxos.machine.inspection import UNVERSIONED
 
 #: The shortest wait for a timer, in seconds. It limits the rate of instances if a state machine's timer is always due.
 SOON: Final = 0.01
-#: Seconds until a node looks again whether a due stamp was chosen.
+#: Seconds until a node rechecks whether a due timestamp was chosen.
 AGAIN: Final = 0.25
 #: The longest wait for a timer, in seconds. A longer wait is split into several.
 LONGEST: Final = 3600
-#: Only the clocks of running processes know the time since the last timestamp, so restarts lose it. Therefore a leader writes a
-#: timestamp after SHARE of the wait for a timer: at least SAVE_AFTER seconds, and at most ``LONGEST``.
+#: The time since the last timestamp is known only in memory, so a restart loses it. Therefore a leader writes a
+#: timestamp after SHARE of a timer's delay has passed: at least SAVE_AFTER seconds, and at most ``LONGEST``.
 SHARE, SAVE_AFTER = 1 / 20, 60
 #: A close writes no timestamp for a timer that is due within this many ns. The timer might fire after the last checkpoint.
 SHORT: Final = 10**9
@@ -33,7 +33,7 @@ SHORT: Final = 10**9
 CLOSE: Final = 5 * 10**9
 #: Seconds between the instances that bring a new version to idle groups.
 APART: Final = 0.002
-#: The engine is told again if the wall clock has moved by this many ns against the steady clock.
+#: The engine gets a new offset once the wall clock has drifted by this many ns against the steady clock.
 MOVED: Final = 10**6
 #: An agreed time that is this many seconds ahead of the wall clocks raises an alarm.
 FAR_AHEAD: Final = 60
@@ -79,9 +79,9 @@ class Timestamps:
         self._versions = versions
         self._running = running
         self._wall = wall
-        self._wall_offset: int | None = None  # what the engine was told last
+        self._wall_offset: int | None = None  # the last offset passed to the engine
         # These have the ids of groups as keys.
-        self._told: dict[int, tuple[int, bool]] = {}  # what the engine was told last
+        self._told: dict[int, tuple[int, bool]] = {}  # the last arguments passed to `set_timestamps`
         self._timers: dict[int, int] = {}  # the time in ns at which the timestamp is checked again
         self._seen: dict[int, _Seen] = {}
         #: The steady time is at most this number plus the clock of the node. group/calls/_batches.pyx uses and sets it, too.
@@ -145,7 +145,7 @@ class Timestamps:
         self.bounds[group.id] = group.agreed.times.steady - proposed_at
 
     def steady_bound(self, group: GroupRuntime) -> int | None:
-        """Returns a time in ns that the steady time of a group has not passed yet. May be called on any thread.
+        """Returns an upper bound in ns for the steady time of a group. May be called on any thread.
 
         None: ``note_answer`` was not called yet. The log alone gives no bound, because its last instance may be old.
         """
@@ -177,7 +177,7 @@ class Timestamps:
             self._set_timer(group, max(min(left, LONGEST), least))
 
     def save_time(self, group: GroupRuntime) -> None:
-        """Call this when the node begins to close. Otherwise a timer could lose the time that it has waited."""
+        """Call this when the node begins to close. Logs the elapsed time, which a pending timer could otherwise lose."""
         due, seen = group.agreed.due, self._seen.get(group.id)
         if due is not None and seen is not None and due - seen.steady - (self._tasks.now() - seen.at) > SHORT:
             propose_timestamp(group)
@@ -206,7 +206,7 @@ class Timestamps:
         if group.leads() and group.leadership.now != seen.leader:
             return 0  # a new leader logs the time that it has measured, which a restart would lose
         wait = (agreed.due - seen.steady) / RATE / 1e9
-        spread = 1 - group.id * 37 % 256 / 1024  # many groups must not wake together
+        spread = 1 - group.id * 37 % 256 / 1024  # jitter, so that the groups do not all wake at once
         return min(wait, min(max(wait * SHARE, SAVE_AFTER), LONGEST) * spread) - (self._tasks.now() - seen.at) / 1e9
 
     def _set_timer(self, group: GroupRuntime, seconds: float) -> None:
@@ -223,6 +223,6 @@ class Timestamps:
         if left is None:
             return
         if left <= 0 and not self._loses_majority(group):
-            # A leader whose live code is in force does not know that this node waits for the first timestamp.
+            # Even a follower proposes the first timestamp: a leader whose live code is in force does not know that it is needed.
             propose_timestamp(group, as_follower=group.agreed.typed.waits and not group.agreed.typed.begun)
         self.update(group, group.peers.stretch(AGAIN) if left <= 0 else SOON)

@@ -53,12 +53,12 @@ class NodeSnapshot:
     """The figures of a node and of its groups."""
 
     status: NodeStatus
-    #: Whether the native thread, and whether the applying thread, has stood still for ``stuck_limit``.
+    #: Whether the native thread and the applying thread, respectively, have been stalled for ``stuck_limit``.
     stuck: tuple[bool, bool]
     log_size: int
     disk_free: int
     links: dict[int, EngineLink]
-    #: The times of log writes, and the times from an ACCEPT until its instance is chosen.
+    #: The latency of log writes, and the latency from an ACCEPT until its instance is chosen.
     histograms: tuple[_Histogram, _Histogram]
     #: Whether this node has kinds of groups, and so may have named groups.
     has_kinds: bool

@@ -1,4 +1,4 @@
-"""Measures the limits that refuse writes. The alarms, the status and the metrics all follow from ``Alarms.limits``."""
+"""Measures the limits that refuse writes. The alarms, the status and the metrics are all derived from ``Alarms.limits``."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class LimitWatcher:
 
 
 def fullest(groups: Iterable[GroupRuntime]) -> list[Limit]:
-    """Returns each limit once, for the group that has used the largest part of it. Any thread may call this."""
+    """Returns each limit once, for the group that is closest to that limit. Any thread may call this."""
     limits = [limit for group in groups for limit in group.alarms.limits]
     rising = sorted(reversed(limits), key=lambda limit: limit.used / limit.allowed)  # among equals, the first one wins
     return list({limit.name: limit for limit in rising}.values())

@@ -29,7 +29,7 @@ from paxos.status import GroupInfo
 
 #: Seconds to wait for the members that have a connection.
 WAIT: Final = 2.0
-#: A member counts as silent if it has answered no question that was asked within this many ns.
+#: A member counts as silent if it has answered no request that is younger than this many ns.
 FRESH: Final = 3 * 10**9
 #: Two wall clocks agree if they differ by at most this many ns, as for the alarm ``clock-wrong``.
 CLOCKS_AGREE: Final = 5 * 10**9
@@ -45,13 +45,13 @@ class MemberView(Struct, frozen=True):
 
     node_id: int
     role: str  #: as in :class:`paxos.Member`
-    address: str  #: the stored one, or else that in ``cluster=`` of the node that has made the overview
+    address: str  #: the stored address, or else the address in ``cluster=`` of the node that has made the overview
     incarnation: str
     replaces: int | None
     connected: bool
     answers: bool
     release: str | None = None
-    lag: int | None = None  #: the most chosen instances that one of its groups has not applied
+    lag: int | None = None  #: the largest number of chosen but unapplied instances in any of its groups
     leads: int | None = None  #: the number of named groups that it leads
     disk_free: int | None = None  #: bytes
     log_write: float | None = None  #: mean seconds of its last log writes; also None after a minute without writes
@@ -59,9 +59,9 @@ class MemberView(Struct, frozen=True):
     code: list[str] | None = None  #: checksums of the code that its next start may need; also None if it cannot tell
     links: list[LinkFact] | None = None  #: to the members that it reaches
     archive_lag: float | None = None  #: seconds; also None without an archive
-    archive_id: int | None = None  #: equal for members that share an archive; also None until it has reached one
+    archive_id: int | None = None  #: equal for members that share an archive; also None until the first access
     comparison_lag: float | None = None  #: seconds
-    limits: list[Limit] | None = None  #: each for the group that has used the largest part of it
+    limits: list[Limit] | None = None  #: each limit, for the group that is closest to it
 
 
 class GroupView(Struct, frozen=True):
@@ -108,10 +108,10 @@ class Overview(Struct, frozen=True):
     members: list[MemberView]
     problems: list[Problem]
     alarms: list[AlarmView]  #: the active ones come first
-    waiting: list[str]  #: what changes of the members, new versions of the rules and paused groups wait for
+    waiting: list[str]  #: the reasons why membership changes, upgrades and paused groups are waiting
     group_count: int  #: the number of named groups
-    attention: int  #: at least this number of them has problems or changes
-    groups: list[GroupView]  #: up to 100 of these, the worst first
+    attention: int  #: a lower bound on the number of groups with problems or changes
+    groups: list[GroupView]  #: up to 100 groups with problems or changes, the worst first
     slow: list[Problem]  #: the slow commands and calls of the last five minutes; they do not change the health
     cluster_id: str | None = None  #: None while the node has no cluster
     cluster_age: float | None = None  #: seconds since the cluster was formed, restored or recovered
@@ -121,7 +121,7 @@ def take_overview(runtime: NodeRuntime, wait: float = WAIT, *, every_group: bool
     """Asks the other members, and returns the overview. Returns None if the node is closed. May be called on any thread.
 
     Blocks up to ``wait`` seconds for their answers, which the applying thread receives. On that thread, and in the simulator,
-    give 0: the overview then has the answers to a call in the last 3 seconds. ``every_group``: list all groups.
+    pass 0: the overview then uses the answers to any call in the last 3 seconds. ``every_group``: list all groups.
     """
     if runtime.first.closed:
         return None
@@ -155,7 +155,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     outages = list(_outages(runtime, leader, facts, reached, native))
     problems = outages + list(_problems(own, views, facts, native, python))
     alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
-    # Only an option can cause the alarm `insecure`, so the operator has chosen it.
+    # Ignore the alarm `insecure`: only an option causes it, so the operator has accepted the risk.
     degraded = problems or any(g.problems for g in groups) or any(a.active and a.kind != "insecure" for a in alarms)
     kinds = {row.kind for row in runtime.groups.table.rows.copy().values()}  # a kind without groups needs no upgrade
     waiting = list(waits_for(members, infos, reached)) if members.members else []
@@ -174,7 +174,7 @@ def _paused(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]
     ids = sorted({id_ for told in facts.values() for id_ in told.paused})
     if names := [rows[id_].name if id_ else "" for id_ in ids if not id_ or id_ in rows]:
         titles = ", ".join(map(group_title, names[:10])) + " and others" * (len(names) > 10)
-        several = "--all" if "" in names else "--group NAME"  # a restored copy would repeat the effects of its original
+        several = "--all" if "" in names else "--group NAME"  # resuming a restored copy would repeat side effects
         option = several if len(names) > 1 else f"--group {shlex.quote(names[0])}"
         yield f"timers, outbox and queues are paused in {titles}. To allow them: paxos admin resume {option}"
 
@@ -204,7 +204,7 @@ def _member(member: Member, configured: str, connected: bool, facts: Facts | Non
 def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
     peer_clocks = {node: told.wall - told.asked for node, told in facts.items()}
     for node, told in facts.items():
-        # The engine does not report that a clock is right again.
+        # The engine does not report that a clock was corrected. So end the alarm here if most clocks agree with this one.
         agreeing = sum(abs(wall - peer_clocks[node]) <= CLOCKS_AGREE for wall in peer_clocks.values())
         ended = "clock-wrong" if 2 * agreeing > len(peer_clocks) else None
         for alarm in told.alarms:
@@ -223,7 +223,7 @@ def _outages(
     own, voters = runtime.engine.node_id, runtime.first.members.now.voters
     lost = [node for node in voters if node not in reached]
     voteless = [node for node in voters if node in facts and facts[node].troubles.get(0) == NO_VOTE]
-    if stuck:  # this node is as good as cut off, and its knowledge of the leader and of its connections is old
+    if stuck:  # this node is as good as cut off, and its knowledge of the leader and of its connections is stale
         yield Problem(
             f"the native thread of node {own} stands still", "Check its disk. Ask another node about the rest"
         )
@@ -307,7 +307,7 @@ def _problems(
 def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk: float) -> Iterator[Problem]:
     if apart := [other for other in facts.unreached if other in answering and other not in facts.obstacles]:
         yield Problem(f"node {node} cannot reach {node_names(apart)}", _CHECK_NETWORK)
-    if facts.disk_free < LITTLE_ROOM and not facts.disk_full:  # a full disk has its alarm
+    if facts.disk_free < LITTLE_ROOM and not facts.disk_full:  # a full disk has its own alarm
         yield Problem(f"the disk of node {node} has only {facts.disk_free >> 20} MiB free", HELP["disk-full"].advice)
     if facts.log_write is not None and facts.log_write > slow_disk:
         yield Problem(
@@ -323,7 +323,7 @@ def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk:
 
 
 def _notable(groups: Groups, facts: dict[int, Facts], reached: Collection[int]) -> list[GroupInfo]:
-    """Describes the groups that need attention. Thousands of groups may have the same voters, so only one is checked."""
+    """Describes the groups that need attention. Checks only one group per placement, because there may be thousands."""
     table, rows = groups.table, groups.table.rows.copy()
     ids = {*table.dropping.copy(), *table.joining.copy(), *(id_ for told in facts.values() for id_ in told.troubles)}
     ids.update(table.restoring.copy())

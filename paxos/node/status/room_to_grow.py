@@ -11,7 +11,7 @@ from paxos.group.tasks.messages import RoomLeft
 
 #: Bytes for further spare segments of the log, and for the small writes that do not check for room.
 RESERVE: Final = 64 << 20
-#: The sum over all groups is cached for this many ns per group. So even thousands of groups take a small share of the time.
+#: The sum over all groups is cached for this many ns per group. So summing stays cheap even with thousands of groups.
 _SUM_LASTS: Final = 500_000
 
 
@@ -19,20 +19,19 @@ def largest_states(room: int, policy: CheckpointPolicy) -> int:
     """Returns the bytes that all states on disk may have, if they share ``room`` bytes with their checkpoints and the log."""
     # Three copies besides the kept checkpoints: the next checkpoint, the state, and its copy during a large change or long read.
     copies, shared = policy.kept + 3, room - RESERVE
-    return max(
-        shared // (copies + 1), (shared - policy.budget) // copies, 0
-    )  # the log takes one more copy, or its budget
+    # The log needs the space of one more copy, or its budget if that is less.
+    return max(shared // (copies + 1), (shared - policy.budget) // copies, 0)
 
 
 class Room:
-    """The room of this node, and the last report of every other node. Any thread may call :meth:`of`."""
+    """The disk space left on this node, and the last report of every other node. Any thread may call :meth:`of`."""
 
     def __init__(self, running: Mapping[int, GroupRuntime], policy: CheckpointPolicy, free: Callable[[], int]) -> None:
         self._running, self._policy, self._free = running, policy, free
         self._engine, self._peers = running[0].engine.node, running[0].peers
         self._sums, self._summed_until = (0, 0), 0
-        self._heard: dict[int, tuple[RoomLeft, int]] = {}  # each with the size of the own states at its arrival
-        self.has_states = False  # at the last sum
+        self._heard: dict[int, tuple[RoomLeft, int]] = {}  # by node: its report, and the local state size on arrival
+        self.has_states = False  # whether the last sum found any state on disk
         self._peers.on(RoomLeft, self._note)
 
     def _stored(self) -> tuple[int, int]:
@@ -70,7 +69,7 @@ class Room:
                 self._peers.send(node, own)
 
     def of(self, group: GroupRuntime) -> tuple[int, int]:
-        """Returns the bytes that a group can add and change: at a majority of its voters, and without filling this node."""
+        """Returns the bytes that a group can add, and change, without filling this node or too many voters for a majority."""
         if not group.checkpoints.stored_bytes():
             return 0, 0
         own, size, up, voters = self._own(), self._stored()[0], self._engine.peers(), group.members.now.voters

@@ -11,7 +11,7 @@ from paxos.group.group import GroupRuntime
 from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.node.upkeep import Upkeep
 
-#: Seconds between two calls in an idle group. Its files may change without values.
+#: Seconds between two calls of ``local_status`` in an idle group, whose files may change even without new values.
 _IDLE: Final = 10
 
 

@@ -30,7 +30,7 @@ from paxos.node.status.room_to_grow import Room
 
 #: A group counts as caught up while at most this number of chosen instances is not applied.
 MAX_LAG: Final = 1000
-#: ns between two questions. Callers in between share the answers, so many callers cost the members no more than one.
+#: The minimum ns between two polls of the members. Callers in between share the answers, so more callers add no load.
 AGAIN: Final = 500_000_000
 #: The time of a log write is averaged over this many seconds with writes. Seconds older than ``MINUTE`` do not count.
 SECONDS_OF_WRITES: Final = 10
@@ -51,7 +51,7 @@ _WHILE_FAILED: Final = {
 
 
 def printable(text: str) -> str:
-    """Replaces the characters that could change a terminal, or that UTF-8 cannot encode."""
+    """Replaces the characters that could control a terminal, or that UTF-8 cannot encode."""
     return text_of_peer(text.encode(errors="replace"))
 
 
@@ -116,7 +116,7 @@ class Survey:
                 self._changed.notify_all()
 
     def note_log_writes(self) -> None:
-        """Call this once a second. The mean since startup would hide a disk that has just become slow."""
+        """Call this once a second. Samples the log write totals: a mean since startup would hide a newly slow disk."""
         if (written := self._all_writes()) != self._written:
             self._writes.append((self._engine.now(), *self._written))
             self._written = written

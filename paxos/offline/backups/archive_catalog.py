@@ -1,4 +1,4 @@
-"""Says what an archive has of each group, and which moments it can restore. It reads only names and heads."""
+"""Lists each group's data in an archive, and the moments that can be restored. It reads only names and heads."""
 
 from __future__ import annotations
 
@@ -57,9 +57,9 @@ class ArchivedGroup:
     name: str
     kind: str
     periods: list[Period]
-    """The oldest comes first. A gap lies between two of them."""
+    """Oldest first. Consecutive periods are separated by a gap."""
     current: bool
-    """False: the group lives, and is known to have newer values than the last period."""
+    """False: the group still exists, and is known to have newer values than the last period."""
     dropped: bool
 
 
@@ -149,11 +149,11 @@ class Catalog:
         progress("reading the index of the archive", 0, 1)
         known = len(self.damage)
         self._read_heads()
-        #: Whether the archive has unidentified values. They may be the newest values of any group.
+        #: Whether some object heads are unreadable. Those objects may hold the newest values of any group.
         self.lacks_heads = len(self.damage) > known
         if not self.signature and self.damage:  # probably the key is wrong
             raise DamagedBackup(self.damage[0])
-        self.schemas = archive.schemas(self.damage)  # last, because a node uploads them before the values
+        self.schemas = archive.schemas(self.damage)  # read last, because a node uploads schemas before their values
         progress("reading the index of the archive", 1, 1)
 
     def _read_heads(self) -> None:
@@ -172,7 +172,7 @@ class Catalog:
         unnamed = [f"checkpoints/{saved.name}" for id_ in idle for saved in self.checkpoints[id_]]
         for head in in_parallel(archive.store, lambda name: archive.sound_head(name, Index, self.damage), unnamed):
             self._note(head or Index())
-        for saved in self.checkpoints[0][-1:]:  # the values that have marked a copy may have expired
+        for saved in self.checkpoints[0][-1:]:  # the packs that marked the cluster as a copy may have expired
             self.copy |= (archive.sound_head(f"checkpoints/{saved.name}", Index, []) or Index()).copy
 
     def _note(self, index: Index) -> None:
@@ -238,7 +238,7 @@ class Catalog:
         return ArchivedGroup(id_, self.name_of(id_), self.rows[id_].kind if id_ else "", periods, current, dropped)
 
     def refusal(self, id_: int, why: str, advice: str = "") -> RecoveryRefused:
-        """Returns the error for a moment that cannot be restored. ``why`` ends before the name of the group."""
+        """Returns the error for a moment that cannot be restored. The name of the group is appended to ``why``."""
         periods = "; ".join(map(str, self.describe(id_).periods[-10:])) or "nothing"
         damage = f", as far as it is not damaged: {listed(self.damage, '; ')}" if self.damage else ""
         if self._older and not advice:
@@ -246,7 +246,7 @@ class Catalog:
         return RecoveryRefused(f"{why} {group_title(self.name_of(id_))}. It can restore {periods}{damage}{advice}")
 
     def runs(self, packs: set[str]) -> Iterator[tuple[str, Run]]:
-        """Yields the runs in these packs, each with the name of its pack. A pack that cannot be used goes to ``damage``."""
+        """Yields the runs in these packs, each with the name of its pack. Unusable packs are reported in ``damage``."""
 
         def read(name: str) -> list[tuple[str, Run]]:
             try:

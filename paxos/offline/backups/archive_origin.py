@@ -43,7 +43,7 @@ class ArchivedCluster:
         first = self._sources.get(0) or self._fetch_needed(0, limit)
         self._table, self._schemas, self._table_in_log = _cluster_after(first)
         rows = [row for row in self._table.rows.values() if row.id not in self._table.dropping and not row.restoring]
-        # A group that is ahead of an upgrade in the first group would wait for its schema for ever.
+        # Limit the version: a group that is ahead of the first group's upgrades would wait for its schema for ever.
         self._fetch({
             row.id: limit._replace(version=(self._schemas.newest(row.kind) or math.inf) + 1)
             for row in rows if row.id in catalog.rows and row.id not in self._sources
@@ -103,7 +103,7 @@ class ArchivedCluster:
         return needed
 
     def _refuse_loss(self) -> None:
-        """Raises RecoveryRefused if the new cluster would lack something that the old one had at the moment."""
+        """Raises RecoveryRefused if the new cluster would lack something that the old one had at the restore point."""
         advice = ". Choose another moment, or accept the loss (--accept-loss)"
         for each in self._sources.values():
             if each.has_gap:
@@ -157,7 +157,7 @@ def _numbers(source: ArchiveSource) -> dict[str, int]:
 
 
 def _recovered(source: ArchiveSource) -> SalvagedGroup:
-    # A value stays skipped even if the decision came after the moment.
+    # A value stays skipped even if the decision came after the restore point.
     skipped = [pair for each in source.skips.instances.values() for pair in each.items()]
     late = [batch_value(SKIPS, [Skip(*value).encode()]) for value, at in skipped if value.instance < source.end <= at]
     checkpoint = next((Checkpoint("the archive", source.store.files, each) for each in source.checkpoints), None)

@@ -65,12 +65,12 @@ class ArchiveSource(GroupSource):
         # Even the first group gets a prefix, so no node can find a checkpoint here.
         self.store, self.checkpoints = CheckpointStore(files.part(f"u{id_}-")), []
         self.first = self.end = 0
-        self._chain: int | None = 0  # before `first`. None: the values may have gaps, and give no state
+        self._chain: int | None = 0  # the chain checksum before `first`. None: values only, possibly with gaps
         self._runs: list[tuple[int, int, int, int, int]] = []  # first, end, chain before, offset and size in the spool
         self._chains: dict[int, set[int]] = defaultdict(set)  # by instance: the checksums of the runs that end there
         #: The time of the last timestamp, and of the first one after the end, in ns. 0: none is known.
         self.time = self.next_time = 0
-        #: The versions that are in force at the beginning, and come into force later.
+        #: The versions that are in force at the beginning, or that come into force later.
         self.versions: set[int] = set()
         #: The changes of the members and of the leader.
         self.changes: list[Value] = []
@@ -125,7 +125,7 @@ class ArchiveSource(GroupSource):
             self._chains[run.end].add(run.chain)
 
     def _linked(self) -> Iterator[tuple[int, tuple[int, int, bytes, int, int, int]]]:
-        """Yields the values whose chain checksums continue each other; see ``values_of_run``."""
+        """Yields the values whose chain checksums form an unbroken chain; see ``values_of_run``."""
         at, chain = self.first, self._chain
         for first, end, before, offset, size in sorted(self._runs):
             if at < end and (first <= at or self._chain is None):
@@ -161,7 +161,7 @@ class ArchiveSource(GroupSource):
         self.complete = self.end == limit.instance
 
     def _is_tombstone(self, instance: int, value: Value) -> bool:
-        """Also notes skipped values, because the uploader may have read the record of a skip before its node knew of the skip."""
+        """Also records skips in ``skips``: the uploader may have archived a skip record before its own node applied it."""
         records = [data for _, machine, data in value.values() if machine == SKIPS]
         for skipped in filter(None, map(skipped_by, records)):
             if self.skips.decided(skipped) is None:
@@ -193,7 +193,7 @@ class ArchiveSource(GroupSource):
 
 
 def fetch_values(catalog: Catalog, sources: Iterable[ArchiveSource], spool: IO[bytes]) -> None:
-    """Gives the sources their values and their ends. It reads each pack once, however many groups share it."""
+    """Loads the values of each source, and finds its end. Reads each pack once, however many groups share it."""
     by_id = {source.id: source for source in sources}
     for _, run in catalog.runs({name for source in by_id.values() for name in source.packs()}):
         if run.group in by_id:

@@ -20,7 +20,7 @@ from paxos.offline.backups.restore import Backup, opened_backup
 from paxos.offline.replay import GroupSource, cluster_state, known_name, rows_by_name, scratch_files
 from paxos.offline.stopped_node import Progress, silent
 
-#: No record of an excerpt has more bytes.
+#: The maximum size of an excerpt record in bytes.
 _LARGEST: Final = 1 << 28
 _instance: Final = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, list[bytes]]]]).decode
 
@@ -30,7 +30,7 @@ class _Copy(GroupSource):
         self.name, self.progress, self.skips, self.checkpoints = name, progress, SkipList(), []
         self.store = CheckpointStore(stack.enter_context(scratch_files()))
         self._log: IO[bytes] = io.BytesIO(bytes(4))  # the records with the instances
-        self._stored = True  # whether they can be read again
+        self._stored = True  # whether `_log` can be read again
         self._head: Head | None = None
 
     def earliest(self) -> tuple[int, int] | None:
@@ -55,7 +55,7 @@ class _Copy(GroupSource):
         for manifest in map(Manifest.decode, head.manifests):
             self.take(manifest, self._pieces(manifest, records))
         self._stored = again or bool(head.manifests)
-        if self._stored:  # a restore may take long, and the node would delete its log meanwhile
+        if self._stored:  # buffer the stream: the node could truncate its log during a long restore
             self._log = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
             shutil.copyfileobj(stream, self._log)
 
@@ -77,7 +77,7 @@ def _records(stream: IO[bytes]) -> Iterator[bytes]:
 
 
 def groups_in_backup(backup: Backup, names: Collection[str], progress: Progress = silent) -> Generator[GroupSource]:
-    """Yields the wanted groups that a backup has. Each is valid until the next. For errors, see :func:`group_in_backup`."""
+    """Yields the wanted groups of a backup, each valid until the next is yielded. For errors, see :func:`group_in_backup`."""
     with opened_backup(backup, progress) as reader:
         for section in reader.sections():
             head, manifest = section.head, section.manifest

@@ -45,7 +45,7 @@ from paxos.status import BackupInfo
 
 Backup = str | os.PathLike[str] | BinaryIO
 
-#: The numbers in a membership are below these limits; see native/protocol/_types.pxd. The new cluster needs room above them.
+#: The numbers in a membership are below these limits; see native/protocol/_types.pxd. They leave headroom for the new cluster.
 _LIMITS: Final = {"instance": 1 << 55, "version": (1 << 31) - 1, "leadership": 1 << 62, "lease_ns": 60 * 10**9 + 1}
 #: The table of groups has at most _TABLE bytes, plus _ROW bytes for each group.
 _TABLE, _ROW = 4 << 20, 4 << 10
@@ -83,7 +83,7 @@ def restore(
     :param before: for an archive: a past time with a zone, or an instance of ``group``, at whose time all other groups end.
         None: the newest state.
     :param cluster_id: chooses one of several clusters in an archive.
-    :param code: returns the state machines of a kind, or None. The kind of the first group is empty.
+    :param code: returns the state machines of a kind, or None. The kind of the first group is the empty string.
     :param accept_loss: leave out the groups that are missing, and end a group at a gap of the archive. The result names them.
     :raises UnknownVersion: ``code`` cannot apply the values in the archive.
     :raises ConfigError: a file cannot be opened, ``to`` is not empty, or the node ids cannot be used.
@@ -131,7 +131,7 @@ def opened_backup(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
             nonlocal at
             try:
                 data = file.read(size)
-            except OSError as error:  # for an OSError, the caller would blame the disk of the new cluster
+            except OSError as error:  # wrap it: the caller would blame an OSError on the disk of the new cluster
                 raise DamagedBackup(f"{name}, offset {at}: it cannot be read ({error}). Use another copy") from error
             at += len(data)
             return data
@@ -217,7 +217,7 @@ class _InMemory(PieceFile):
 
 
 def _numbers(reader: BackupReader, manifest: Manifest) -> dict[str, int]:
-    """Returns the checked numbers from which the new cluster continues counting."""
+    """Returns the validated counters from which the new cluster continues."""
     try:
         fields = membership_fields(manifest.membership) | {"instance": manifest.instance}
     except (struct.error, ValueError) as error:

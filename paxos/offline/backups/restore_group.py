@@ -1,4 +1,4 @@
-"""Brings one group back under a new name, in a running cluster (rule 73).
+"""Restores one group under a new name, in a running cluster (rule 73).
 
 :mod:`paxos.node.cluster.restore_group` is the node's side.
 """
@@ -29,7 +29,7 @@ from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.verbs import VERBS
 
-#: Seconds for one call.
+#: The timeout of one call, in seconds.
 CALL_TIMEOUT: Final = 10.0
 
 
@@ -45,7 +45,7 @@ class RestoredGroup:
     unconfirmed: int
     """The number of replayed instances whose results no checksum confirms."""
     warning: str | None
-    """Names a call that has raised an exception in the replay, if the log does not say whether it did so on the nodes."""
+    """Names a call that raised an exception in the replay, if the log does not say whether it also raised on the nodes."""
 
 
 def restore_group(
@@ -67,7 +67,7 @@ def restore_group(
 
     :param kind: the kind of the new group. Default: the kind of the old group. The first group has the empty kind.
     :param voters: the nodes of the new group. Default: those of the old one.
-    :param timeout: seconds for a majority of these nodes to fetch the state.
+    :param timeout: how many seconds to wait until a majority of the voters has fetched the state.
     :raises ChangeRefused: the name is taken.
     :raises ConfigError: the code does not fit, or has no checkpoints.
     :raises UnknownVersion: the code of a version is missing.

@@ -1,1 +1,1 @@
-"""The work of ``paxos freeze`` and ``paxos admin accept-code``."""
+"""Implements ``paxos freeze`` and ``paxos admin accept-code``."""

@@ -14,7 +14,7 @@ from paxos.offline.stopped_node import StoppedNode
 
 
 def accept_code(directory: str | os.PathLike[str]) -> dict[str, AcceptedCode]:
-    """Notes the operator's permission in a data directory, and returns it by kind.
+    """Records the operator's permission in a data directory. Returns the accepted code of each kind.
 
     :raises ConfigError: the node has no typed state, or it has other members and its code has stopped no group. Or
         the state before a failed instance cannot be rebuilt.
@@ -31,9 +31,8 @@ def accept_code(directory: str | os.PathLike[str]) -> dict[str, AcceptedCode]:
             noted = schemas.stopped.get(kind, {})
             stops = {id_: stop for id_, stop in noted.items() if _still_holds(stop, kind, node.checkpoint_files(id_))}
             if stops or alone:
-                earlier = (
-                    schemas.accepted[kind].stops if stops and kind in schemas.accepted else {}
-                )  # replays need the earlier stops
+                # Keep the earlier stops, because replays need them.
+                earlier = schemas.accepted[kind].stops if stops and kind in schemas.accepted else {}
                 accepted[kind] = AcceptedCode(schemas.newest(kind), earlier | stops, alone)
         if not accepted:
             raise ConfigError(

@@ -47,9 +47,9 @@ def _check_out(revision: str, beside: Path, into: Path) -> Path:
 
 
 def earlier_files(name: str, checkout: str) -> dict[int, tuple[dict[str, bytes], list[str]]]:
-    """Returns a copy and the mistakes of each state machine that ``MODULE:CLASS`` had in a folder, or in a revision of git.
+    """Returns the copy's files and the determinism mistakes of each state machine of ``MODULE:CLASS`` in an earlier checkout.
 
-    This process must have imported the present module. Raises ConfigError.
+    ``checkout`` is a folder or a git revision. This process must have imported the current module. Raises ConfigError.
     """
     file = file_of(name.partition(":")[0])
     path = Path(file.path).resolve()

@@ -30,7 +30,7 @@ _HEAD: Final = """\
 # mypy: ignore-errors
 """
 
-#: The offsets of some bytes in a module, and the text that replaces them.
+#: The start and end offsets of a byte range in a module, and the text that replaces the range.
 _Edit = tuple[int, int, str]
 
 
@@ -47,7 +47,7 @@ class Extract:
                 raise self._refusal(f"{kind.__qualname__} is not defined at the top level of a .py file. Move it there")
         self._kept = {piece.node for piece in (*reach.tokens, *classes.values())}
         self._globals = {each: label for each, label in reach.labels.items() if isinstance(each, NameTarget)}
-        #: The modules that have a part in the copy.
+        #: The modules that contribute code to the copy.
         self.modules = {each.module for each in reach.tokens} | {each.module for each in self._globals if each.module}
         self.modules |= {module for module, _ in reach.trail} | reach.whole
         for module in self.modules:
@@ -57,7 +57,7 @@ class Extract:
         self._known = rules_of(owner).known.classes
         targets = [each for each in Reach(owner, ROOTS[:-1]).labels if isinstance(each, NameTarget)]
         self._counted = {each for target in targets for each in self.constants.named(target)}  # in the checksum
-        if not mistakes_in(owner):  # then the commands only log their settings
+        if not mistakes_in(owner):  # without mistakes, commands use their settings only for logging
             objects = [each for each in self._counted if is_settings_class(type(each.value)) and not each.is_allowed]
             parts = {part for each in objects for part in self.constants.behind(each)}
             self._counted -= {*objects, *(each for each in parts if isinstance(each.value, enum.EnumType))}
@@ -145,7 +145,7 @@ class Extract:
         if not pieces:
             return True
         behind = self.constants.behind(variable)
-        if isinstance(value, type) and variable.is_code:  # a class of settings has nothing to do with the other classes
+        if isinstance(value, type) and variable.is_code:  # a settings class is independent of the other classes
             classes = [each for each in behind if isinstance(each.value, type)]
             is_related = issubclass(value, BaseException) or bool(type.__subclasses__(value))
             return is_related or any(each in self._counted or each.value in self._known for each in classes)
@@ -155,7 +155,7 @@ class Extract:
             return True
         if not self._is_setting(variable):
             return any(each.is_code for each in behind)
-        # A table that the copied code fills is a cache.
+        # A collection that the copied code writes to is a cache.
         setup = {node for each in behind for node in self.constants.makers(each)}
         code = [node for _, node, _ in self._reach.tokens if isinstance(node, DEFINITIONS) and node not in setup]
         written = {name for node in code for _, use in writes_of(node) for name in use.path}
@@ -186,7 +186,7 @@ class Extract:
         return result
 
     def _edits(self, module: Module, top: ast.stmt, text: _Lines) -> Iterator[_Edit]:
-        """Removes the members that nothing reaches, and makes the imports relative."""
+        """Yields the edits that remove unreachable class members and make the imports relative."""
         unused = {each.node for each in self._reach.outline.members} - self._kept
         waiting: list[ast.AST] = [top]
         for parent in waiting:
@@ -225,7 +225,7 @@ class Extract:
 
 
 class _Lines:
-    """The bytes of a module. The columns of a syntax tree count bytes."""
+    """The source of a module as bytes, because the columns in a syntax tree are byte offsets."""
 
     def __init__(self, text: str) -> None:
         self._data = text.encode() + b"\n"

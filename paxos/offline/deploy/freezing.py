@@ -41,7 +41,7 @@ from paxos.status import GroupInfo
 _ABOUT: Final = (
     '"""Frozen copies of state machines, written by `paxos freeze`. Deploy them with the rest of the code."""\n'
 )
-#: The last line of the facts of a copy names the checksum of the copy before it.
+#: Begins the last line of a copy's __init__.py. That line names the checksum of the previous copy.
 _FOLLOWS: Final = b"# follows "
 
 
@@ -54,7 +54,7 @@ def typed_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
 def code_to_keep(
     own: str | None, locations: Collection[str], used: Mapping[int, int | None], groups: Collection[GroupInfo]
 ) -> dict[str, set[str]]:
-    """Returns the checksums that the archive ``own`` needs, and each backup or archive in ``locations``.
+    """Returns the code checksums needed by the archive ``own``, and by each backup or archive in ``locations``.
 
     ``used`` has the id of each member's archive. Raises ConfigError unless all these archives are given.
     """
@@ -73,7 +73,7 @@ def code_to_keep(
             f"the archive of node {min(missing)} may need old copies, so no copy was removed. Name that archive, or a new copy "
             "of its folder, with --keep-for, or give the node's settings with -c. The node must have reached that archive"
         )
-    # A group may still wait for its first upload.
+    # A group may be missing from the archives because its first upload is still pending.
     seen = {id_ for catalog in ours for id_ in catalog.rows}  # a dropped group may have had the same name
     for kind, name in {each.kind: each.name for each in groups if ours and each.id not in seen}.items():
         title = f"the group {name!r}, which the given archives lack,"
@@ -89,7 +89,7 @@ def _code_in_backup(backup: str) -> set[str]:
 
 
 def _code_in_archive(catalog: Catalog) -> set[str]:
-    """Returns the checksums of the code that any moment of a cluster in an archive may need. Raises PaxosError."""
+    """Returns the checksums of the code that may be needed to restore any archived moment of a cluster. Raises PaxosError."""
     if catalog.damage:
         raise DamagedBackup(f"the archive may need any code, so no copy was removed: {catalog.damage[0]}")
     oldest = {kind: catalog.schemas.newest(kind) for kind in catalog.schemas.bound}
@@ -129,7 +129,7 @@ def _warnings_for_callers(old: ClassRules, new: ClassRules) -> Iterator[str]:
 
 
 def _way_forward(old: StateSpec, new: StateSpec) -> Iterator[str]:
-    """Yields what an upgrade will do. Raises TypeError if nodes would refuse it."""
+    """Yields lines that describe what an upgrade will do. Raises TypeError if nodes would refuse the upgrade."""
     had, has = conversions_in(schema_of(old)), conversions_in(schema_of(new))
     had.check_count(has)
     yield from (f"warning: {each}" for each in had.edits_in(has))
@@ -180,7 +180,7 @@ def proven_files(machine: StateMachine) -> dict[str, bytes]:
 
 
 class CopySeries:
-    """The copies of the class of a new ``machine``. The methods yield lines for the user, and raise ConfigError."""
+    """The frozen copies of one class. ``machine`` is a new object of it. Methods yield output lines, and raise ConfigError."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine, self._owner = machine, type(machine)
@@ -211,7 +211,7 @@ class CopySeries:
         return bool(self._copies) and self._copies[-1].facts == self._facts
 
     def add_earlier(self, files: Mapping[str, bytes]) -> Iterator[str]:
-        """Adds the copy from an earlier checkout, before that of the present code."""
+        """Inserts the copy from an earlier checkout before the copy of the present code."""
         earlier = Package(self._next(), files)
         if same := [each for each in self._copies if each.facts.checksum == earlier.facts.checksum]:
             yield f"{_shown(same[-1].folder)} has the earlier code already"
@@ -233,7 +233,7 @@ class CopySeries:
         if (refusal := refusal_of([self._owner])) is not None:
             if not self._has_present_rules():
                 raise refusal
-            yield f"warning: {refusal}"  # this code may be in force
+            yield f"warning: {refusal}"  # only a warning, because this code may be in force already
         earlier = self._copies[:-1] if self._has_present_rules() else self._copies
         changes = [*self._changes(earlier)] if earlier else []
         if self.is_complete():
@@ -270,7 +270,7 @@ class CopySeries:
         yield from remarks
 
     def _check_branches(self) -> None:
-        """A deleted copy leaves a gap in the numbers. Without a gap, each copy must follow the one before it."""
+        """Checks that each copy names the previous copy as its predecessor, unless a deletion has left a gap in the numbers."""
         for before, copy in itertools.pairwise(self._copies):
             follows = copy.files[INIT].partition(_FOLLOWS)[2].strip().decode()
             if copy.number == before.number + 1 and follows not in ("", before.facts.checksum):

@@ -83,7 +83,7 @@ REPORT: Final = "recovered.json"
 FLUSH: Final = 1 << 20
 _SKIPS: Final = SKIPS.to_bytes(4, "little")
 FORMATION, FORMED, PROMISE, LEARN, WATERMARK, BASE, DROPPED = 3, 4, 5, 7, 8, 9, 11
-#: The largest number of records about groups in one instance.
+#: The maximum number of records for the table of groups in one instance.
 RECORDS: Final = 256
 NOTHING: Final = Value(0, 0, b"")
 
@@ -119,7 +119,7 @@ class SalvagedGroup:
     end: int
     round: int
     leadership: int
-    """The new cluster uses only higher rounds and versions of the leadership than these."""
+    """The new cluster's rounds and leadership versions are all higher than ``round`` and ``leadership``."""
     lease: int
 
     @classmethod
@@ -144,7 +144,7 @@ def _unchecked(value: Value) -> Value:
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """All that a new cluster is made from."""
+    """The data from which a new cluster is made."""
 
     signature: str
     """The signature of the old cluster."""
@@ -157,7 +157,7 @@ class Origin:
     table_in_log: bool = False
     """Whether ``first.values`` has records for the table. These records must never be applied to the new table."""
     copy: bool = False
-    """Whether the old cluster lives on. Then no client moves to the new one, and all its groups are paused (rules 43 and 47)."""
+    """Whether the old cluster keeps running. If so, no client moves to the new one, whose groups are paused (rules 43 and 47)."""
     # These fields only describe the result; see NewCluster.
     lost_groups: tuple[str, ...] = ()
     cut_short: dict[str, int] = field(default_factory=dict)
@@ -332,7 +332,7 @@ def renewed_groups(
 ) -> tuple[list[bytes], GroupTable, list[tuple[GroupRow, SalvagedGroup]]]:
     """Gives each group a new id, new members and an epoch from ``epoch`` on, in the table of groups.
 
-    Returns the records that do this, the table after them, and the new rows of the groups that are kept.
+    Returns the records that make these changes, the resulting table, and the new rows of the groups that are kept.
     """
     table = copy.deepcopy(origin.table)
     records: list[bytes] = []
@@ -383,7 +383,7 @@ def group_values(records: list[bytes]) -> list[Value]:
 
 
 def _table_file(table: GroupTable) -> tuple[ManifestEntry, list[bytes]]:
-    """Returns the entry and the pieces of a checkpoint's file with this table."""
+    """Encodes the table as a checkpoint file. Returns the file's manifest entry and its pieces."""
     table.snapshot(out := io.BytesIO())
     data = out.getvalue()
     pieces = [data[at : at + PIECE] for at in range(0, len(data), PIECE)]
@@ -430,7 +430,7 @@ class ClusterMaker:
             raised = [NewEpoch(epoch, parent, self.origin.copy, self.signature.hex()).encode()]
             recovered = self.origin.first
             if records and not self.origin.table_in_log:
-                # With the old table in the checkpoint, a node would hand out the old groups until it applies the records.
+                # Replace the checkpoint's table, or a node would hand out the old groups until it applies the records.
                 self._write_group(0, recovered, logs, self._membership(), group_values(raised), table)
             else:
                 self._write_group(0, recovered, logs, self._membership(), group_values(raised + records))
@@ -473,7 +473,7 @@ class ClusterMaker:
         )  # fmt: skip
 
     def _members_of(self, row: GroupRow, recovered: SalvagedGroup) -> bytes:
-        """Returns the encoded first membership of another group. Its log has no earlier changes of the members."""
+        """Returns the encoded first membership of a named group. Its log has no earlier changes of the members."""
         return membership_bytes(
             1, {node: self.incarnations[node] for node in row.hosts}, leadership=recovered.leadership,
             leader_as_of=recovered.end, lease=recovered.lease, settled=0,
@@ -505,7 +505,7 @@ class ClusterMaker:
             log.append(BASE, group, first, base)
         values: Iterator[tuple[int, Value]] = itertools.chain(recovered.values, enumerate(more, end))
         if group:
-            # Old changes of the members would bring old members back.
+            # Replace old membership changes with no-ops, because they would bring old members back.
             values = ((instance, NOTHING if value.kind == "change" else value) for instance, value in values)
         chain, skips = self._write_values(group, values, chain, (first, end), list(logs.values()))
         for files in targets:

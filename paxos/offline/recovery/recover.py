@@ -43,7 +43,7 @@ class Recovery:
     Use this class in a ``with`` block. Inside the block the directories are locked, so no node can start on them.
 
     ``quarantined``: whether to use the logs in ``quarantine/`` as well. ``copies``: whether the directories are copies,
-    such as backups. Then they may also be those of a majority. The directories are never changed. Not thread-safe.
+    such as backups. Copies may come from a majority of the nodes. The directories are never changed. Not thread-safe.
 
     :raises StorageError: no new cluster may be made from these directories, or a node uses one of them.
     :raises ConfigError: a directory is not a data directory, or is named twice.
@@ -70,7 +70,7 @@ class Recovery:
         self.groups: dict[int, Judgement] = {}
         #: The groups of the old cluster.
         self.table = GroupTable()
-        #: Whether the kept log has records for the table, so that the table in the checkpoint is not the last one.
+        #: Whether the kept log has records that change the table of groups. If so, the checkpoint's table is out of date.
         self.table_in_log = False
         self.report: RecoveryReport
 
@@ -187,7 +187,7 @@ class Recovery:
             except RecoveryRefused as error:
                 raise RecoveryRefused(f"group {row.name!r}: {error}") from error
             if row.restoring and found.kept <= row.start:
-                continue  # a group with later instances is kept: the first group may have lost its `EndRestore`
+                continue  # unfinished restore; with later instances, the first group may just have lost `EndRestore`
             if found.kept < row.start or (found.kept == 0 and found.may_be_lost_from is not None):
                 report.lost_groups.append(LostGroup(row.name, "its values are in none of these directories"))
                 continue
@@ -202,7 +202,7 @@ class Recovery:
         return report
 
     def _advice_for_groups(self) -> str:
-        """Returns what to do about groups without a majority, if the first group has one."""
+        """Returns advice about the groups that lack a majority, for the case that the first group has a majority."""
         if not any(survivor.others for survivor in self.survivors):
             return ""
         self.first.judge()
@@ -225,7 +225,7 @@ class Recovery:
                 self.table_in_log = True
 
     def _dropped(self, group: int) -> bool:
-        """Returns whether the group is being dropped, or a node has dropped it. The table may lack the records for this."""
+        """Returns whether the group is being dropped, or a node has dropped it. The table may lack the drop's records."""
         if group in self.table.dropping:
             return True
         return any(s.log.has_dropped(group) for s in self.survivors if s.state != "distrusted")

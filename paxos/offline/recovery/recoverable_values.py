@@ -289,9 +289,9 @@ def _voters(rows: list[dict[str, Any]]) -> tuple[list[int], set[Who]]:
 
 
 class Judgement:
-    """Examines what the surviving logs and checkpoints have of one group.
+    """Examines the data of one group in the surviving logs and checkpoints.
 
-    ``first`` is the encoded table of the first members. The first group has this table in its logs instead.
+    ``first`` is the encoded table of the group's initial members. It is None for the first group, whose logs contain that table.
     """
 
     def __init__(
@@ -323,7 +323,7 @@ class Judgement:
 
     @property
     def reached(self) -> bool:
-        """Whether a majority of the voters is here, so that the group can go on without a recovery."""
+        """Whether a majority of the voters' logs has survived, so that the group can continue without a recovery."""
         return all(electorate.reached for electorate in self.electorates)
 
     def values(self) -> Iterator[tuple[int, Value]]:

@@ -163,7 +163,7 @@ class _Walk:
 
 @dataclass(slots=True)
 class Survivor:
-    """One log, and what it has of one group. The log is the present log of a node, or an old log that was moved to
+    """One log, and its data for one group. The log is the present log of a node, or an old log that was moved to
     ``quarantine/``."""
 
     path: str
@@ -220,7 +220,7 @@ class Survivor:
                     yield instance, value.change()
 
     def of(self, group: int) -> Survivor:
-        """Returns what this log has of another group. Call ``read`` first.
+        """Returns this log's data for another group. Call ``read`` first.
 
         A complete log without records of the group proves that the node has accepted nothing in this group.
         """
@@ -274,7 +274,7 @@ class Survivor:
         return [] if files is None else files.names()
 
     def _walk(self, progress: Progress) -> None:
-        # Each other group begins with a BASE record.
+        # Only the first group can start at instance 0 implicitly. Every other group begins with a BASE record.
         walk = _Walk(self.log, self.group == 0 and self.log.numbers()[0] == 1)
         record = None
         try:

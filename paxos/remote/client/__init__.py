@@ -1,1 +1,1 @@
-"""The connection of another process to a node. It loads no engine."""
+"""The client's side: connects another process to a node. This package does not load the engine."""

@@ -21,7 +21,7 @@ from paxos.status import Leader
 #: ``post(begin, done, *arguments)`` calls ``begin(link, done, *arguments)`` in the event loop of a link.
 Post = Callable[..., None]
 
-#: Seconds within which a watch must reach a node. Afterwards the client knows no leader.
+#: Seconds within which a watch must reach a node. After this timeout, the client reports the leader as None.
 _REACH: Final = 1.0
 #: Seconds before a watch asks again, after no node could answer.
 _PAUSE: Final = 0.25
@@ -35,7 +35,7 @@ def ask(link: ClientLink, done: Completion, group: TargetGroup, name: str, timeo
             f"this call concerns one node, but the client may use any of {link.addresses}. Nothing was sent. Connect "
             "another client with only the address of the node that you mean"
         )
-    # The operator's decision was about the old cluster, so not even a first attempt may go to a new cluster (rule 47).
+    # Pin an operator's call to the present cluster: after a move, not even a first attempt may go to the new one (rule 47).
     moves = link.cluster_identity.moves if verb.right not in FOR_PROGRAMS else None
     changes = verb.effect is not VerbEffect.NONE
     link.begin(Call(Then(done, verb.decode), group, name, timeout, (arguments,), changes, moves=moves, hold=verb.hold))
@@ -49,7 +49,7 @@ class Watch:
 
     def __init__(self, group: TargetGroup, name: str) -> None:
         self._group, self._name = group, name
-        self._newest = 0, 0  # the moves of the client, and the version of the value
+        self._newest = 0, 0  # the client's count of cluster moves, and the newest version seen
 
     def next_change(self, post: Post, done: Completion, known: object) -> Callable[[], None]:
         """With ``post`` bound, this method is a :data:`paxos.group.tasks.callbacks.NextChange`."""
@@ -74,7 +74,7 @@ class Watch:
             logger.error("a client no longer calls %r after changes: %s", call, error)
 
     async def _next(self, link: ClientLink, known: list[object], *, may_refuse: bool = False) -> object:
-        """Asks nodes until the value is not in ``known``. Returns it, or ENDED.
+        """Asks nodes until the value is not in ``known``. Returns the new value, or ENDED.
 
         With ``may_refuse``, raises the refusal of the last node, for example of one that does not hold the group.
         """
@@ -100,9 +100,9 @@ class Watch:
                 await pause
 
     def _taken(self, value: Leader | Members | int | None, moves: int) -> list[object]:
-        """Returns a list with the value for the caller, or an empty one. ``value`` is None if no node has reported one.
+        """Filters out stale values. Returns a list of at most one value to report. ``value`` is None if no node reported one.
 
-        The next node of a client may lag behind, but the versions of one cluster must not go back.
+        The client may switch to a node that lags behind, but within one cluster the reported versions must never decrease.
         """
         if isinstance(value, int):  # the hashes of the groups have no order
             return [value]

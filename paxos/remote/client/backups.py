@@ -19,7 +19,7 @@ class FetchedBackup(PartStream):
     The backup has a connection of its own. So it delays no calls, and stays at its node when the client switches to another
     one. ``post`` is :meth:`ClientLink.post` for any thread. ``close`` may be called on any thread, and ends a waiting read.
 
-    ``args`` begin the backup. A read fails after ``stall`` seconds without a reply. ``progress`` tracks checkpoints.
+    ``args`` are for the first call. A read fails after ``stall`` seconds without a reply. ``progress`` tracks checkpoints.
     """
 
     def __init__(

@@ -1,6 +1,6 @@
 """Lets a waiting thread make its call on a second connection, without a hand-over to the thread of the link (rule 39).
 
-This *direct connection* leads to the present node of the link, and carries one call at a time. It makes only the first
+This *direct connection* goes to the link's current node, and carries one call at a time. It makes only the first
 attempt, and handles only success. Every other outcome goes to the link, which continues as if it had made that attempt itself.
 """
 
@@ -34,10 +34,10 @@ from paxos.remote.rpc.replies import VERSION, decode_error
 
 #: A client opens its direct connection after this many calls. Most short programs thus need no second connection.
 WARM: Final = 16
-#: Seconds for which all calls use the link after two calls have overlapped. On the link, calls can share a request.
+#: After two calls have overlapped, all calls use the link for this many seconds, because there they can share a request.
 SHARED: Final = 0.05
-_DIAL: Final = 2.0  # seconds for each step of a connection, and between two connections
-_LOOK: Final = 50  # ms between two checks of the link and the time, while a call waits
+_DIAL: Final = 2.0  # the timeout of each step of connecting, and the pause between attempts, in seconds
+_LOOK: Final = 50  # while a call waits: ms between checks for a closed link or a timeout
 
 _Form = Callable[[Any], object] | None
 
@@ -48,9 +48,9 @@ class _DirectConnection:
     def __init__(self, link: ClientLink, wire: Wire) -> None:
         self._link, self.wire, self.moves = link, wire, link.cluster_identity.moves
         self._parser: Any = hiredis.Reader(replyError=decode_error)
-        self._buffer = bytearray(1 << 16)  # more than a record of TLS, so no bytes wait where `poll` does not see them
+        self._buffer = bytearray(1 << 16)  # larger than a TLS record, so no bytes stay buffered unseen by `poll`
         self._number = 0
-        self._last: tuple[object, bytes] = None, b""  # what the last request says, and its bytes
+        self._last: tuple[object, bytes] = None, b""  # the fields of the last request, and its encoding
         self.poller = select.poll()
         self.socket = socket.socket(wire.transport.get_extra_info("socket").family)
         #: The size limit for a value. Within this limit, a request fits the empty buffer of the socket, so sending never waits.
@@ -72,11 +72,11 @@ class _DirectConnection:
                 self.socket = context.wrap_socket(
                     self.socket, server_hostname=endpoint[0], do_handshake_on_connect=False
                 )
-                self.socket.do_handshake()  # a step of its own, so that a fork finds the socket
+                self.socket.do_handshake()  # a separate step, so that a fork meanwhile finds `self.socket`
         self.socket.setblocking(False)
         self.poller.register(self.socket, select.POLLIN)
         if not isinstance(endpoint, str) and (args := login.args()):
-            self._greet("PING")  # a port that needs TLS must not get the password without it
+            self._greet("PING")  # PING first, so that a TLS port never gets the password in cleartext
             self._greet("AUTH", *args)
         node = Identity.of(self._greet("HELLO", VERSION))
         # One address may lead to several nodes. A stale read at another one could miss what the link has seen.
@@ -108,7 +108,7 @@ class _DirectConnection:
                             return ConnectionError("the node has closed it")
                         parser.feed(self._buffer, 0, size)
                     except (BlockingIOError, ssl.SSLWantReadError):
-                        pass  # a part of a record of TLS
+                        pass  # only part of a TLS record has arrived
                     while (reply := parser.gets()) is not False:
                         if type(reply) is list and len(reply) > 1 and reply[0] == number:
                             return reply[1]
@@ -130,12 +130,12 @@ class _DirectConnection:
 class Direct:
     """A link's direct connection, for any thread but that of the link. ``resume`` is :meth:`LinkThread.resume`.
 
-    A method for a call returns False if it has sent nothing. The caller then gives the call to the link.
+    ``begin``, ``read`` and ``execute`` return False if they have sent nothing. The caller then gives the call to the link.
     """
 
     def __init__(self, link: ClientLink, resume: Callable[..., None]) -> None:
         self._link, self._resume, self._pid = link, resume, os.getpid()
-        # A thread claims the connection with `pop`. Ctrl-C could leave a lock held; here the connection is just replaced.
+        # A thread claims the connection with `pop`, not a lock: Ctrl-C could leave a lock held. A lost connection is replaced.
         self._idle: list[_DirectConnection] = []
         self._conn: Callable[[], _DirectConnection | None] = lambda: None
         self._calls = 0
@@ -143,7 +143,7 @@ class Direct:
 
     def _take(self, group: TargetGroup, size: int) -> _DirectConnection | None:
         """Returns the connection, if a call of this size can use it now."""
-        # Only the link binds a handle (rule 41). A server that is written in C may fork without telling Python.
+        # Only the link binds a handle to a group id (rule 41). Check the pid, as a C server may fork without telling Python.
         if (
             monotonic() < self._shared_until
             or (group.wire_name and "\0" not in group.wire_name)
@@ -183,7 +183,7 @@ class Direct:
         if monkey is not None and monkey.is_anything_patched():  # has_greenlets() would miss patched sockets
             return  # greenlets share a thread with the link, so there is no hand-over to save
         if wire is not None and wire.open and wire.node_id and not self.sockets():
-            with suppress(OSError, RuntimeError):  # without a further descriptor or thread, the link makes all calls
+            with suppress(OSError, RuntimeError):  # if descriptors or threads run out, the link makes all calls
                 self._conn = weakref.ref(conn := _DirectConnection(self._link, wire))
                 threading.Thread(target=self._connect, args=[conn], name="paxos-dial", daemon=True).start()
 
@@ -267,7 +267,7 @@ class Direct:
         return [conn.socket] if (conn := self._conn()) is not None and conn.socket.fileno() >= 0 else []
 
     def close(self) -> None:
-        """Call this after the end of the link. A thread that is using the connection closes it itself."""
+        """Closes the idle connection. Call this after the link has ended. A thread that is using the connection closes it."""
         with suppress(IndexError):
             while True:
                 self._idle.pop().socket.close()

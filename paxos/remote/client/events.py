@@ -22,7 +22,7 @@ from paxos.remote.rpc.replies import decode_error
 
 #: Seconds within which a call must reach a node.
 _REACH: Final = 1.0
-#: Seconds before a channel begins again after an error.
+#: Seconds before a channel restarts after an error.
 _PAUSE: Final = 0.1
 #: Seconds between two searches for closed feeds.
 _SWEEP: Final = 1.0
@@ -71,7 +71,7 @@ class _Classes:
 
 
 class _Channel:
-    """The feeds of a client in one group, and their source. ``key`` has the wire name and the moves of the group."""
+    """A client's feeds in one group, and the source of their events. ``key`` is the group's ``(wire_name, moves)``."""
 
     checks = 0
 
@@ -117,7 +117,7 @@ class _Channel:
         self._send()
 
     def _send(self) -> None:
-        """Sends a call, unless one waits at the node and there is nothing new to ask."""
+        """Sends a call, unless an earlier call is still pending at the node and there is nothing new to ask."""
         if (now := self._link.loop.time()) >= self._swept_at + _SWEEP:
             self._swept_at = now
             for id_ in [id_ for id_, member in self._members.items() if member.feed.closed]:
@@ -190,7 +190,7 @@ class _Channel:
             self._remove(news.id, None if news.error is None else decode_error(news.error), at_node=False)
 
     def _fail(self, error: BaseException) -> None:
-        """Ends the feeds that cannot go on. The others begin again, perhaps at another node."""
+        """Ends the feeds that cannot survive this error. The other feeds resubscribe, perhaps at another node."""
         now, was_bound = self._link.loop.time(), self._group.bound
         for member in self._members.values():
             member.feed.unfollow()
@@ -206,7 +206,7 @@ class _Channel:
                 if member.since is not None and now - member.since >= member.feed.timeout:
                     self._remove(id_, _gave_up(error, member.feed.timeout))
             elif not (isinstance(error, UnknownGroup) and was_bound and not member.group.bound):
-                self._remove(id_, copied(error))  # else a new handle may mean a new group with this name
+                self._remove(id_, copied(error))  # an unbound handle retries instead: a new group may have the name
         if self._link.closed:
             self._send()
         elif not self._sending:

@@ -1,6 +1,6 @@
 """Connects a client to one of several nodes. When that node is gone, the client continues at another node.
 
-A call is tried again only if it was certainly not executed, or if it changes nothing. It is never tried again in another
+A call is retried only if it was certainly not executed, or if it changes nothing. It is never retried in another
 cluster (rule 47). All objects belong to one event loop.
 """
 
@@ -44,15 +44,15 @@ from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.replies import VERSION, Limits, Raised, decode_error
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
 
-#: A call waits this number of seconds longer than its time limit, because the node knows best how the call has ended.
+#: A call waits this many seconds beyond its timeout for the node's answer, because the node knows the outcome best.
 GRACE: Final = 0.5
-_RECEIVED: Final = 1 << 16  # bytes that are received at once
-_CHECK_PERIOD: Final = 0.05  # seconds between two checks for late calls
-_DIAL: Final = 1.0  # seconds for each step of a connection to one node
+_RECEIVED: Final = 1 << 16  # the size of the receive buffer, in bytes
+_CHECK_PERIOD: Final = 0.05  # seconds between two checks for timed-out calls
+_DIAL: Final = 1.0  # the timeout of each step of connecting to a node, in seconds
 _PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
-#: A call may have no time limit, so TCP must notice a machine that has died. This takes 10 + 3 * 5 seconds.
+#: TCP keepalive settings. A call may have no timeout, so TCP must detect a dead machine. This takes 10 + 3 * 5 seconds.
 KEEPALIVE: Final = 10, 5, 3
-_MOST_KNOWN: Final = 10_000  # names whose groups a link remembers
+_MOST_KNOWN: Final = 10_000  # the maximum number of group names that a link caches
 _THIN: Final = "has not answered in time, but data was still on its way. A slow network needs a longer timeout="
 _SILENT: Final = "no answer"
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
@@ -76,19 +76,19 @@ class Sent(NamedTuple):
     moves: int
     seconds: float
     outcome: object
-    """The answer of the node, or ConnectionError, or a TimeoutError that says whether data was still on its way."""
+    """The answer of the node, or ConnectionError, or a TimeoutError that says whether data was still in flight."""
 
 
 @dataclass(slots=True, eq=False)
 class TargetGroup:
-    """The group of a handle. After the first result, the calls also name its id, so they never reach a later group."""
+    """The group that a handle addresses. After the first result, calls include its id, so they never reach a re-created one."""
 
     wire_name: str = ""
     """The name, and perhaps a zero byte and the id. The first group has no name."""
     moves: int = 0
     """How often the client had changed clusters at the last call. In a restored cluster, the id may name another group."""
     heard: Heard | None = None
-    """The last limits of the group; see :mod:`paxos.remote.client.write_attempts`."""
+    """The most recently reported limits of the group; see :mod:`paxos.remote.client.write_attempts`."""
 
     @property
     def bound(self) -> bool:
@@ -113,7 +113,7 @@ class TargetGroup:
             self.wire_name += f"\0{id_}"
 
     def hear(self, heard: Heard) -> None:
-        """Notes the limits in a reply."""
+        """Stores the limits that a reply has reported."""
         self.heard = heard
 
     def follow(self, moves: int) -> UnknownGroup | None:
@@ -128,7 +128,7 @@ class TargetGroup:
 
 
 class KnownGroups:
-    """The targets of the last writes. New handles share them, so they need not ask for the id and the limits of their group.
+    """A cache of the targets of recent writes. New handles share them, and so need not ask for their group's id and limits.
 
     A remembered group may have been dropped since. That is safe, because each write carries the group's id (rule 41).
     """
@@ -145,40 +145,40 @@ class KnownGroups:
         return target
 
     def of_handle(self, handle: TargetGroup) -> TargetGroup:
-        """Returns a target with the group of a bound handle, if possible one that has the limits."""
+        """Returns a target for the group of a bound handle. Prefers a cached target, which may already have the limits."""
         name = handle.wire_name.partition("\0")[0]
         if name not in self._targets or not self._targets[name].fits([handle]):
             self._targets[name] = handle
         target = self.of_name(name)
-        handle.heard = target.heard  # for its calls on the direct connection
+        handle.heard = target.heard  # the handle needs the limits for calls on the direct connection
         return target
 
     def forget(self, name: str, target: TargetGroup) -> None:
-        """Call this if the group of a target is unknown."""
+        """Removes a target from the cache. Call this after an UnknownGroup error for that target."""
         if self._targets.get(name) is target:
             del self._targets[name]
 
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """A call of a node. ``changes`` says whether it may change something if it is executed."""
+    """A call to a node. ``changes`` says whether it may change something if it is executed."""
 
     completion: Completion
     group: TargetGroup
     name: str
     timeout: float
-    arguments: tuple[Arg, ...] = field(repr=False)  # they may have a password
+    arguments: tuple[Arg, ...] = field(repr=False)  # not in the repr, because they may contain a password
     changes: bool
     until: float = 0.0
     tried: int = 0  # number of connections on which the call has failed
-    moves: int | None = None  # the moves of the client when the call, or an earlier attempt of it, was first sent
+    moves: int | None = None  # the client's count of cluster moves when the first attempt was sent
     hold: float = 0.0  # seconds for which a node may keep the call after its time limit
-    # Seconds for which an attempt of a write goes on after its time limit, while the node sends bytes.
+    # Seconds by which a write attempt may exceed its timeout, as long as the node keeps sending bytes.
     more: float = 0.0
     watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
     follows: Call | None = None  # an earlier call; this call must use the same connection
-    wire: Wire | None = None  # the last connection on which a call that watches was sent
+    wire: Wire | None = None  # with `watches`: the connection on which the call was last sent
 
     def packed(self, number: int, timeout: float) -> bytes:
         """Returns the request. Raises TypeError."""
@@ -194,7 +194,7 @@ class Call:
             complete_raised(self.completion, outcome.unpacked())
         elif isinstance(outcome, Applied) and not self.changes:  # the answer to a read cannot be sent
             complete_with(self.completion, TypeError(str(outcome)))
-        elif type(outcome) is PaxosError:  # the node has not expected this error, so it may have come at any step
+        elif type(outcome) is PaxosError:  # an unexpected error at the node; it may have occurred at any step
             error = (OutcomeUnknown if self.changes else NotAvailable)(str(outcome))
             error.__cause__ = outcome
             complete_with(self.completion, error)
@@ -227,9 +227,9 @@ class ClientLink:
         #: The numbers of the batches of ``execute``; see :mod:`paxos.remote.client.writes`.
         self.numbers = Numbers()
         self.known = KnownGroups()
-        #: Returns this many random bytes. In a simulated loop, they are derived from the seed.
+        #: A function like ``os.urandom``. In a simulated loop, its bytes are derived from the seed.
         self.random_bytes: Callable[[int], bytes] = getattr(self.loop, "random_bytes", os.urandom)
-        #: The calls that will share a request, by what they have in common; see :meth:`collect`.
+        #: The calls that will share a request, keyed by their common group and options; see :meth:`collect`.
         self.collected: dict[object, Any] = {}
         #: The channels of :mod:`paxos.remote.client.events` by their groups, and the numbers for new ones.
         self.channels: dict[tuple[str, int], Any] = {}
@@ -240,7 +240,7 @@ class ClientLink:
         self._later: dict[Callable[[], object], asyncio.TimerHandle] = {}
         self._pausing = 0  # the number of calls in `pause`
         self.wire: Wire | None = None  # the connection for new calls
-        self._wires: dict[Wire, None] = {}  # in order, so that a simulation can be repeated
+        self._wires: dict[Wire, None] = {}  # ordered, so that simulations are reproducible
         self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
         self._reasons: dict[str, str] = {}  # why there is no connection, by address
         self._refusals: dict[str, str] = {}  # the last foreign cluster that was logged, by address
@@ -277,7 +277,7 @@ class ClientLink:
         self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
 
     def resume(self, call: Call, sent: Sent) -> None:
-        """Goes on with a call as if this link had sent it."""
+        """Takes over a call that was sent on the direct connection, as if this link had sent it."""
         call.until, call.moves = self.loop.time() + call.timeout - sent.seconds, sent.moves
         if not self._checking:
             self._check_soon()
@@ -346,7 +346,7 @@ class ClientLink:
         """Returns another link, which begins at the present node and ends with this link. Raises NodeClosed."""
         if self.closed:
             raise NodeClosed("this client was closed")
-        # If the new link moves to a restored cluster, this one must still make its own move.
+        # Copy the cluster identity: if the new link moves to a restored cluster, this link must still make its own move.
         link = ClientLink(
             self.addresses[self._next :] + self.addresses[: self._next],
             replace(self.cluster_identity),
@@ -407,15 +407,15 @@ class ClientLink:
     # -- events of connections
 
     def opened(self, wire: Wire) -> None:
-        """Receives the start of a connection."""
+        """Called when a connection has opened."""
         self._wires[wire] = None
         if self.closed:
             wire.end()
 
     def named(self, wire: Wire, node: Identity) -> None:
-        """Receives the cluster of a node. Ends the connection if the client must not use that node."""
+        """Called when a node reports its cluster. Ends the connection if the client must not use that node."""
         if wire.cluster and not node.signature:
-            return  # the result of HELLO is older than the reply that has named the cluster
+            return  # a stale HELLO result: a newer reply has already named the cluster
         if refusal := self.cluster_identity.refusal(node):
             if self._refusals.get(wire.address) != node.signature:
                 self._refusals[wire.address] = node.signature
@@ -448,7 +448,7 @@ class ClientLink:
         call.end(result)
 
     def lost(self, wire: Wire, why: str) -> None:
-        """Receives the end of a connection, and ends or repeats the calls on it."""
+        """Called when a connection has ended. Fails or retries the calls that were in flight on it."""
         calls = list(wire.calls.values())
         wire.calls.clear()
         self._wires.pop(wire, None)
@@ -467,7 +467,7 @@ class ClientLink:
                 self._wait(call)
 
     def _leave(self, wire: Wire) -> None:
-        """Makes a new connection for new calls, to the next node if there are several. Calls under way still get their
+        """Retires a connection. New calls use a new one, to the next node if there are several. Calls in flight still get their
         results."""
         if self.wire is wire:
             self.wire = None
@@ -503,7 +503,7 @@ class ClientLink:
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
                     self._next = (self._next + 1) % len(self.addresses)
-                denied = self._denied.issuperset(self.addresses)  # waiting does not help
+                denied = self._denied.issuperset(self.addresses)  # every node refused the login, so do not retry
                 if denied or self._step_timeout:
                     waiting, self._waiting = self._waiting, {}
                     for call in waiting:
@@ -516,7 +516,7 @@ class ClientLink:
             self._dialling = None
 
     def _step(self) -> float:
-        """Returns the seconds for a step of a connection. Behind a proxy or a tunnel, one step takes two round trips."""
+        """Returns the timeout for a step of connecting. Behind a proxy or a tunnel, one step takes two round trips."""
         return self._step_timeout or _DIAL * (2 if _SILENT in self._reasons.values() else 1)
 
     async def _reach(self, index: int) -> Wire | None:
@@ -567,7 +567,7 @@ class ClientLink:
     async def _greet(self, wire: Wire, name: str, *args: Arg) -> object:
         """Makes a call on a new connection. Each call has its own time limit, because the node may be far away."""
         reply: asyncio.Future[object] = self.loop.create_future()
-        # Without `until`, the call goes to no other node. With `hold`, the check for late calls leaves it alone.
+        # `until` stays 0, so the call is not retried at another node. An infinite `hold` exempts it from `_end_late_calls`.
         wire.send(Call(reply, TargetGroup(), name, _DIAL, args, True, hold=math.inf), _DIAL)
         async with asyncio.timeout(self._step() + wire.round_trip):
             return await reply
@@ -597,9 +597,9 @@ class ClientLink:
             await link.close()
 
     def end(self) -> None:
-        """Ends all connections. Proposals under way end with OutcomeUnknown."""
+        """Ends all connections. Proposals in flight end with OutcomeUnknown."""
         self.closed = True
-        self._send_collected()  # `begin` refuses them
+        self._send_collected()  # the link is closed, so `begin` fails the collected calls
         if self._dialling is not None:
             self._dialling.cancel()
         waiting, self._waiting = self._waiting, {}
@@ -625,7 +625,7 @@ class Wire(asyncio.BufferedProtocol):
         self._link = link
         self.address = address
         self.calls: dict[int, Call] = {}
-        self._number = 0  # of the newest call
+        self._number = 0  # the number of the newest call
         self.transport: Any = None  # an asyncio.Transport after connection_made()
         self._parser: Any = hiredis.Reader(replyError=decode_error)
         self._buffer = memoryview(bytearray(_RECEIVED))  # the TLS transport writes into slices of it
@@ -650,7 +650,7 @@ class Wire(asyncio.BufferedProtocol):
         self._link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
 
     async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
-        """Makes the handshake. It is a step of its own, so that its time limit can depend on the round-trip time."""
+        """Performs the TLS handshake. It is a separate step, so that its time limit can depend on the round-trip time."""
         try:
             secure = self.open and await self._link.loop.start_tls(self.transport, self, context, server_hostname=host)
             if not (secure and self.open):
@@ -661,7 +661,7 @@ class Wire(asyncio.BufferedProtocol):
             raise
 
     def is_late(self, call: Call, now: float) -> bool:
-        """Returns whether to give a call up. Progress restarts the time limits of the library, but never that of a caller."""
+        """Returns whether a call has timed out. Progress restarts the library's own timeouts, but never a caller's timeout."""
         if call.watches or call.follows:  # an answer to any follow-up call shows that the node works
             until = max(self.moved_at, self.heard_at if call.follows else -math.inf) + call.timeout
         else:

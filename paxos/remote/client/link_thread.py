@@ -68,7 +68,7 @@ class LinkThread:
             self._refuse()
 
     def _take(self) -> None:
-        self._woken = False  # first, so that no call is left behind
+        self._woken = False  # reset before draining, so that no wake-up is lost
         for _ in range(0 if self.link.closed else len(self._posted)):
             try:
                 begin, arguments, _completion, _doubt = self._posted.popleft()
@@ -83,7 +83,7 @@ class LinkThread:
                 complete_with(completion, (OutcomeUnknown if doubt else NodeClosed)("this client was closed"))
 
     def close(self) -> None:
-        """Ends all calls, the connections and the thread. Call this once, on another thread than that of the link."""
+        """Ends all calls, the connections and the thread. Call this once, and not on the link's thread."""
         self._closed = True
         self._runner.run(self.link.close())
         self.direct.close()

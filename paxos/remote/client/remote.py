@@ -148,7 +148,7 @@ class RemoteGroup:
         self._post(writes.execute, done, self._target, data, key, form, owner, timeout, _machine(machine))
 
     def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
-        values = list(values)  # the checks would use up an iterator
+        values = list(values)  # the checks would exhaust an iterator
         data = [_encoded(value) for value in values]
         _sized([max(data, key=len, default=b"")])
         done = ThenEach(done, [_form(value) for value in values])
@@ -166,7 +166,7 @@ class RemoteGroup:
         self._begin(Call(done, self._target, "PROPOSE", timeout, args, True))
 
     def propose_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
-        values = list(values)  # the checks would use up an iterator
+        values = list(values)  # the checks would exhaust an iterator
         machine_arg, classes = _receiver(machine, values)
         data = [_encoded(value) for value in values]
         if classes:
@@ -199,7 +199,7 @@ class RemoteGroup:
             args = _machine(machine), "", consistency, staleness, 1, query
             self._begin(Call(done, self._target, "READ", timeout, args, False))
             return
-        queries = tuple(queries)  # the checks would use up an iterator
+        queries = tuple(queries)  # the checks would exhaust an iterator
         data = _sized([_query_bytes(query) for query in queries])
         forms = [query.method.result if isinstance(query, Query) else None for query in queries]
 
@@ -232,7 +232,7 @@ class RemoteGroup:
 
     def _changes(self, name: str) -> NextChange:
         watch = Watch(self._target, name)
-        return lambda done, known: watch.next_change(self._post, done, known)  # `self` keeps the connection
+        return lambda done, known: watch.next_change(self._post, done, known)  # `self` keeps the connection alive
 
 
 class RemoteNode(RemoteGroup):

@@ -1,4 +1,4 @@
-"""The attempts of a write at a client. The node repeats the proposal, and the client repeats the call if the node is gone.
+"""The attempts of a write at a client. The node retries the proposal, and the client retries the call if the node is gone.
 
 All attempts that may have an effect have the same expiry (rule 39). The expiry is a steady time of the group. Replies report
 that time, and the client extrapolates it with its own clock. So only the first write in a group needs the call LIMITS.
@@ -22,7 +22,7 @@ from paxos.group.tasks.runner import Future
 from paxos.remote.client.link import Arg, Call, ClientLink, Heard, Sent, TargetGroup
 from paxos.remote.rpc.replies import NAME, Limits
 
-#: Seconds for which the first attempt may make no progress. A node that hangs must leave time for the other nodes. After an
+#: The first attempt times out after this many seconds without progress, so a hung node leaves time to try the others. After an
 #: attempt that has taken long, the next attempt gets twice as much time.
 FIRST: Final = 2.0
 
@@ -32,8 +32,8 @@ _BAD_REPLY: Final = "the client cannot use the reply of the node"
 class Attempts:
     """The shared state of a write's attempts. ``until`` is a time of the link's loop, in which the coroutines run.
 
-    A ``keyed`` write must expire within the lifetime of keys. With ``moves``, the write goes only to the cluster in which the
-    client was after that many moves. The coroutines raise the error for the caller if the write has failed.
+    A ``keyed`` write must expire within the lifetime of keys. With ``moves``, the write goes only to the cluster that the
+    client used after that many cluster moves. If the write fails, the coroutines raise the error for the caller.
     """
 
     def __init__(
@@ -44,13 +44,13 @@ class Attempts:
         #: None: no attempt can have an effect, and the next one needs ``choose_expiry``.
         self.expiry: int | None = None
         self._ticket: Ticket | None = None
-        self._renewed = False  # whether the write has given up an expiry
+        self._renewed = False  # whether the write has discarded its first expiry for a new one
         self._length = FIRST
         self._begun = 0.0
         self._made: tuple[Call, Sent] | None = None
 
     def for_part(self) -> Attempts:
-        """Returns the attempts for a part of a write that has just got its expiry."""
+        """Returns the attempts for one part of this write, which was split just after its expiry was chosen."""
         part = Attempts(self.link, self.group, self.retry.until, self._keyed, self.moves)
         part.expiry, part._renewed = self.expiry, self._renewed
         return part
@@ -74,7 +74,7 @@ class Attempts:
         return self._set_expiry(heard)
 
     def choose_expiry_now(self) -> bool:
-        """Sets the first ``expiry``, or returns False if that needs a node."""
+        """Sets the first ``expiry`` from the cached limits. Returns False if the limits must be fetched from a node."""
         if (heard := self.group.heard) is None or not self._is_current(heard):
             return False
         self._set_expiry(heard)
@@ -96,7 +96,7 @@ class Attempts:
         return not self._keyed or 2e9 * (link.loop.time() - heard.at) < limits.key_expiry - limits.now
 
     async def send(self, name: str, args: Sequence[Arg], count: int, earlier: Container[int] = ()) -> list[Any] | None:
-        """Makes one attempt, and returns the outcomes of its ``count`` values. None: it is time for the next attempt.
+        """Makes one attempt, and returns the outcomes of its ``count`` values. None: the caller should retry now.
 
         The node may answer with the outcomes of an attempt whose length is in ``earlier``. Raises BatchRefused.
         """
@@ -132,13 +132,13 @@ class Attempts:
         return Call(reply, self.group, name, timeout, args, changes, moves=self.moves, more=left - timeout)
 
     def ends_with(self, reply: Any) -> bool:
-        """Closes the write of one value, and returns True, if the reply has its result."""
+        """If the reply has the result of this single-value write, closes the write and returns True."""
         try:
             ends = type(reply) is list and len(reply) == 2 and not isinstance(reply[1], Exception)
             if not ends or self._hear(reply).limits.refused:
                 return False
         except OutcomeUnknown:
-            return False  # `send` raises it again
+            return False  # `send` will raise this error again
         self.close()
         return True
 
@@ -163,7 +163,7 @@ class Attempts:
         moved = self.moves not in (None, self.link.cluster_identity.moves)
         unexpected = type(error.__cause__) is PaxosError  # the next attempt would meet the same fault
         broken = isinstance(error.__cause__, ConnectionError)  # no node has refused the call
-        # The node has its own Retry. So if it refuses early, it knows that waiting does not help.
+        # The node retries internally. So an early refusal means that waiting does not help.
         early = not (late or broken or isinstance(error, OutcomeUnknown))
         outdated = isinstance(error, ValueTooLarge) or (early and isinstance(error, NotAvailable))
         if outdated and not (moved or unexpected) and self._may_renew(now):

@@ -1,7 +1,7 @@
 """Calls of ``execute``, ``execute_many`` and ``abandon`` at a client, and its typed reads.
 
 Calls that begin in the same iteration of the event loop share a request, if they have the same group, class and options. The
-client is the caller of :mod:`paxos.group.system.callers`. So a batch keeps its name when the client continues at another node.
+client, not its node, is the caller in :mod:`paxos.group.system.callers`. So a batch keeps its name after a failover.
 
 Handles share requests, too. A new handle has only a name. It is bound to a group when its call gets a result (rule 41).
 
@@ -38,7 +38,7 @@ from paxos.remote.client.write_attempts import Attempts
 
 #: The bytes that a key adds to a batch in the log.
 _EACH_KEY: Final = 36
-#: The most queries in one request. The node answers them without a pause.
+#: The maximum number of queries in one request. The node answers them all without yielding.
 _MOST_QUERIES: Final = 256
 _IS_DONE: Final = methodcaller("done")
 
@@ -98,7 +98,7 @@ class _Callers:
         return [part for part in parts if not part.done()]
 
     def each_alone(self) -> list[_Callers]:
-        """Moves each call into a part of its own. The part of a handle that is bound by now goes to the group of that handle."""
+        """Moves each call into a part of its own. If a call's handle is bound by now, its part goes to that handle's group."""
         parts = self.split(range(1, len(self.values) + 1))
         for part in parts:
             if part.handles and part.handles[0].bound:
@@ -136,7 +136,7 @@ class _Callers:
             complete_with(completion, copied(error))
 
     def set_raised(self, error: BaseException, /) -> None:
-        (completion,) = self.completions  # only a query that was asked alone has such an outcome
+        (completion,) = self.completions  # only a query that was sent alone can end with its own exception
         self.group.pass_on(self.handles)
         complete_raised(completion, error)
 
@@ -171,7 +171,7 @@ def execute(
 def resume(
     attempts: Attempts, completion: Completion, value: bytes, key: bytes | None, form: _Form, args: tuple[Arg, ...]
 ) -> None:
-    """Goes on with a call of ``execute`` whose first attempt :mod:`paxos.remote.client.direct` has made."""
+    """Continues a call of ``execute`` after :mod:`paxos.remote.client.direct` has made the first attempt."""
     callers = _Callers(attempts.group, "")
     callers.completions, callers.forms, callers.values = [completion], [form], [value]
     callers.keys = [] if key is None else [key]
@@ -187,7 +187,7 @@ def _send_batch(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) ->
 async def _follow_name(
     call: Awaitable[list[object]], attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]
 ) -> list[object]:
-    """Awaits the batch of new handles. If their group was dropped, resends it: a new group may have the name (rule 42)."""
+    """Awaits a batch from unbound handles. Resends it if their group was dropped: a new group may have the name (rule 42)."""
     link = attempts.link
     try:
         return await call
@@ -221,7 +221,7 @@ async def _prepare(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
 async def _execute(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> list[object]:
     """Sends calls without keys until their outcome is known.
 
-    A node proposes a whole batch or nothing. If it refuses some, the others are sent again under the same name, because an
+    A node proposes a whole batch or nothing. If it refuses some values, the others are resent under the same name, because an
     earlier attempt may have been applied. The attempts differ in length, so the number of results shows which one was applied.
     """
     earlier: dict[int, list[int]] = {}  # the indexes of the calls in earlier attempts, by the length of the attempt
@@ -263,7 +263,7 @@ async def _execute_keyed(attempts: Attempts, callers: _Callers, args: tuple[Arg,
                 return outcomes
             if (error := _settle(callers, outcomes, attempts.retry)) is not None:
                 await attempts.failed(error)
-        callers.forget_cancelled()  # their callers may have abandoned the keys
+        callers.forget_cancelled()  # the callers of cancelled calls may have abandoned their keys
 
 
 def _settle(callers: _Callers, outcomes: list[Any], retry: Retry) -> BaseException | None:
@@ -373,7 +373,7 @@ async def _read(
     reply: Future[object] = Future()
     left = max(until - link.loop.time(), 0)
     if callers.name:
-        callers.group = TargetGroup(callers.name)  # a read needs no limits, so the node finds the group
+        callers.group = TargetGroup(callers.name)  # a read needs no cached limits, so let the node resolve the name
     link.begin(Call(reply, callers.group, "READ", left, (*args, 2, *callers.values), False, moves=moves))
     try:
         answers = await reply

@@ -1,4 +1,4 @@
-"""Hands the figures of nodes to ``prometheus_client``. The nodes count natively, so this code runs only for a scrape."""
+"""Exports node metrics to ``prometheus_client``. Native code keeps the counters, so this module runs only for a scrape."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from paxos.remote.metrics.health import MAX_LAG, health_in
 if TYPE_CHECKING:
     from paxos.native.engine._meter import Meter, _Histogram
 
-#: The first class that fits an error decides, so subclasses come first.
+#: The outcome label of each error class. The first match wins, so subclasses come first.
 _OUTCOMES: Final = {
     DiskFull: "disk_full", Overloaded: "overloaded", NotAvailable: "unavailable", StateMachineFailed: "failed",
     OutcomeUnknown: "unknown", BaseException: "refused",
@@ -32,7 +32,7 @@ class Collector:
     """The metrics of nodes, for a registry of ``prometheus_client``: ``REGISTRY.register(Collector(node))``.
 
     A registry takes only one such collector, so name all nodes of the process at once. A node counts proposals and applied
-    values from its first collector on, and commands from its start. A closed node reports only that it is neither healthy
+    values once it has a collector, and commands from its start. A closed node reports only that it is neither healthy
     nor ready. In a forked child process, the collector reports nothing.
 
     :param nodes: objects of the classes ``Node`` and ``SyncNode``, with different node ids.
@@ -136,7 +136,7 @@ def _add_node(samples: _Samples, snapshot: NodeSnapshot, meter: Meter) -> None:
 
 
 def _add_groups(samples: _Samples, groups: dict[int, GroupSnapshot], missing: dict[int, int], most: int) -> None:
-    """Adds figures over all groups, and the series of a few. Series for thousands of groups would overload Prometheus."""
+    """Adds totals over all groups, and series for a few groups. Series for thousands of groups would overload Prometheus."""
     states: dict[str, list[int]] = {state: [] for state in _STATES}
     for id_, group in groups.items():
         states[_state(group)].append(id_)

@@ -1,4 +1,4 @@
-"""Decides whether a node works, and whether it can serve."""
+"""Decides whether a node is healthy, and whether it is ready to serve requests."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Health:
 
 
 def health_in(snapshot: NodeSnapshot | None, runtime: NodeRuntime) -> Health:
-    """Returns the health in a snapshot. ``runtime`` only identifies the node, which waits for its named groups only once."""
+    """Derives the health from a snapshot. ``runtime`` identifies the node, which waits for its named groups only at startup."""
     if snapshot is None:
         return Health(False, False, "the node was closed")
     native, python = snapshot.stuck
@@ -60,7 +60,7 @@ def health_in(snapshot: NodeSnapshot | None, runtime: NodeRuntime) -> Health:
 
 
 def require_group(node: object, name: str) -> None:
-    """Makes readiness depend on a named group, as on the first group. This is for a node that serves nothing else."""
+    """Makes readiness also depend on a named group. This is for a node whose clients use only that group."""
     if (runtime := RUNTIMES.get(node)) is not None:
         _required[runtime] = name
 
@@ -75,10 +75,10 @@ def _why_not_ready_in(name: str, runtime: NodeRuntime) -> str:
 
 
 class _Start:
-    """Waits once for the groups of a node. They get their leaders and votes seconds after the first group."""
+    """Delays readiness at startup until the named groups are ready. They get leaders and votes seconds after the first one."""
 
     def __init__(self) -> None:
-        self._chosen: int | None = None  # the instances below this one may make groups
+        self._chosen: int | None = None  # the instances below this one may create groups
         self._done: set[int] = set()
         self._progress_at = 0.0
         self.over = False

@@ -19,7 +19,7 @@ from paxos.remote.metrics.trends import EVERY, Point, Trends
 #: An answer is cached for this multiple of the processor time that it took. So making answers takes at most 2 % of the GIL,
 #: however often clients ask.
 REUSE: Final = 50
-#: Seconds between two answers. So clients that ask without a pause mostly wait, and leave the GIL to the node.
+#: The minimum time between two answers, in seconds. Clients that poll in a tight loop mostly wait, and leave the GIL to the node.
 PACE: Final = 0.02
 #: The page loads only its own files, and the browser refuses to turn any text into HTML.
 POLICY: Final = (
@@ -39,7 +39,7 @@ PATHS: Final = {*_FILES, b"/status.json"}
 
 
 class MetricsPage:
-    """Use this object on the event loop of the port."""
+    """Serves the status page. Use this object on the event loop of the HTTP port."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
@@ -90,7 +90,7 @@ class MetricsPage:
 
     def _take(self, answer: tuple[HTTPStatus, bytes], took: float) -> None:
         assert self._maker is not None
-        self._maker.join()  # it has done its last step
+        self._maker.join()  # returns at once: scheduling this call was the thread's last step
         self._maker, self._answer, self._made_at = None, answer, time.monotonic()
         self._until = self._made_at + max(REUSE * took, EVERY / 2)
         self._made.set()

@@ -28,7 +28,7 @@ from paxos.remote.rpc.addresses import give_up
 from paxos.remote.server.listener import Listener, listen
 from paxos.remote.server.strangers import SECONDS, Stranger, takes_too_many_files
 
-#: The most answers that may wait in memory for slow clients. One more answer aborts the connection of the oldest.
+#: The maximum number of answers buffered for slow clients. One more aborts the connection with the oldest answer.
 MAX_UNSENT: Final = 16
 #: Largest size of a request in bytes.
 MAX_REQUEST: Final = 16384
@@ -49,8 +49,8 @@ class MetricsServer:
 
     def __init__(self, address: str, node_id: int) -> None:
         self._socket = listen(parse_address(address), "the node cannot serve metrics at")
-        # Linux hands over a connection only after its first bytes. So silent clients take no time of the node, and no
-        # place in the queue of the socket.
+        # Linux hands over a connection only after its first bytes. So silent clients cost the node no time, and take no
+        # slot in the socket's accept queue.
         defer_accept(self._socket, int(SECONDS))
         self._names = ["localhost", socket.gethostname(), parse_address(address)[0]]
         self._node: object | None = None
@@ -115,7 +115,7 @@ class MetricsServer:
     async def _stop(self) -> None:
         self._listener.close()
         await self.page.close()
-        while self.connections or len(asyncio.all_tasks()) > 1:  # the tasks start connections
+        while self.connections or len(asyncio.all_tasks()) > 1:  # pending tasks may still open connections
             for transport in list(self.connections):
                 transport.abort()
             await asyncio.sleep(0)
@@ -196,7 +196,7 @@ class _Connection(asyncio.Protocol):
 
 
 def _after_fork() -> None:
-    """Gives up the sockets in a forked child, which would otherwise keep the port after its parent has closed the node."""
+    """Releases the sockets in a forked child, which would otherwise keep the port after its parent has closed the node."""
     while _open:
         _inherited.append(server := _open.pop())
         give_up([server._socket, *[transport.get_extra_info("socket") for transport in server.connections]])

@@ -1,4 +1,4 @@
-"""Keeps the figures of the last minutes for the plots of the status page, so that they are there when somebody opens it."""
+"""Keeps the last minutes of figures for the status page's plots, so that the plots are filled when somebody opens the page."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from paxos.node.runtime import NodeRuntime
 #: Seconds between two points, and the number of points that are kept.
 EVERY: Final = 1.0
 RETAINED: Final = 300
-#: Each point samples the lag of this many groups, in rotation. So its cost does not grow with the number of groups.
+#: Each point samples the lag of this many groups, in rotation. So a point's cost does not grow with the number of groups.
 PER_SAMPLE: Final = 100
 
 
@@ -35,7 +35,7 @@ class Trends:
         self._runtime = runtime
         self._meter = runtime.slow.measure()
         self._before = self._counters()
-        self._due: list[int] = []  # the groups that have not had their turn
+        self._due: list[int] = []  # the groups not yet sampled in this rotation
         self._worst = 0  # the group with the largest lag. Every point samples it until it has caught up
         self.points: deque[Point] = deque(maxlen=RETAINED)
 

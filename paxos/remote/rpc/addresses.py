@@ -36,7 +36,7 @@ def parse_endpoint(text: str) -> str | tuple[str, int]:
 
 
 def give_up(sockets: Iterable[Any]) -> None:
-    """Ends the use of sockets in a forked child process. They stay open in the parent.
+    """Releases sockets in a forked child process. They stay open in the parent.
 
     The socket objects may still exist, and will close their descriptors later. So each descriptor stays open, but refers to
     /dev/null.

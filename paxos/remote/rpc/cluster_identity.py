@@ -46,7 +46,7 @@ class ClusterIdentity:
     """How often the client has moved to another cluster."""
 
     def refusal(self, node: Identity) -> str:
-        """Returns why the client must not use this node. Empty: it may."""
+        """Returns why the client must not use this node. Returns "" if the client may use it."""
         if not self.signature or node.signature == self.signature:
             return ""
         if not node.signature:

@@ -1,7 +1,7 @@
 """The messages of the call EVENTS. All subscriptions of a client to one group share a *channel*.
 
-A channel has one call under way, which the node keeps until it has news. Every ``HOLD`` seconds, the node answers at least one
-such call of the connection. So idle subscriptions cost almost nothing, however many they are. If the client has more to ask, it
+A channel has one long poll in flight, which the node holds until it has news. Every ``HOLD`` seconds, it answers at least one
+poll per connection. So idle subscriptions cost almost nothing, however many there are. If the client has more to ask, it
 sends a second call, and the node answers the first one at once. All calls of a channel use one connection. After any error, the
 client begins a new channel with the cursors that it has. The bytes of both messages are MessagePack.
 """
@@ -14,9 +14,9 @@ import msgspec
 
 from paxos.group.events.feeds import Entry
 
-#: The most seconds between two answers on a connection. They show the client that the node still works.
+#: The maximum time between two answers on a connection, in seconds. The answers act as heartbeats for the client.
 HOLD: Final = 3.0
-#: The most new feeds in one call.
+#: The maximum number of new feeds in one call.
 MOST_ADDED: Final = 1000
 
 
@@ -50,7 +50,7 @@ class FeedNews(msgspec.Struct, array_like=True):
     origin: str
     """Empty if the node has not accepted the feed."""
     before: int
-    """Before this change, the feed had got its events up to this number."""
+    """Before this change, the feed had received its events up to this number."""
     reached: int
     follows: bool
     """Whether the feed gets the next events. Otherwise the node has removed it."""

@@ -1,4 +1,4 @@
-"""The means with which a client proves who it is, and checks the node."""
+"""The credentials with which a client authenticates itself, and verifies the node."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Login:
     tls_key: File = None
 
     def __post_init__(self) -> None:
-        # These messages show no value, because people swap the user and the password.
+        # These messages quote no value, because a caller may have swapped the user and the password.
         if self.user is not None and not (isinstance(self.user, str) and self.user.isascii() and self.user):
             raise ConfigError("user= must be a name in ASCII")
         if self.password is not None and not (

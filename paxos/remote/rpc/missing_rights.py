@@ -1,4 +1,4 @@
-"""Says which mount or right a process lacks for the socket or the files of a node."""
+"""Explains which mount or permission a process lacks to access a node's socket or files."""
 
 from __future__ import annotations
 

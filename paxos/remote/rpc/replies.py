@@ -48,9 +48,9 @@ class Limits(NamedTuple):
     key_expiry: int
     """The latest expiry for a call with a key."""
     size: int
-    """The most bytes in a batch of several values."""
+    """The maximum number of bytes in a batch of several values."""
     values: int
-    """The most values in a batch."""
+    """The maximum number of values in a batch."""
     refused: bool
     """Whether the node has refused the batch of this reply, because of bad values."""
 
@@ -68,7 +68,7 @@ def _only_bytes(replies: Sequence[Any]) -> bool:
 
 
 def encode(reply: object) -> bytes:
-    """Returns the bytes of a reply. Raises Applied if the object is no reply."""
+    """Returns the bytes of a reply. Raises Applied if the object cannot be encoded as a reply."""
     if type(reply) is bytes:
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
     if reply is None:
@@ -130,7 +130,7 @@ class Outcomes(list[object]):
     def encode(self, room: int, shown: Callable[[BaseException], BaseException]) -> bytes:
         """Returns the reply. If a result cannot be sent, or needs more than the rest of ``room`` bytes, only that result is lost.
 
-        ``shown`` returns what the client may see of an error.
+        ``shown`` converts an error to the form that the client may see.
         """
         args: Any = tuple(self)
         if _only_bytes(args) and sum(map(len, args)) + 8 * len(args) <= room:

@@ -19,7 +19,7 @@ from paxos.group.members.member_table import ChangeKind, Members
 from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import GroupInfo, Leader, NodeStatus
 
-#: Seconds for which a node keeps a call that waits for a change. Its answer then shows the client that the node still works.
+#: Seconds for which a node holds a long poll for a change. The node then answers anyway, to show that it still works.
 HOLD: Final = 5.0
 
 
@@ -74,7 +74,7 @@ class Verb:
         return msgspec.json.decode(result, type=self.result)
 
     def parse(self, data: bytes) -> dict[str, Any]:
-        """Returns the arguments in what :meth:`encode` has returned. Raises ConfigError."""
+        """Decodes the arguments from the output of :meth:`encode`. Raises ConfigError."""
         try:
             return msgspec.structs.asdict(msgspec.json.decode(data, type=self._struct))
         except (msgspec.DecodeError, ValueError) as error:

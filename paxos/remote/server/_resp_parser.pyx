@@ -156,8 +156,8 @@ cdef class RequestReader:
 
 
 cdef list split(bytes line):
-    """Splits an inline command into arguments by the rules of Redis. Arguments may be in quotes, and only there a backslash
-    has a meaning."""
+    """Splits an inline command into arguments by the rules of Redis. Arguments may be in quotes, and only there does a backslash
+    start an escape sequence."""
     if not (b"'" in line or b'"' in line):
         return line.split()
     cdef list args = []

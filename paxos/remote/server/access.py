@@ -30,7 +30,7 @@ class Gate:
         )
         self._loading = asyncio.Lock()
         self.public = ""  # the address of the server, if other machines may reach it
-        self.danger: str | None = None  # the text of the alarm, if other machines need no proof of identity
+        self.danger: str | None = None  # the alarm text, if other machines can connect without authentication
         self.users = self._read()
         self.certificates = None if tls is None else Certificates(tls, self._client_ca, self.port.clients)
 
@@ -102,7 +102,7 @@ class Gate:
         """Reads the password file or the ACL file again. After a ConfigError, the old users remain."""
         if self._acl_file is None and self._password_file is None:
             raise ConfigError(f"this node has no ACL file and no password file. Start it with {self.port.acl_file}")
-        async with self._loading:  # a slow read must not replace the users of a later one
+        async with self._loading:  # a slow reload must not overwrite the result of a later reload
             users = await asyncio.to_thread(self._read)
             self._check(users)
             self.users = users

@@ -14,14 +14,14 @@ from paxos.errors import ConfigError
 from paxos.remote.rpc.login import MAX_PASSWORD
 from paxos.remote.server.users import CATEGORIES, DEFAULT, Port, User, digest_of
 
-#: Largest sizes in bytes. A password must fit into the bytes that a client may send before it has authenticated.
+#: The maximum size of a file in bytes. (MAX_PASSWORD must fit into the bytes that a client may send before it authenticates.)
 _MAX_FILE: Final = 1 << 20
 #: These rules of Redis concern features that no port has, such as patterns of channels.
 _NO_EFFECT: Final = (b"allchannels", b"resetchannels", b"sanitize-payload", b"skip-sanitize-payload", b"clearselectors")
 
 
 def _with_unchecked(user: User, port: Port) -> User:
-    """Returns the user with the fields ``unchecked``, ``reads_all`` and ``operator``, which follow from the rights."""
+    """Returns the user with the fields ``unchecked``, ``reads_all`` and ``operator``, which are derived from the rights."""
     rights = port.rights
     names = [name for name in user.commands if not rights[name].subcommands and (user.keys or not rights[name].keys)]
     operator = user.keys and any("admin" in rights[name].categories for name in user.commands)

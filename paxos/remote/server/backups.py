@@ -10,7 +10,7 @@
 While a checkpoint is being written, the result is its size so far and its expected size, instead of data. The client goes
 on with ``NEXT``. So its time limit need not cover the whole checkpoint.
 
-The client asks for each part. So a slow client takes little memory of the node. A backup ends with its connection, or
+The client pulls each part, so a slow client uses little of the node's memory. A backup ends with its connection, or
 when the client has stalled.
 """
 
@@ -43,7 +43,7 @@ class BackupSender:
         self._begin = begin
         # A read may wait minutes for a checkpoint, so it does not take one of the shared threads of the event loop.
         self._under_way: tuple[BackupStream, ThreadPoolExecutor] | None = None
-        self._part: asyncio.Future[bytes] | None = None  # the part that the client has not got yet
+        self._part: asyncio.Future[bytes] | None = None  # the part that the client has not received yet
         self._idle: asyncio.TimerHandle | None = None
         self._size, self._replied_at = PART, -math.inf
         self._replying = False
@@ -109,7 +109,7 @@ class BackupSender:
             self._idle.cancel()
 
     def close(self) -> None:
-        """Gives up the backup, because the connection has ended."""
+        """Aborts the backup, because the connection has ended."""
         self._closed = True
         self._end()
 

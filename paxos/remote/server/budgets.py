@@ -2,8 +2,8 @@
 
 The port ``serve=`` and the port for Redis clients have the same :class:`Budgets`. Each connection has an :class:`Account`.
 
-A user that holds half of its share of the bytes is *tight*. The node then reads no more of its large requests, so its clients
-only get slower. The other half is for what the node cannot put off, such as the results of writes.
+A user that holds half of its share of the bytes is *tight*. The node then stops reading its large requests, as
+back-pressure on its clients. The other half is for data that the node cannot defer, such as the results of writes.
 
 While several users are active, each gets the same time in a *round*, which is an iteration of the event loop.
 A *heavy* step, such as a large write or many new subscriptions, fits no time slice, and most of its work comes later. So its user
@@ -31,20 +31,20 @@ from paxos.remote.server.users import NOBODY, User
 CONNECTIONS: Final = 16_000
 SUBSCRIPTIONS: Final = 1 << 17
 BYTES: Final = min(max(available_memory() // 8, 256 << 20), 1 << 30)
-#: A connection that holds at most this many bytes is not paused while its user is tight. So a status call is still answered.
+#: A connection that holds at most this many bytes is not paused when its user runs short of bytes. So status calls still work.
 SMALL: Final = 1 << 16
-#: Seconds for which a user may be tight. Its largest connections then end, because their clients may have stalled.
+#: Seconds for which a user may stay tight (short of bytes). Its largest connections are then closed, as they may have stalled.
 GRACE_PERIOD: Final = 10.0
 #: A connection that starts more than this many commands at once must call :meth:`Budgets.begin_rounds`.
 MANY: Final = 32
 #: In seconds: the minimum charge for a command, and the shortest and the longest time slice of a user in a round.
 _COMMAND, _SHORTEST, _LONGEST = 10e-6, 40e-6, 0.01
-#: Seconds charged for each byte of a large request or reply, and for a new subscription. A step is heavy from _HEAVY on.
+#: Seconds charged per byte of a large request or reply, and per new subscription. A step that costs _HEAVY or more is heavy.
 BYTE, SUBSCRIPTION, _HEAVY = 4e-9, 20e-6, 200e-6
-_REST: Final = 6  # a user rests for this multiple of the work of its heavy step
+_REST: Final = 6  # after a heavy step, a user pauses for this multiple of the step's cost
 #: Seconds for which a user counts as active, and between two checks of a tight user.
 _MOMENT: Final = 0.05
-#: After a user's request, other users give way for this many seconds. So a user with a few calls a second costs them little.
+#: After a user's request, other users yield for this many seconds. So a user with a few calls a second barely slows them down.
 _RECENT: Final = 0.005
 
 
@@ -53,18 +53,18 @@ class Share:
 
     def __init__(self, name: str = "without a login", operator: bool = False) -> None:
         self.name, self.operator = name, operator
-        self.arriving = self.unread = 0  # bytes of requests that have not begun, and of replies
+        self.arriving = self.unread = 0  # bytes of requests that have not begun, and of unread replies
         self.left_behind = 0  # bytes of calls that still wait, although their connections have ended
         self.tight = False
-        self.clogged = False  # whether it is tight, and unread replies are a cause
+        self.clogged = False  # whether the user is tight, partly because of unread replies
         self.tight_since = 0.0
         self.watched = False  # whether `Budgets._look` will be called
         self.finisher: Account | None = None
-        self.spent = 0.0  # seconds in this round, with the debt of earlier rounds
+        self.spent = 0.0  # seconds used in this round, plus the excess from earlier rounds
         self.rests = False  # whether `Budgets._wake` will be called
         self.wave: dict[bytes, Callable[[], bool]] = {}  # whether the last write to a group has ended; see `waves`
-        self.paused: dict[Callable[[], None], None] | None = None  # between two waves: what to call at the next one
-        self.for_time_slice: OrderedDict[Account, None] = OrderedDict()  # the connections that wait
+        self.paused: dict[Callable[[], None], None] | None = None  # between two waves: callbacks for the next wave
+        self.for_time_slice: OrderedDict[Account, None] = OrderedDict()  # the connections that wait for a time slice
         self.for_room: OrderedDict[Account, None] = OrderedDict()
 
     def pause(self) -> None:
@@ -111,7 +111,7 @@ class Budget:
 def connections_for(files: int) -> Budget:
     """Returns the budget of a process that may open ``files`` files.
 
-    Clients get half of them: 6/16 for this budget, 1/16 for connections that are starting, and 1/16 for the metrics.
+    Clients get half of the descriptors: 6/16 for this budget, 1/16 for connections that are starting, and 1/16 for the metrics.
     """
     return Budget("connections", CONNECTIONS if files < 0 else min(CONNECTIONS, files * 6 // 16))
 
@@ -124,18 +124,18 @@ class Budgets:
         self.subscriptions = Budget("subscriptions", SUBSCRIPTIONS)
         self.bytes = Budget("bytes of requests, replies and events", BYTES)
         self.strangers: dict[Stranger, None] = {}
-        #: The only active user, unless it is tight or sends much. Its connections need not ask for their time slice.
+        #: The only active user, unless it is short of bytes or sends a lot. Its connections need not ask for a time slice.
         self.alone: Share | None = None
         self._lock = threading.Lock()  # for `bytes`
         self._accounts: dict[Account, None] = {}
         self._shares: dict[tuple[str, bytes], Share] = {}
         self._nobody = Share()
-        self._active: dict[Share, float] = {}  # with the time of the last request
+        self._active: dict[Share, float] = {}  # the time of each active user's last request
         self._time_slice = _LONGEST
         self._in_round = False  # whether `_next_round` will be called
 
     def crowded(self) -> bool:
-        """Whether a new stranger displaces the oldest one."""
+        """Whether a new stranger (a client that has not logged in) displaces the oldest one."""
         return len(self._accounts) > self.connections.total
 
     def full(self, starting: int) -> bool:
@@ -154,7 +154,7 @@ class Budgets:
         )
 
     def give_way(self, share: Share, seconds: float, then: Callable[[], None]) -> None:
-        """Calls ``then`` when a user has no rival any more, but at the latest after the given seconds."""
+        """Calls ``then`` once no other user competes with this one, or after ``seconds`` at the latest."""
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
 
@@ -210,7 +210,7 @@ class Budgets:
         self.begin_rounds()
 
     def _look(self, share: Share) -> None:
-        """Lets the connections of a tight user try again. Other users may have made room, too."""
+        """Lets the waiting connections of a user that was short of bytes retry. Other users may also have freed bytes."""
         share.watched, now = False, asyncio.get_running_loop().time()
         self._judge(share)
         while share.tight and now - (share.tight_since or now) >= GRACE_PERIOD:
@@ -258,10 +258,10 @@ class Account:
         budgets._accounts[self] = None
 
     def limit_stranger(self, user: User, tunnel: Tunnel | None, commands: int, port_is_full: bool = False) -> None:
-        """Begins, enforces or ends the limits for a stranger. ``commands``: how many the client has just sent."""
+        """Begins, enforces or ends the limits for a client without a login. ``commands``: how many it has just sent."""
         budgets, stranger = self._budgets, self.stranger
         known = user is not NOBODY and (tunnel is None or tunnel.open)
-        # A client whose user has no room stays a stranger, because it may still log in as another user.
+        # If the user has no connections left, keep the pre-login limits: the client may still log in as another user.
         if (known and not self.enter(user)) or self not in budgets._accounts:
             if stranger is not None:
                 stranger.leave()
@@ -289,7 +289,7 @@ class Account:
         return None
 
     def close(self) -> None:
-        """Releases all that the connection holds of the budgets. A second call is harmless."""
+        """Releases everything that is charged to this connection. Idempotent."""
         self.share.for_time_slice.pop(self, None)
         self.share.for_room.pop(self, None)
         self.enter(NOBODY)
@@ -357,7 +357,7 @@ class Account:
     # -- time slices
 
     def time_slice(self, most: int) -> int:
-        """Returns how many commands the connection may take now. If that is 0, it ``waits``. Call ``spend`` after them."""
+        """Returns how many commands the connection may start now. If 0, ``waits`` is set. Call ``spend`` after the commands."""
         budgets, share = self._budgets, self.share
         self._begun = budgets._active[share] = self._now()
         budgets.begin_rounds()

@@ -120,7 +120,7 @@ class Endpoint:
 
     def close(self) -> None:
         """Stops listening."""
-        self.remove()  # first, because another process may replace a socket that does not listen
+        self.remove()  # remove before closing: another process may replace a socket that no longer listens
         self.socket.close()
 
     def remove(self) -> None:
@@ -128,7 +128,7 @@ class Endpoint:
         if self._file is not None:
             with suppress(FileNotFoundError):
                 found = os.lstat(self._path)
-                if self._file == (found.st_dev, found.st_ino):  # nobody has deleted it and made another one
+                if self._file == (found.st_dev, found.st_ino):  # the file is still our socket, not a replacement
                     os.unlink(self._path)
             self._file = None
 
@@ -146,7 +146,7 @@ def _answers(path: str) -> bool:
         probe.setblocking(False)
         try:
             probe.connect(path)
-        except BlockingIOError:  # many clients are waiting
+        except BlockingIOError:  # the listener's backlog is full
             return True
         except ConnectionRefusedError:
             return False

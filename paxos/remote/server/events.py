@@ -19,17 +19,17 @@ from paxos.machine.events import LONGEST_TOPIC, names_of
 from paxos.remote.rpc.events import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_request
 from paxos.remote.server.budgets import SUBSCRIPTION, Account, Budget
 
-#: The feeds of one connection take no more events while they hold this many bytes.
+#: The feeds of one connection accept no more events while they buffer this many bytes.
 MOST_HELD: Final = 32 << 20
-#: The held bytes are reported to the connection in steps of this size. While the user is tight, feeds may hold only one step.
+#: Buffered bytes are reported to the connection in steps of this size. If the user is short of bytes, feeds buffer only one step.
 _STEP: Final = 1 << 15
 #: A refused feed is kept until its client fetches the refusal. Beyond this many per user, a refusal ends the whole channel.
 _MOST_REFUSED: Final = 2 * MOST_ADDED
-#: The most bytes in the argument of a call. They are enough for the longest prefixes.
+#: The maximum size of a call's argument, in bytes. It leaves room for the longest prefixes.
 _LONGEST_REQUEST: Final = 2 * MOST_ADDED * LONGEST_TOPIC
 #: Seconds for which a node may be without a leader before its client should try another node. Checks are a second apart.
 _LEADER_TIMEOUT: Final = 0.5
-#: Seconds for the read with which a feed begins.
+#: The timeout of the read that starts a feed, in seconds.
 _START: Final = 2.0
 #: Each idle channel gets an answer within this many ticks. Its client then removes the feeds that were closed.
 _PHASES: Final = 20
@@ -40,9 +40,9 @@ _OF_ONE_FEED: Final = EventsLost, Overloaded, ConfigError, TypeError
 
 
 class Channels:
-    """The channels of one connection. ``background`` is that of the node. ``here``: we run on the applying thread.
+    """The channels of one connection. ``background`` is the node's. ``here``: the connection runs on the applying thread.
 
-    ``budget`` has the subscriptions of the node. ``grown`` is called when ``held`` has grown by a step.
+    ``budget`` is the node's budget of subscriptions. ``grown`` is called when ``held`` has grown by a step.
     """
 
     def __init__(
@@ -92,7 +92,7 @@ class Channels:
             channel.take(reply, request, arrival)
 
     def count(self, entries: Sequence[Entry], size: int) -> None:
-        """Counts events that a feed has got. Events that it shares with the previous feed cost only their references."""
+        """Accounts for events added to a feed. Events shared with the previous feed cost only their references."""
         before = self.held
         self.waiting += size
         self.held += 8 * len(entries) if entries == self._last else size
@@ -171,16 +171,16 @@ class _Channel:
         self._owner, self._id = owner, id_
         self.group = group
         self._share = owner.account.share
-        self._weight = self._counted = 0  # the weight of the feeds, and how much of it the budget has counted
+        self._weight = self._counted = 0  # the weight of the feeds, and the amount charged to the budget
         self._feeds: dict[int, _RemoteFeed] = {}
         self._changed: OrderedDict[_RemoteFeed, None] = OrderedDict()  # in order, so that each feed gets its turn
-        self._reply: Completion | None = None  # of the call that waits
-        self._told = 0  # the newest `News.number`
-        self._error: BaseException | None = None  # for the next call
+        self._reply: Completion | None = None  # the completion of the pending call
+        self._told = 0  # the last `News.number` sent to the client
+        self._error: BaseException | None = None  # the error to report to the next call
         self._answering = False  # whether `_answer_news` will be called
 
     def take(self, reply: Completion, request: Request, arrival: Arrival) -> None:
-        """Changes the feeds as a call asks, and answers it or keeps it."""
+        """Adds and removes feeds as the call requests. Then answers the call, or holds it until there is news."""
         if self._reply is not None:
             self._answer()
         self._reply = reply
@@ -236,10 +236,10 @@ class _Channel:
         self._changed[feed] = None
         if feed.error is not None and not isinstance(feed.error, _OF_ONE_FEED):
             self._error = self._error or feed.error
-            if self._reply is not None and self.group.closed:  # the background of a closed node runs nothing
+            if self._reply is not None and self.group.closed:  # end it now: a closed node runs no background work
                 self.end(self._error)
         if self._reply is not None and not self._answering:
-            self._answering = True  # the other feeds get their events first
+            self._answering = True  # defer the answer, so that the other feeds get their events first
             self._owner.background.soon(self._answer_news)
 
     def end(self, error: BaseException) -> None:

@@ -1,6 +1,6 @@
 """Lets a client distinguish a slow network from a hung node. TCP cannot: the kernel acknowledges data for a hung process too.
 
-A sign is a reply that is only a number. 0 says that a request is arriving, or that an attempt of a write advances. Any other
+A sign of life is a reply that is only a number. 0 says that a request is arriving, or that a write attempt advances. Any other
 number names an attempt that has stalled. Without that sign, the replies to other calls would keep the client waiting.
 """
 
@@ -18,25 +18,25 @@ from paxos.group.group import GroupRuntime
 from paxos.group.tasks.completion import Completion
 from paxos.node.runtime import NodeRuntime
 
-#: Seconds between two signs.
+#: Seconds between two signs of life.
 EVERY: Final = 0.25
 
 
 class _Attempt(Struct, gc=False):
     number: bytes
     timeout: float
-    more: float  # seconds for which it may go on after `timeout`, while it advances
+    more: float  # seconds by which the attempt may exceed `timeout` while it makes progress
     advanced_at: float
     group: GroupRuntime | None = None
 
 
 class LifeSigns:
-    """The signs of one connection. ``send`` is called with the number of each sign, on any thread."""
+    """Sends signs of life on one connection. ``send`` is called with the number of each sign, on any thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, node: NodeRuntime, send: Callable[[bytes], None]) -> None:
         self._loop, self._node, self._send = loop, node, send
-        self._attempts: dict[Completion, _Attempt] = {}  # `_tick` is due while there are any
-        self._next_at = math.inf  # other clients, such as redis-cli, would mistake a sign for a reply
+        self._attempts: dict[Completion, _Attempt] = {}  # `_tick` is scheduled while this is not empty
+        self._next_at = math.inf  # no signs before HELLO: clients such as redis-cli would mistake one for a reply
         self._received: int | None = None  # the bytes from other nodes at the last check
 
     def greeted(self) -> None:
@@ -57,7 +57,7 @@ class LifeSigns:
         self._attempts[reply] = _Attempt(number, timeout, more, self._loop.time())
 
     def begin(self, reply: Completion, group: GroupRuntime) -> float:
-        """Notes the group of an attempt, on any thread. Returns the seconds for which it may go on after its time limit."""
+        """Records the group of an attempt, on any thread. Returns the seconds by which the attempt may exceed its timeout."""
         if (attempt := self._attempts.get(reply)) is None:
             return 0.0
         attempt.group = group

@@ -22,7 +22,7 @@ from paxos.logger import logger
 _BACKLOG: Final = 4096
 #: Number of clients that are accepted before the event loop can run other tasks.
 _AT_ONCE: Final = 64
-#: Seconds without accepting after the system has refused a connection.
+#: Seconds to stop accepting clients after accept() has failed.
 _PAUSE: Final = 1.0
 #: If a client is silent for this number of seconds, the system sends TCP keepalive probes.
 #: Without answers, the connection ends. So clients that have disappeared do not keep their descriptors.

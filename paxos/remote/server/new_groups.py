@@ -12,7 +12,7 @@ from paxos.group.tasks.completion import Completion, complete, complete_with
 from paxos.node.runtime import NodeRuntime
 from paxos.remote.server.budgets import Share, budgets_of
 
-#: After making a group, a user gives way for _PAUSE times the call's duration, but at most _LONGEST_PAUSE seconds.
+#: After creating a group, a user yields to others for _PAUSE times the call's duration, but at most _LONGEST_PAUSE seconds.
 _PAUSE, _LONGEST_PAUSE = 3, 0.1
 
 
@@ -26,7 +26,7 @@ class NewGroups:
     async def create(
         self, done: Completion, share: Share, timeout: float, name: str, kind: str, voters: list[int] | None
     ) -> None:
-        """Gives ``done`` the id of the group, or the error."""
+        """Creates a group. Completes ``done`` with the group's id, or with the error."""
         loop, owner, lock = asyncio.get_running_loop(), share.name, self._locks[share.name]
         first, table, deadline = self._runtime.first, self._runtime.groups.table, loop.time() + timeout
         try:
@@ -41,7 +41,7 @@ class NewGroups:
         began, new = loop.time(), table.find(name) is None
         try:
             step: Future[Any]
-            if new and table.lacks_room(owner):  # this node may not have heard of a drop yet
+            if new and table.lacks_room(owner):  # read first: this node may not have applied a drop yet
                 machine = first.proposals.machine
                 first.reads.submit(
                     step := Future(), (), False, machine, "linearizable", None, max(deadline - began, 0.001)

@@ -26,12 +26,12 @@ _HIDDEN: Final = "the text may quote data that this user has no right to read: s
 _SHARED: Final = frozenset(
     {"HELLO", "READY", "STATUS", "LEADER", "NEXTLEADER", "MEMBERS", "NEXTMEMBERS", "GROUPS", "NEXTGROUPS", "CATCHUP"}
 )
-#: These calls concern only the group in their argument ``name``. Any other call about the whole node needs all groups.
+#: These calls concern only the group in their argument ``name``. Any other call about the whole node needs the right ``~*``.
 _BY_ARGUMENT: Final = frozenset({"CREATEGROUP", "DROPGROUP", "SETVOTERS"})
 
 
 def lacking_group(user: User, call: str, group: str, arguments: dict[str, Any]) -> str | None:
-    """Returns what a user without ``~*`` lacks for a call, or None. It checks only names, and so reveals no group."""
+    """Returns the right that a user without ``~*`` lacks for a call, or None. Checks only names, so it reveals no group."""
     if not group:
         if call in _SHARED:
             return None
@@ -64,7 +64,7 @@ def error_without_data(error: BaseException) -> BaseException:
     """Returns an equivalent error that quotes no exception of a state machine. The exception may come from another group."""
     if not isinstance(error, PaxosError | TypeError):
         return hidden(PaxosError, error)
-    if isinstance(error, InvalidValue | TypeError) or type(error) is ConfigError:  # they quote the call itself
+    if isinstance(error, InvalidValue | TypeError) or type(error) is ConfigError:  # these quote only the call itself
         return error
     cause = error if isinstance(error, CheckpointFailed) else error.__cause__
     while isinstance(cause, NotAvailable | OutcomeUnknown):

@@ -1,4 +1,4 @@
-"""The base of the port ``serve=`` and of the port for Redis clients. It handles TLS, strangers and budgets."""
+"""The base of the port ``serve=`` and of the port for Redis clients. It handles TLS, clients without a login, and budgets."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class PortClients(Generic[_C]):
         self.listeners: list[Listener] = []
         self._renewing: list[asyncio.Task[None]] = []
         self._now: Callable[[], float] = time.monotonic
-        self._warn_at = 0.0  # the time from which on the next warning is logged
+        self._warn_at = 0.0  # the earliest time at which the next warning is logged
 
     def listen(self, sock: socket.socket, gate: Gate, make: Callable[[], _C]) -> None:
         """Begins to accept clients on a bound socket, and to renew the certificates."""
@@ -71,9 +71,9 @@ class PortClients(Generic[_C]):
 
 
 class PortConnection(asyncio.BaseProtocol, ABC):
-    """The connection to one client. A subclass handles the commands, which may have ``largest`` bytes."""
+    """The connection to one client. A subclass handles the commands, which may have up to ``largest`` bytes."""
 
-    #: Stands for the address of a client that has none.
+    #: The placeholder for a client that has no address.
     no_address: ClassVar[str] = "the local socket"
 
     def __init__(self, clients: PortClients[Any], gate: Gate, largest: int) -> None:
@@ -87,7 +87,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
 
     @abstractmethod
     def _receive(self, data: bytes) -> None:
-        """Gets the decrypted bytes of the client."""
+        """Handles decrypted bytes from the client."""
 
     @abstractmethod
     def _take(self) -> None:
@@ -109,7 +109,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.gone = self._closing = True
-        self._reader = RequestReader(0)  # its bytes must not wait for the garbage collector
+        self._reader = RequestReader(0)  # free the old reader's buffer now, not at the next garbage collection
         self.account.close()
         self._clients.connections.discard(self)
         self._clients.handshakes.discard(self)
@@ -138,7 +138,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         self._receive(cleartext)
 
     def _limit_stranger(self, user: User, commands: int) -> None:
-        """A subclass calls this for a new connection, after the commands of a stranger, and for a new user."""
+        """Subclasses call this for a new connection, after commands from a client without a login, and when the user changes."""
         self.account.limit_stranger(user, self._tunnel, commands, len(self._clients.connections) >= self._clients.most)
 
     def _pause(self, pause: bool) -> None:

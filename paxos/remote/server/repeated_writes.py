@@ -1,4 +1,4 @@
-"""The node's side of the writes that a client repeats; see :mod:`paxos.remote.client.write_attempts`.
+"""The node's side of the writes that a client retries; see :mod:`paxos.remote.client.write_attempts`.
 
 Each reply is a list. It begins with the :class:`Limits` for the next writes. The outcomes of the values follow.
 """
@@ -22,10 +22,10 @@ from paxos.node.calls.keyed import send_abandon, send_keyed
 from paxos.remote.rpc.replies import NAME, Limits, Outcomes
 from paxos.remote.server.users import User
 
-#: A node refuses an expiry that is more than this many ns away. Otherwise a client could take memory on all nodes for ever.
+#: A node refuses an expiry that is more than this many ns away. Otherwise a client could pin memory on all nodes for ever.
 #: The limit is higher than any client asks for, because the nodes and the client only estimate the steady time.
 FURTHEST: Final = 2 * LONGEST
-_HEAD: Final = 128  # bytes that are enough for the record of a batch
+_HEAD: Final = 128  # an upper bound for the size of a batch's record, in bytes
 
 
 async def limits(call: Proposing) -> Outcomes:
@@ -67,7 +67,7 @@ async def keyed(call: Proposing, user: User, expires: int, machine: int, args: S
 
 
 async def abandon(call: Proposing, user: User, expires: int, key: bytes) -> Outcomes:
-    """Settles a key. The reply says whether its value was applied."""
+    """Abandons a key. The reply says whether the key's value was applied."""
     latest = await call.choose_expiry(FOREVER)
     outcome = await send_abandon(call, key, _allowed(expires, latest), _share(user))
     return _reply(call.group, latest, Outcomes([outcome.applied]))

@@ -4,14 +4,14 @@ A client sends commands of the Redis protocol::
 
     CALL number group name timeout argument...
 
-An empty group stands for the first one. The reply is a list of the number and the result, or the error. For a named group,
-the id of the group follows a result. The client sends it in its next calls, after the name and a zero byte. The server
-replies as soon as a result is there. So a read need not wait for a proposal that was sent before it, and the replies may
-come in another order than the calls.
+An empty group name means the first group. The reply is a list of the number and the result, or the error. For a named group, the
+group's id comes after the result. The client sends this id in its next calls, after the name and a zero byte. The server replies
+as soon as a result is ready. So a read need not wait for a proposal that was sent before it, and the replies may arrive out of
+order.
 
-Each connection has a budget for its calls under way, and one for the replies that its client has not read. While a budget
-is used up, the connection starts no calls. Reads that are already under way are put off, and start again later. A write cannot
-start again, so its result has a larger budget. These budgets keep one client from using its user's whole share; see
+Each connection has a budget for its calls in flight, and one for the replies that its client has not read. While a budget is used
+up, the connection starts no calls. Reads that are already in flight are deferred and restarted later. A write cannot be
+restarted, so its result has a larger budget. These budgets keep one client from using its user's whole share; see
 :mod:`paxos.remote.server.budgets`.
 
 The first call is HELLO, and its result names the cluster. If the node has no cluster yet, it names the cluster later, in a reply
@@ -21,7 +21,7 @@ with the number 0. That reply comes before all results from the cluster.
 :mod:`paxos.remote.rpc.events` the call EVENTS. :mod:`paxos.remote.server.life_signs` describes the replies that are only a
 number.
 
-People may also send ``AUTH``, ``PING`` and ``ACL LOAD``. Each call and each command needs a right of
+An interactive client may also send ``AUTH``, ``PING`` and ``ACL LOAD``. Each call and each command needs one of the rights in
 :mod:`paxos.remote.rpc.rights`.
 """
 
@@ -76,7 +76,7 @@ from paxos.remote.server.waves import FEW, WAVE, pause_after
 
 _FEW_BYTES: Final = 1 << 14  # up to this size, a connection's bytes are not charged to its user
 _RECEIVED: Final = 1 << 18  # bytes that a connection receives at once
-_AT_ONCE: Final = 1024  # calls of one connection that start before the event loop can serve other clients
+_AT_ONCE: Final = 1024  # the most calls that one connection starts before it yields to the event loop
 #: The budgets of one connection, in bytes: for its calls under way, and for replies that wait for the client.
 _CALL_BYTES: Final = 64 << 20
 _REPLY_BYTES: Final = 4 << 20
@@ -114,7 +114,7 @@ class Server(PortClients["_Connection"]):
         return _Connection(self, gate)
 
     def end_wave(self, share: Share) -> None:
-        """Begins the next wave of a user, after a pause if another user needs one."""
+        """Begins a user's next wave of writes. The user may first have to pause, so that other users get their turn."""
         writes = [ended for ended in share.wave.values() if not ended()]
         share.wave.clear()
         if len(writes) > FEW and share.paused is None and self.budgets.has_rival(share):
@@ -149,7 +149,7 @@ class Server(PortClients["_Connection"]):
         await asyncio.sleep(0)
 
     def after_fork(self) -> None:
-        """Gives up all sockets in a forked child process. Otherwise clients would not notice the end of the parent."""
+        """Releases all sockets in a forked child process. Otherwise clients would not notice when the parent exits."""
         give_up([endpoint.socket for endpoint in self._endpoints])
         give_up([one.transport.get_extra_info("socket") for one in self.connections])
 
@@ -161,7 +161,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         super().__init__(server, gate, LARGEST)
         self.server = server
         self.owes_cluster = False  # whether HELLO named no cluster, so the node must name it later
-        self._todo: deque[list[bytes]] = deque()  # calls that have arrived or were put off, and are not under way
+        self._todo: deque[list[bytes]] = deque()  # new or deferred calls that wait to start
         self.backup = BackupSender(server.calls.open_backup)
         self.signs = LifeSigns(server.loop, server.runtime, self._send_sign)
         self._loading_users = False  # whether ACL LOAD is under way
@@ -190,10 +190,10 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self.account.leave_behind(self._asked)
         super().connection_lost(exc)
         with self._lock:
-            self.held += _RESULT_BYTES  # so the calls under way make no more replies
+            self.held += _RESULT_BYTES  # exhaust the budget, so that calls in flight build no more replies
 
     def resume_writing(self) -> None:
-        self.server.loop.call_soon(self._flush)  # the transport has not finished its own step
+        self.server.loop.call_soon(self._flush)  # not directly: the transport is still in its write callback
 
     def get_buffer(self, sizehint: int) -> memoryview:
         stranger = self.account.stranger
@@ -221,7 +221,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
     # -- the user
 
     def log_in(self, name: bytes, password: bytes) -> bool:
-        """Changes the user, or returns False and keeps the user."""
+        """Switches to this user. If the login fails, returns False and keeps the current user."""
         digest = digest_of(password)
         if (user := self.gate.log_in(name, digest)) is None:
             # Do not log the name, because people sometimes type their password there.
@@ -248,7 +248,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         return why
 
     def _authorize(self, right: bytes, args: list[bytes]) -> None:
-        """Raises AccessDenied unless the user may make this call for this group (rule 65). Logs the call of an operator."""
+        """Raises AccessDenied unless the user may make this call for this group (rule 65). Logs operator calls."""
         if (why := self._denial(right)) is not None:
             raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
         if right == EVERYBODY:
@@ -264,25 +264,26 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         if "data" in arguments:  # do not log this call: it contains the state of a group
             return
         if right not in FOR_PROGRAMS and (name, args[6:]) != ("BACKUP", [b"NEXT"]):
-            told = [msgspec.json.encode(arguments)] if name in VERBS else args[5:]  # padding must hide no argument
+            # re-encode: padding could hide arguments
+            told = [msgspec.json.encode(arguments)] if name in VERBS else args[5:]
             self._log(args[3], *([b"GROUP", group] if group else []), *told)
 
     def shown(self, error: BaseException) -> BaseException:
-        """Returns what the user may see of an error. May be called on any thread."""
+        """Returns the error without any data that the user may not read. May be called on any thread."""
         return error if self.user.reads_all else error_without_data(error)
 
     def _log(self, *args: bytes) -> None:
-        """Logs who has asked for the call of an operator. ``repr`` keeps a client from forging further lines."""
+        """Logs an operator call and who made it. ``repr`` keeps a client from forging log lines."""
         text = b" ".join(arg[:1000] for arg in args[:16]).decode("utf-8", "backslashreplace")
         logger.info("the user %s at %s asks for %r", self.user.name.decode(), self.address, text)
 
     async def _load_users(self) -> None:
-        """Runs ``ACL LOAD``. A connection ends if it has lost its password or a right."""
+        """Runs ``ACL LOAD``. Closes the other connections whose password is no longer valid or whose user has lost a right."""
         self._log(b"ACL", b"LOAD")
         await self.gate.reload()
         for one in [one for one in self.server.connections if one.gate is self.gate]:
             one.user = self.gate.renewed(one.user, one._digest) or NOBODY
-            if one is self:  # it still gets the reply
+            if one is self:  # keep this connection open for the reply
                 if self.user is NOBODY:
                     self.channels.end_all()
                 self._limit_stranger(self.user, 0)
@@ -314,9 +315,9 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
                     self.signs.arriving()
         except ProtocolError as error:
             self._refuse(str(error))
-        # These calls are in memory already. They need a time slice, but no more of the user's bytes.
+        # The calls in `todo` are already in memory, so they wait only for a time slice, not for the user's byte budget.
         count = len(todo) if most or account not in account.share.for_time_slice else 0
-        light = not account.heavy  # a long pipeline is heavy from the start, and stays whole
+        light = not account.heavy  # a long pipeline is already heavy here, so the loop does not split it
         for _ in range(count if count < _AT_ONCE else _AT_ONCE):
             if closing() or not self._has_room() or (light and account.heavy and most):
                 break
@@ -340,11 +341,11 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self._take_soon()
 
     def _count(self) -> None:
-        """Reports the bytes of this connection. The report may end the connection."""
+        """Charges this connection's buffered bytes to its account, which may close the connection as a result."""
         waiting = sum([sum(map(len, args)) + 64 * len(args) for args in self._todo.copy()])
         sizes = self._reader.held, self._asked + waiting, self.held, self.channels.held
         self.account.hold(*(sizes if sum(sizes) > _FEW_BYTES else (0, 0, 0, 0)))
-        if waiting and self.account.share.clogged:  # its reads would be put off again
+        if waiting and self.account.share.clogged:  # restarted reads would only be deferred again
             self.account.wait_for_room()
 
     def _count_soon(self) -> None:
@@ -367,10 +368,10 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         return msgspec.json.encode(identity)
 
     def name_cluster(self) -> None:
-        """Sends the reply with the number 0, if the node has a cluster now. May be called on any thread."""
+        """Sends the cluster's identity as reply number 0, if the node has a cluster now. May be called on any thread."""
         try:
             identity = _identity(self.server)
-        except NodeClosed:  # a simulated engine has no status after its end
+        except NodeClosed:  # a simulated engine has no status after it has stopped
             return
         if identity.signature:
             self.answer(b"*2\r\n:0\r\n%b" % encode(msgspec.json.encode(identity)), 0)
@@ -451,7 +452,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         if name == b"ACL" and len(args) == 2 and args[1].upper() == b"LOAD":
             name = b"ACL|LOAD"
         elif name != b"PING":
-            # The connection ends, because this may be a web page that sends commands in the body of a request.
+            # Close the connection: the client may be a web page that smuggles commands in the body of an HTTP request.
             self._refuse("this is a node for paxos.connect(), and it knows no such command")
             return
         if (why := self._denial(name)) is not None:
@@ -473,11 +474,11 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self.answer(data, 0)
 
     def answer(self, data: bytes, cost: int) -> None:
-        """Ends a call that was charged ``cost`` bytes, and sends its reply. Replies share a write if they can."""
+        """Ends a call that was charged ``cost`` bytes, and sends its reply. Batches replies into one socket write."""
         with self._lock:
             self._asked -= cost
             self.held += len(data)
-            if self.held > _FEW_BYTES and len(data) > _EACH_CALL:  # the reads of other connections must see this
+            if self.held > _FEW_BYTES and len(data) > _EACH_CALL:  # throttles other connections' reads too
                 self.account.add_reply(len(data))
             self._out.append(data)
             at_once = self.server.here and not self._asked
@@ -493,7 +494,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self.server.loop.call_soon_threadsafe(self._flush)
 
     def put_off(self, args: list[bytes], cost: int) -> None:
-        """Ends a read without a reply. It starts again when the client has read its replies."""
+        """Defers a read without replying. The read restarts when the client has consumed its pending replies."""
         if not self.gone:
             self._todo.append(args)
         self.answer(b"", cost)
@@ -530,7 +531,7 @@ def _has_ended(reply: ref[_Reply]) -> bool:
 
 
 class _Reply:
-    """Stands for the future of a call. It sends the result to the client."""
+    """Acts as the future of a call, and sends the result to the client."""
 
     __slots__ = ("__weakref__", "_connection", "_cost", "_ended", "_number", "_reference")
 
@@ -594,7 +595,7 @@ class _Reply:
 
 
 class _Ordinary(_Reply):
-    """Stands for the future of a call that is cancelled when its connection ends. A call of an operator goes on.
+    """Acts as the future of a call that is cancelled when its connection closes. Operator calls are not cancelled.
 
     Without the cancellation, each new connection could leave behind a full budget of calls that have no time limit.
     """
@@ -602,7 +603,7 @@ class _Ordinary(_Reply):
     __slots__ = ()
 
     def done(self) -> bool:
-        if self._connection.gone and not self._ended:  # the node lets go of the call now
+        if self._connection.gone and not self._ended:  # the node drops the call when this returns True
             self._ended = True
             cost, self._cost = self._cost, 0
             self._connection.answer(b"", cost)
@@ -610,7 +611,7 @@ class _Ordinary(_Reply):
 
 
 class _Read(_Reply):
-    """Stands for the future of a read. The node asks ``done`` before it runs a query, and skips a read that is done."""
+    """Acts as the future of a read. The node calls ``done`` before it runs a query, and skips a read that is done."""
 
     __slots__ = ("_args",)
 
@@ -637,7 +638,7 @@ def _large_answers(size: int) -> ValueTooLarge:
 
 
 def _answer_limit(most: int) -> Callable[[Sequence[object]], None]:
-    """Returns a function that counts the answers of one read, and raises ValueTooLarge above ``most`` bytes."""
+    """Returns a function that sums the sizes of one read's answers, and raises ValueTooLarge above ``most`` bytes."""
     size = 0
 
     def count(answers: Sequence[object]) -> None:
@@ -666,7 +667,7 @@ def _identity(server: Server) -> Identity:
 
 
 def _machine(group: GroupRuntime, machine: bytes, classes: bytes, values: Sequence[bytes]) -> int:
-    """Returns the id of the state machine for a call. Raises TypeError if it does not take the calls of these classes."""
+    """Returns the id of the state machine for a call. Raises TypeError if that machine does not accept ``classes``."""
     into = group.proposals.choice.of_client(classes.decode().split(), bool(values), int(machine) if machine else None)
     if check := getattr(group.proposals.machines.get(into), "_paxos_check_client", None):  # see KvStateMachine
         check(values)
@@ -761,8 +762,8 @@ def _read(
     *queries: bytes,
 ) -> None:
     into = _machine(group, machine, classes, queries)
-    # `shape` is 1 for one query, 0 for `read_many`, and 2 for calls that share the request. If the answers to those are large,
-    # the client asks for each alone. They then wait for room. 3 is like 0, but the cursor follows the answers.
+    # `shape` is 1 for one query, 0 for `read_many`, 3 for `read_many` plus a cursor, and 2 for a batch of separate calls. If a
+    # batch's answers are too large, the client retries each call alone, and the retries wait for buffer space.
     most = _REPLY_BYTES if shape == b"2" else _RESULT_BYTES
     done = Then(reply, lambda answers: [final(answers), group.publisher.cursor().encode()]) if shape == b"3" else reply
     group.reads.submit(
@@ -826,7 +827,7 @@ class _Call(NamedTuple):
     run: Callable[..., None]
 
 
-#: The calls that ask no other node for their group.
+#: The calls whose group is looked up locally, without asking another node.
 _LOCAL: Final = frozenset(
     {b"BACKUP", *(name.encode() for name, verb in VERBS.items() if verb.scope is not Scope.GROUP)}
 )

@@ -25,7 +25,7 @@ def takes_too_many_files(crowd: dict[Stranger, None]) -> bool:
 
 
 class Stranger:
-    """The remaining limits of a stranger. ``drop`` disconnects the client with a reason, and must call :meth:`leave`.
+    """The remaining allowance of a stranger. ``drop`` disconnects the client with a reason, and must call :meth:`leave`.
 
     ``crowd`` has all strangers of the server, oldest first. If there are too many, or if the server is ``full``, the oldest
     stranger is disconnected. So silent connections cannot lock out a client that has a password.
@@ -54,6 +54,6 @@ class Stranger:
             self._drop(f"a client must authenticate within its first {COMMANDS} commands and {BYTES} bytes")
 
     def leave(self) -> None:
-        """Ends the limits, because the client has authenticated or has gone."""
+        """Lifts the limits, because the client has authenticated or disconnected."""
         self._timer.cancel()
         del self._crowd[self]

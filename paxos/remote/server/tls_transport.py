@@ -1,8 +1,8 @@
 """TLS at the ports for clients, with the module ``ssl``.
 
-The TLS transport of asyncio does not suit this server. It takes a buffer of 256 KiB for each connection, even for that of
-a stranger, and it hides a connection from the server's limits until the handshake has ended. So :class:`Tunnel` passes the
-bytes of a plain transport through ``ssl``.
+The TLS transport of asyncio does not suit this server. It allocates a buffer of 256 KiB for each connection, even before the
+login, and it hides a connection from the server's limits until the handshake has ended. So :class:`Tunnel` passes the bytes of a
+plain transport through ``ssl``.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _HANDSHAKE: Final = 0x16
 
 
 class Certificates(renewal.Renewal):
-    """The certificate of the server, and perhaps the authority for clients. Raises ConfigError if a file is unusable."""
+    """The certificate of the server, and optionally the CA for clients. Raises ConfigError if a file is unusable."""
 
     def __init__(self, directory: Path, client_ca: Path | None, clients: str) -> None:
         self._read = partial(read_for_clients, directory.absolute(), client_ca and client_ca.absolute())
@@ -173,7 +173,7 @@ class Tunnel:
             self._step = used - len(self._in.read()), True  # commands may follow the handshake
 
     def receive(self, data: bytes) -> bytes:
-        """Takes bytes from the network, and returns the decrypted ones. Raises ``OSError`` if the connection must end."""
+        """Decrypts bytes from the network, and returns the cleartext. Raises ``OSError`` if the connection must be closed."""
         cleartext = []
         used = 0
         try:
@@ -207,7 +207,7 @@ class Tunnel:
             self._transport.write(out)
 
     def close(self) -> None:
-        """Tells the client that it has got all bytes."""
+        """Sends the TLS close_notify alert, so the client can tell that the stream was not truncated."""
         if self.open:
             self.open = False
             with suppress(ssl.SSLError):  # the server does not wait for the client to confirm

@@ -29,10 +29,10 @@ class Right(NamedTuple):
 
 
 class Port(Struct, frozen=True):
-    """The differences between the port for Redis clients and the port ``serve=``. The texts are for messages."""
+    """The differences between the port for Redis clients and the port ``serve=``. The strings appear in messages."""
 
     rights: Mapping[bytes, Right]
-    """By the name of the command. The name of a subcommand is ``COMMAND|SUBCOMMAND``."""
+    """Keyed by command name. The name of a subcommand is ``COMMAND|SUBCOMMAND``."""
     read: bytes
     """The right that also lets a user see data in statuses and errors."""
     clients: str
@@ -46,8 +46,8 @@ class Port(Struct, frozen=True):
     has_groups: bool = False
     """Whether a rule such as ``~acme-*`` names groups. Otherwise only ``~*`` is valid."""
     lacking: frozenset[bytes] = frozenset()
-    """The commands that a rule may name, although nobody can run them. The port ``serve=`` has none: there ``-set`` would seem
-    to forbid writes."""
+    """Unsupported commands that an ACL rule may still name. The port ``serve=`` allows none, because a rule such as ``-set``
+    would wrongly appear to forbid writes there."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class User:
     keys: bool = False
     """Whether the user has ``~*``: all keys, or all groups."""
     patterns: frozenset[str] = frozenset()
-    """The groups of a user without ``~*``. The name of the first group is empty."""
+    """The name patterns of the groups that a user without ``~*`` may use. The name of the first group is empty."""
     reads_all: bool = False
     """Whether the user may read all data of the port."""
     operator: bool = False
@@ -76,7 +76,7 @@ class User:
         return self.keys or any(fnmatchcase(group, pattern) for pattern in self.patterns)
 
     def accepts(self, digest: bytes) -> bool:
-        """Whether the password with this digest is valid. The time does not depend on how much of it is right."""
+        """Whether the password with this digest is valid. The comparison takes constant time."""
         # A user without passwords takes as long as a user with one, so the time does not reveal which users exist.
         matches = [hmac.compare_digest(digest, known) for known in self.digests or (bytes(32),)]
         return self.enabled & (self.nopass | any(matches))
@@ -87,5 +87,5 @@ NOBODY: Final = User(b"")
 
 
 def digest_of(password: bytes) -> bytes:
-    """Returns the hash of a password, as ACL files have it."""
+    """Returns the hash of a password, as ACL files store it."""
     return hashlib.sha256(password).digest()

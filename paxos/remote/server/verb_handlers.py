@@ -22,18 +22,18 @@ from paxos.remote.rpc.verbs import HOLD, Scope, Verb
 from paxos.remote.server.permits import shown_to
 from paxos.remote.server.users import User
 
-#: The overviews that are being made, by their node and ``every_group``.
+#: The overviews in progress, keyed by node and then by ``every_group``.
 _overviews: Final[WeakKeyDictionary[LocalNode, dict[bool, asyncio.Future[Any]]]] = WeakKeyDictionary()
 
 
 def serve_verb(verb: Verb, user: User, calls: LocalGroup, reply: Completion, timeout: float, data: bytes) -> None:
-    """Begins a call. ``data`` is what ``verb.encode`` has returned. Raises errors that it can detect immediately."""
+    """Begins a call. ``data`` is the output of ``verb.encode``. Raises errors that it can detect immediately."""
     if verb.scope is Scope.NODE and not isinstance(calls, LocalNode):
         raise ConfigError("this call concerns all groups, so it must name none")
     group = calls.group.name
 
     def encode(result: object) -> bytes:
-        # Without a type, the backend may give any result, and the public method ignores it.
+        # If the verb declares no result type, send None: the backend may return anything, and the public method ignores it.
         return msgspec.json.encode(None if verb.result is None else shown_to(user, verb.method, group, result))
 
     run = _HANDLERS.get(verb.method) or getattr(type(calls), verb.method)
@@ -55,12 +55,12 @@ def _create_group(calls: LocalNode, done: Completion, **arguments: Any) -> None:
 
 def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object], timeout: float) -> None:
     group, last = calls.group, known[0] if known else object()
-    first: Future[object] = Future()  # two threads may have an answer
+    first: Future[object] = Future()  # two threads may race to answer
     stop = getattr(calls, method)()(first, last)
 
     def answer(_: object) -> None:
         stop()
-        if first.result() is ENDED:  # the error tells the client whether another node can go on
+        if first.result() is ENDED:  # the error tells the client whether to retry at another node
             complete_with(done, group.state.gone())
         else:
             complete(done, first.result())
@@ -115,7 +115,7 @@ def _restore_step(step: str, calls: LocalNode, done: Completion, timeout: float,
     tasks.start(getattr(cluster.restorer, step)(**arguments, deadline=tasks.now() + nanoseconds(timeout)), done)
 
 
-#: The methods that the backend lacks, or that take other arguments there.
+#: Handlers for the methods that the backend lacks, or that take different arguments in the backend.
 _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "create_group": _create_group,
     "catch_up": _catch_up,

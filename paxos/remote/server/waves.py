@@ -24,7 +24,7 @@ _LOOK, _IDLE, _LONGEST = 0.002, 0.01, 1.0
 async def pause_after(writes: list[Callable[[], bool]], soon: Callable[[Callable[[], None]], None]) -> float:
     """Waits for a wave, and returns the seconds of its pause. ``soon`` runs a function on the applying thread.
 
-    A wave that only waits, for example for a distant node or a majority, does not delay other users. It gets no pause.
+    A wave that is merely blocked, say on a distant node or a majority, does not delay other users, so it gets no pause.
     """
     now = asyncio.get_running_loop().time
     began = worked = now()

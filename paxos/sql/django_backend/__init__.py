@@ -1,1 +1,1 @@
-"""The parts for Django."""
+"""The Django integration."""

@@ -1,1 +1,1 @@
-"""Redirected programs have this folder in ``PYTHONPATH``. So it must have no other module than ``sitecustomize``."""
+"""Redirected programs have this folder in ``PYTHONPATH``. So it must contain no module other than ``sitecustomize``."""

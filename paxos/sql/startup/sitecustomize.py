@@ -1,7 +1,7 @@
 """Python runs this file at its start, if the process has inherited redirected files; see :mod:`paxos.sql.redirection`.
 
-The process may be any Python from 3.7 on, and may never use SQLite. So this file has only old syntax, and imports
-the library late.
+The process may be any Python from 3.7 on, and may never use SQLite. So this file uses only old syntax, and imports the library
+lazily.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ VARIABLE = "PAXOS_REDIRECTED_FILES"
 
 
 def _file_of(database: object) -> tuple[str, dict[str, str]]:
-    """Returns the real path that SQLite would open, or an empty one, and the parameters of the URI."""
+    """Returns the real path that SQLite would open ("" if there is none), and the parameters of the URI."""
     from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
 
     if not isinstance(database, (str, bytes, os.PathLike)):
@@ -37,7 +37,7 @@ def _redirecting(original: Callable[..., object], files: str) -> Callable[..., o
 
         path, query = _file_of(arguments[0] if arguments else keywords.get("database"))
         for file, name in json.loads(files).items():
-            if os.path.realpath(file) == path:  # each time, because a symlink in the path may have changed
+            if os.path.realpath(file) == path:  # resolve each time, because a symlink in the path may have changed
                 try:
                     from paxos.sql.redirected_connect import translate
                 except ImportError as error:
@@ -51,7 +51,7 @@ def _redirecting(original: Callable[..., object], files: str) -> Callable[..., o
 
 
 def install(files: str) -> None:
-    """Makes ``sqlite3.connect`` redirect these files. ``sqlite3`` takes its function from ``_sqlite3`` at its import."""
+    """Makes ``sqlite3.connect`` redirect these files. Also patches ``_sqlite3``, in case ``sqlite3`` is imported later."""
     __import__("_sqlite3")
     for module in filter(None, map(sys.modules.get, ("_sqlite3", "sqlite3.dbapi2", "sqlite3"))):
         vars(module)["connect"] = _redirecting(module.connect, files)

@@ -1,1 +1,1 @@
-"""The versions that the log has agreed on, and the class that serves each of them. Begin with ``schemas``."""
+"""The versions that the log has agreed on, and the class that implements each version. Start reading at ``schemas``."""

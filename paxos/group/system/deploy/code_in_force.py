@@ -1,7 +1,7 @@
-"""Gives the state of each typed state machine to the code that is in force (rule 38).
+"""Runs each typed state machine with the code that is in force (rule 38).
 
-This code is the user's live class, or a frozen copy. If the node has neither, the group holds the bytes of its checkpoint. The
-group can then apply the log only as long as no value arrives and no timer is due. A later version converts these bytes.
+This code is the user's live class, or a frozen copy. If the node has neither, the group keeps the raw bytes of its checkpoint.
+The group can then apply the log only as long as no value arrives and no timer is due. A later upgrade converts these bytes.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Taking(NamedTuple):
 
 
 class Goal(NamedTuple):
-    """The next version, for a trial. The last two fields are those of :class:`Steps`."""
+    """The target version of a trial upgrade. For ``drop`` and ``only_defaults``, see :class:`Steps`."""
 
     schema: GroupSchema
     drop: tuple[str, ...] = ()
@@ -49,7 +49,7 @@ class Goal(NamedTuple):
 
 
 class _Choice(NamedTuple):
-    """The class for a state machine in a version, or None. ``stands_in``: the class is newer code in place of the right one."""
+    """The class for a state machine in a version, or None. ``stands_in``: newer code substitutes for that version's code."""
 
     kind: type | None
     stands_in: bool = False
@@ -76,18 +76,18 @@ class CodeInForce:
         self.begun = table is None or not code.name
         #: Whether the group must answer no reads and make no checkpoints, because it waits for a version.
         self.waits = False
-        #: The last instance at which this process has given the state to other code, or -1.
+        #: The last instance at which this process switched the state to another version's code, or -1.
         self.converted_at = -1
-        #: Whether :meth:`after_restore` is due.
+        #: Whether :meth:`after_restore` still has to be called.
         self.restoring = False
         self.machines = {id_: machines[id_] for id_ in code.schema}
         self._code = code
         self._applies = applies
-        self._layouts: dict[int, Schema] = {}  # of the present states; empty before the first version
+        self._layouts: dict[int, Schema] = {}  # the schemas of the current states; empty before the first version
         self.taking = Taking(1, {id_: type(machine) for id_, machine in self.machines.items()})
         #: The state machines whose code this node lacks.
         self.lacking: frozenset[int] = frozenset()
-        #: Whether newer code takes the place of the code in force, and whether its results are then left unchecked.
+        #: ``stands_in``: newer code substitutes for the code in force. ``unchecked``: the substitute's results are not compared.
         self.stands_in = self.unchecked = False
         #: The instance at which newer code will replace the code in force, or None.
         self.replaced_at: int | None = None
@@ -148,7 +148,7 @@ class CodeInForce:
     # -- the classes
 
     def _stop(self) -> StoppedVersion | None:
-        """Returns the :class:`Stop` at which the operator has allowed newer code to take over this group, or None."""
+        """Returns the :class:`StoppedVersion` at which the operator lets newer code take over this group, or None."""
         accepted = self.schemas().accepted.get(self.kind)
         return None if accepted is None else accepted.stops.get(self._group)
 
@@ -166,7 +166,7 @@ class CodeInForce:
         stop = self._stop()
         if accepted is None or version > (last := (stop or accepted).version):
             return _Choice(found)
-        if accepted.stops and (stop is None or instance < stop.instance):  # callers have received these results
+        if accepted.stops and (stop is None or instance < stop.instance):  # callers have seen the old code's results
             return _Choice(found)
         if found is not None and (stop is None or version < last):
             return _Choice(found)
@@ -186,7 +186,7 @@ class CodeInForce:
         )
 
     def lacks_timer_on_disk(self) -> bool:
-        """Whether missing code may have a timer in a stored state. No checkpoint says when that timer is due."""
+        """Whether an on-disk state whose code is missing may have a timer. No checkpoint says when that timer is due."""
         return any(stores_state(self.machines[id_]) and TIMER in self._layouts[id_] for id_ in self.lacking)
 
     def note_begun(self, begun: bool) -> None:
@@ -194,7 +194,7 @@ class CodeInForce:
         self.begun = begun or not self.chooses
 
     def before_restore(self, version: int, instance: int) -> None:
-        """Prepares the objects that read a checkpoint of a version. ``instance`` is the last one in it."""
+        """Prepares the state machines to restore a checkpoint of ``version``. ``instance`` is the checkpoint's last instance."""
         version, self.restoring = version if self.begun else 0, True
         stored = self.schemas().schema(self.kind, version)
         if version and not stored:
@@ -213,7 +213,7 @@ class CodeInForce:
         self._note(version or 1, choices if version else {})
 
     def after_restore(self) -> None:
-        """Gives the restored state to code that stands in. A group that has not begun ignores its checkpoint."""
+        """Converts the restored state for any stand-in code. A group that has no version yet ignores its checkpoint."""
         self.restoring = False
         for id_, machine in self.machines.items():
             if not self._layouts:
@@ -222,7 +222,7 @@ class CodeInForce:
                 self._convert(self.taking.version, id_, self.taking.classes[id_])
 
     def move_to(self, version: int, instance: int) -> None:
-        """Begins with the new objects of a version, or converts the states from the version before. Raises UnknownVersion."""
+        """Switches to ``version``: creates new states, or converts those of the previous version. Raises UnknownVersion."""
         choices = self._choose_all(version, instance)
         if any(found is None and self._applies(id_) for id_, (found, _) in choices.items()):
             raise self.missing(version, "the log needs")
@@ -236,7 +236,7 @@ class CodeInForce:
             else:
                 serve_with(machine, found, new=True)
                 self._took_over(id_)
-        if not any(each.stands_in for each in choices.values()):  # accepted code may have another __init__
+        if not any(each.stands_in for each in choices.values()):  # stand-in code may have a different __init__
             old = self.schemas().schema(self.kind, version - 1) if self.begun else {}
             self._watcher(old, self.schemas().schema(self.kind, version))
         self.converting, self.converted_at, self.begun = False, instance if self.begun else -1, True
@@ -276,7 +276,7 @@ class CodeInForce:
     def _layout_on_disk(self, version: int, id_: int, choice: _Choice) -> Schema:
         """Returns the schema for a state on disk.
 
-        Files outlast a replay. So stand-in code runs its own conversions only to replace a conversion that has failed.
+        Changes on disk outlast a replay. So stand-in code runs its own conversions only to replace a conversion that has failed.
         """
         layout, stop = self.schemas().schema(self.kind, version).get(id_, {}), self._stop()
         if choice.stands_in and choice.kind and stop and stop.converting and version >= stop.version:
@@ -289,7 +289,7 @@ class CodeInForce:
         self.unchecked = self.stands_in and self.schemas().accepted[self.kind].alone
         if self.begun:
             self.waits = bool(self.lacking) or self.stands_in
-        else:  # a new live object may not be the state with which the group will begin
+        else:  # the group's initial state may turn out to differ from a new object of the live class
             heard = self._of_node()
             other = self.kind in heard.bound and heard.in_force(self.kind).code != self._code.name
             self.waits = other or any(
@@ -309,7 +309,7 @@ class CodeInForce:
             convert_state(*arguments, trial=True)
 
     def _moves(self, goal: Goal) -> Iterator[tuple[StateMachine, type, Schema, Steps]]:
-        """Yields the arguments of ``convert_state`` for each state in memory that goes to another class."""
+        """Yields the arguments of ``convert_state`` for each in-memory state whose class changes."""
         for id_, old in self._layouts.items():
             machine, new = self.machines[id_], goal.schema[id_]
             kind = self._code.class_for(id_, new, machine)

@@ -1,4 +1,4 @@
-"""Checksums of the attributes that a state takes from ``__init__``, whose arguments are in no log (rule 38).
+"""Checksums of the attributes that ``__init__`` sets, because its arguments are not recorded in the log (rule 38).
 
 The checksums are part of the outcome of the instance at which a version begins. So they need a verdict, as a failed call does
 (rule 64).
@@ -28,7 +28,7 @@ def _takes_arguments(kind: type[object]) -> bool:
 
 
 def initial_checksums(id_: int, root: StateMachine, old: Schema, new: Schema) -> Iterator[tuple[str, int]]:
-    """Yields the attributes that are new, or have a new type. ``old`` is empty in a group that has just begun."""
+    """Yields (name, checksum) for each attribute that is new, or has a new type. ``old`` is empty in a new group."""
     changed = [key.partition(" ") for key in new if new[key] != old.get(key)]
     names = sorted(name for noun, _, name in changed if noun == "attribute" and name != FIELDS_SET)
     # Check the signature, not the actual arguments: another node may pass an argument that this node leaves at its default.

@@ -42,7 +42,7 @@ from paxos.native.protocol._codec import checksum
 
 #: The kind of the first group.
 FIRST: Final = ""
-#: The cluster keeps the schemas of this many versions of a kind, and those of all versions whose code a member has.
+#: The cluster keeps the schemas of the last RETAINED versions of a kind, and of older versions whose code a member still has.
 RETAINED: Final = 32
 #: The file beside the checkpoints with a copy of the bound schemas; see :mod:`paxos.node.cluster.deploy.schema_guard`.
 FILE: Final = "schemas"
@@ -53,7 +53,7 @@ ROLL_BACK: Final = (
     "succeeded, start the previous build"
 )
 _NEW_DIRECTORY: Final = "While you develop, you can instead keep this directory, and start with a new directory"
-_HEAD: Final = struct.Struct("<I16s")  # of the file: the checksum of its rest, and the signature of the cluster
+_HEAD: Final = struct.Struct("<I16s")  # the file header: the checksum of the rest, and the signature of the cluster
 
 
 class SchemaPending(Exception):
@@ -83,7 +83,7 @@ class LiveCode:
     def freeze_command(self) -> str:
         """The command that adds a copy of earlier code, for messages."""
         owners = [state.rules.owner for state in self.states.values()]
-        own = [each for each in owners if not is_standard(file_of(each.__module__).name)]  # a recipe has no copies
+        own = [each for each in owners if not is_standard(file_of(each.__module__).name)]  # recipes are never frozen
         names = " ".join(f"{file_of(each.__module__).name}:{each.__qualname__}" for each in own or owners)
         return f"`paxos freeze {names} --from OLD_CHECKOUT`"
 
@@ -92,7 +92,7 @@ class LiveCode:
         return [copy.checksum for state in self.states.values() for copy in copies_of(state.rules.owner)]
 
     def lacks(self, stored: GroupSchema) -> bool:
-        """Returns whether some stored code is neither this live code nor a frozen copy."""
+        """Returns whether ``stored`` needs code that is neither this live code nor one of its frozen copies."""
         other = [each for id_, each in stored.items() if identity(each) != identity(self.schema[id_])]
         return bool(other) and not {each[CODE] for each in other} <= {*self.copies()}
 
@@ -106,7 +106,7 @@ class LiveCode:
                 )
 
     def class_for(self, id_: int, stored: Schema, root: StateMachine) -> type | None:
-        """Returns the live or frozen class that has a stored schema, or None. ``root`` is an object of the live class.
+        """Returns the live or frozen class that matches the schema ``stored``, or None. ``root`` is an object of the live class.
 
         Raises ConfigError if the frozen copy cannot be used.
         """
@@ -121,7 +121,7 @@ class LiveCode:
         return None
 
     def frozen(self, stored: GroupSchema, machines: Mapping[int, StateMachine]) -> LiveCode:
-        """Returns the code of the copies that have a stored schema. Raises ConfigError if one cannot be used."""
+        """Returns the code of the frozen copies that match ``stored``. Raises ConfigError if a copy cannot be used."""
         self.check_copies(stored, machines)
         classes = {id_: self.class_for(id_, schema, machines[id_]) for id_, schema in stored.items()}
         if None in classes.values():
@@ -134,7 +134,7 @@ _codes: dict[object, LiveCode] = {}
 
 
 def code_of(machines: Mapping[int, StateMachine]) -> LiveCode:
-    """Returns the code of new state machines."""
+    """Returns the :class:`LiveCode` that describes these newly created state machines."""
     states = {id_: state_in(machines[id_]) for id_ in sorted(machines) if machines[id_].commands_of is not None}
     if not states:
         return BYTES
@@ -193,9 +193,9 @@ class AcceptedCode(msgspec.Struct, frozen=True):
     """The operator's permission to replay values with newer code: see ``paxos admin accept-code``."""
 
     version: int
-    """If the code of this or an earlier version is missing, the code of the next version after this one stands in."""
+    """If the code of ``version`` or of an earlier version is missing, the code of ``version + 1`` substitutes for it."""
     stops: dict[int, StoppedVersion]
-    """By group id. If there are stops, newer code stands in only for the version of a stop, from the instance of that stop on."""
+    """The failures, by group id. If there are any, newer code replaces only a failed version, from the failed instance on."""
     alone: bool
     """Whether the cluster has only this node. The results are not compared then."""
 
@@ -209,9 +209,9 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
     texts: dict[str, GroupSchema] = {}
     #: By kind and version: the attributes and fields that the conversion to this version leaves out.
     drops: dict[str, dict[int, tuple[str, ...]]] = {}
-    #: The last release. A rollback takes back only this one, so a repeated call does no harm.
+    #: The last release. A rollback undoes only this release, so rollbacks are idempotent.
     release: Release | None = None
-    #: For each kind whose newest version is a rollback: the code that it has taken back.
+    #: For each kind whose newest version is a rollback: the name of the code that was rolled back.
     withdrawn: dict[str, str] = {}
     #: The next two fields are local to one node, by kind. They are stored only in that node's file.
     stopped: dict[str, dict[int, StoppedVersion]] = {}
@@ -240,7 +240,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         return {kind: Version(self.bound[kind][each].code, self.in_force(kind).number) for kind, each in before.items()}
 
     def accepted_stops(self, kind: str) -> list[StoppedVersion]:
-        """Returns the stops for which the operator has allowed other code in place of the code in force."""
+        """Returns the failures of the code in force for which the operator has allowed other code as a substitute."""
         stops = self.accepted[kind].stops.values() if kind in self.accepted else ()
         return [each for each in stops if each.version == self.newest(kind)]
 
@@ -250,18 +250,18 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         return 0 if code.name == self.withdrawn.get(kind) else max(found, default=0)
 
     def reaches(self, other: Schemas) -> bool:
-        """Returns whether this object has come at least as far in the log as ``other``."""
+        """Returns whether this object is at least as up to date as ``other`` for every kind."""
         return all(self.newest(kind) >= other.newest(kind) for kind in other.bound)
 
     def with_texts(self, new: Mapping[str, GroupSchema], offered: Iterable[str]) -> Schemas:
-        """Adds texts. Keeps only those that are bound, or whose names are ``offered``."""
+        """Returns a copy with the ``new`` schemas in ``texts``. Keeps only schemas that are bound, or named in ``offered``."""
         used = {*offered, *(each.code for versions in self.bound.values() for each in versions.values())}
         return replace(self, texts={name: text for name, text in {**new, **self.texts}.items() if name in used})
 
     def with_next(
         self, kind: str, version: Version, copies: Container[str] = (), drop: tuple[str, ...] = ()
     ) -> Schemas:
-        """Binds the next version, whose text must be there. Forgets old versions whose code is not among ``copies``."""
+        """Binds the next version, whose schema must be in ``texts``. Drops old versions whose code is not in ``copies``."""
         number = self.newest(kind) + 1
         kept = {
             old: each
@@ -273,7 +273,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         return replace(self, bound=self.bound | {kind: kept | {number: version}}, drops=drops, withdrawn=withdrawn)
 
     def differences(self, stored: str, own: str) -> list[str]:
-        """Returns the differences between the codes with these names. The empty name stands for bytes."""
+        """Returns the differences between two named versions of code. An empty name means untyped state machines."""
         return [] if stored == own else _differences(self.texts.get(stored, {}), self.texts.get(own, {}))
 
     def changes(self, kind: str, version: int, code: LiveCode) -> str:
@@ -312,7 +312,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
     def check_change(self, kind: str, code: LiveCode, live: LiveCode, *, may_drop: bool) -> tuple[str, ...]:
         """Raises TypeError if the state of a kind could not be converted for ``code``. Returns the names to drop.
 
-        In a rollback, ``code`` is frozen, and the ``live`` code supplies the reverse conversions. Upgrades never run these.
+        In a rollback, ``code`` is frozen, and the ``live`` code supplies the reverse conversions. Only rollbacks run those.
         """
         newest, drop = self.newest(kind), tuple[str, ...]()
         corrects = any(each.converting for each in self.accepted_stops(kind))
@@ -393,5 +393,5 @@ def _check_storage(stored: Schema, own: Schema) -> None:
 
 
 def with_accepted_code(schemas: Schemas, files: Files, signature: str) -> Schemas:
-    """Adds what ``paxos admin accept-code`` has allowed at a node. A replay must choose the same code as that node."""
+    """Adds a node's permissions from ``paxos admin accept-code``, so that a replay chooses the same code as that node."""
     return replace(schemas, accepted=Schemas.read(files, signature).accepted)

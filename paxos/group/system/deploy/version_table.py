@@ -1,7 +1,7 @@
-"""Each kind of group has a version. Each member has a *version entry*, which names its code (rule 38).
-The first group keeps them.
+"""The table of versions, which the first group keeps. It has the version of each kind of group, and a *version entry* for each
+member, which names the member's code (rule 38).
 
-A state machine of bytes numbers its versions itself. The cluster numbers the versions of a typed kind: each upgrade adds one.
+An untyped state machine numbers its own versions. The cluster numbers the versions of a typed kind: each upgrade adds one.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ class VersionTable:
         self._keep_texts(entry.texts)
 
     def version_of(self, kind: str) -> int:
-        """Returns the version that all groups of a kind must get."""
+        """Returns the version that all groups of a kind must upgrade to."""
         return self.schemas.newest(kind) or (self._of_first() if kind == FIRST else self.kinds.get(kind, 1))
 
     def rules_of(self, kind: str) -> Version:
-        """Returns the code and the number that are in force for a kind. The code is empty for bytes."""
+        """Returns the code and the number that are in force for a kind. The code is empty for an untyped kind."""
         return self.schemas.in_force(kind) if kind in self.schemas.bound else Version("", self.version_of(kind))
 
     def spans(self, kind: str, members: Iterable[Incarnation]) -> dict[int, Span]:
@@ -55,7 +55,7 @@ class VersionTable:
         return found
 
     def offers(self, kind: str, members: Iterable[Incarnation]) -> dict[int, str]:
-        """Returns the name of the live code of each member that has a kind. It is empty for bytes.
+        """Returns the name of the live code of each member that knows ``kind``. The name is empty for an untyped kind.
 
         A member needs no entry as long as it runs the code in force.
         """
@@ -74,7 +74,7 @@ class VersionTable:
     ) -> dict[str, Version]:
         """Returns the kinds whose version can rise, with the code and the highest number that all these members have.
 
-        With ``only``, considers only this kind. A kind without a schema gets none. Code that a rollback has withdrawn is
+        With ``only``, considers only this kind. A kind without a schema never gets a schema here. Rolled-back code is
         considered only if ``overrules`` has the version of that rollback.
         """
         found = {}
@@ -92,18 +92,17 @@ class VersionTable:
         return self.schemas.texts.get(code, {}).keys() == self.schemas.texts.get(other, {}).keys()
 
     def upgrade(self, record: Raise) -> dict[str, int]:
-        """Applies a record, and returns the new version of each kind that has risen."""
+        """Applies a Raise record, and returns the new version of each upgraded kind."""
         raised, release = self.possible(record.members, record.kind, record.overrules), self.schemas.release
         for kind, version in raised.items():
             self._note_release(kind, version.code)
-        if (
-            raised and self.schemas.release is release
-        ):  # numbered rules cannot be rolled back, nor can a release before them
+        # An upgrade of self-numbered rules cannot be rolled back, and it also prevents the rollback of the previous release.
+        if raised and self.schemas.release is release:
             self.schemas = replace(self.schemas, release=None)
         return {kind: self.raise_to(kind, version, drop=record.drop) for kind, version in raised.items()}
 
     def _note_release(self, kind: str, code: str) -> None:
-        """Notes what a rollback must undo. Several records may put the kinds of one release in force."""
+        """Notes what a rollback must undo. A release may upgrade its kinds in several separate records."""
         if self.rules_of(kind).code in ("", code):
             return
         last = self.schemas.release
@@ -112,7 +111,7 @@ class VersionTable:
         self.schemas = replace(self.schemas, release=replace(last, before=last.before | {kind: self.version_of(kind)}))
 
     def roll_back(self, record: Rollback) -> dict[str, int]:
-        """Applies a record, and returns the new version of each kind that has gone back."""
+        """Applies a Rollback record, and returns the new version of each kind that was rolled back."""
         old = self.schemas
         if old.release is None or record.versions != old.versions() or not (previous := old.previous()):
             return {}
@@ -144,10 +143,10 @@ class VersionTable:
         return sorted(members.items(), key=lambda member: member[0] != creator)
 
     def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int], creator: int = 0) -> None:
-        """Call this before a kind without groups gets one. ``others`` are all nodes that know the kind.
+        """Call this before a group is created for a kind that has no groups. ``others`` are all nodes that know the kind.
 
         The kind has no old state, so it begins with the highest version that its nodes know. This method cannot refuse the group,
-        because tools replay the table without the entries. So the ``creator`` must check :meth:`first_conflict` first.
+        because tools replay the table of groups without version entries. So ``creator`` must check :meth:`first_conflict` first.
         """
         members = self._founders(voters, others, creator)
         version = self.possible(members, kind).get(kind)

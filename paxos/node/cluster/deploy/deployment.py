@@ -1,6 +1,6 @@
 """Manages the deployment of new code on one node, from ``open`` until the old code is not needed any more (rule 38).
 
-- With a frozen copy, the node serves with that copy. The log says why the new code is not in force, and later an alarm does.
+- With a frozen copy of the old code, the node runs it. A warning, and later an alarm, say why the new code is not in force.
 - Without a copy, the node cannot serve. It gives up if another member still runs the old code, or if it is alone and its log
   needs that code. Otherwise the leader upgrades as soon as all members are ready.
 - After an upgrade, each group gets a checkpoint. So no later start needs the old code.
@@ -29,12 +29,12 @@ from paxos.node.cluster.groups import Groups
 CONNECTING, ALONE = 10**9, 60 * 10**9
 #: Deployed code that is not in force after this many ns raises an alarm.
 OVERDUE: Final = 3600 * 10**9
-#: The most checkpoints after an upgrade that begin in one second.
+#: The maximum number of post-upgrade checkpoints that begin per second.
 CHECKPOINTS: Final = 20
 
 
 class Deployment:
-    """Use it on the applying thread. Any thread may read the attributes."""
+    """Tracks the deployment on this node. Use it on the applying thread. Any thread may read the attributes."""
 
     def __init__(self, groups: Groups, versions: Versions, tasks: Tasks) -> None:
         self._groups, self._first, self._versions, self._tasks = groups, groups.first, versions, tasks
@@ -79,7 +79,7 @@ class Deployment:
         return group.members.now.get(group.node_id) is not None and not self._groups.has_moved(group.id)
 
     def _is_ready(self, kind: str) -> bool:
-        """Whether the groups of a kind have applied their logs. After the upgrade, the old code could not help them."""
+        """Whether the groups of a kind have applied their logs. After the upgrade, the old code could no longer do that."""
         version = self._first.agreed.versions.version_of(kind)
         return not (self._versions.starting or self._groups.starting) and all(
             group.error is None
@@ -158,7 +158,7 @@ class Deployment:
 
     async def _upgrade_if_ready(self, kind: str, since: int) -> None:
         first, versions, members = self._first, self._versions, self._versions.members()
-        overrules = {kind: first.agreed.versions.version_of(kind)}  # no node could serve with the code of a rollback
+        overrules = {kind: first.agreed.versions.version_of(kind)}  # overrule a rollback: no node could run its code
         new, reports = first.agreed.versions.possible(members, kind, overrules).get(kind), versions.reports(since)
         ready = {
             node
@@ -174,7 +174,7 @@ class Deployment:
     # -- before and after the upgrade
 
     def tell_of_copies(self) -> None:
-        """Call this when the node has caught up. A script with one node may end before :meth:`tend` says anything."""
+        """Warns that frozen copies are running. Call this once caught up: a one-node script may exit before :meth:`tend`."""
         for kind in () if self._others() else self._versions.deployed():
             if self._first.agreed.versions.rules_of(kind).code and not self._versions.lacks(kind):
                 logger.warning("%s runs its earlier code until the upgrade; see %s", kind_title(kind), GUIDE)

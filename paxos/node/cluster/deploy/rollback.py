@@ -1,7 +1,7 @@
-"""Takes the last release back (rule 38).
+"""Rolls back the last release (rule 38).
 
 A rollback is an upgrade to a frozen copy. So it is a new version, and all acknowledged writes stay. The previous build lacks
-the newer code. It can start only from checkpoints after the rollback, so the call waits for those.
+the newer code. That build can start only from checkpoints made after the rollback, so the call waits until they exist.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Rollbacks:
         self._table = first.agreed.versions
 
     def start(self, completion: Completion, drop: Sequence[str], timeout: float) -> None:
-        """``completion`` gets the version of each kind that has gone back. May be called on any thread."""
+        """``completion`` gets the version of each kind that was rolled back. May be called on any thread."""
         self._tasks.start(self._run(tuple(drop), self._tasks.now() + nanoseconds(timeout)), completion)
 
     async def _run(self, drop: tuple[str, ...], deadline: int) -> dict[str, int]:
@@ -38,7 +38,7 @@ class Rollbacks:
             if not (kinds := self._unfinished(builds)):
                 left, record = deadline - self._tasks.now(), Rollback(self._table.schemas.versions(), drop)
                 kinds = await self._check(builds, drop)
-                deadline = self._tasks.now() + left  # the duration of a trial depends on the size of the state
+                deadline = self._tasks.now() + left  # exclude the trials from the timeout: large states take longer
                 await self._versions.commit(record.encode(), deadline)
                 if not self._table.schemas.withdrawn.keys() >= {*kinds}:
                     raise _refusal("the versions have changed meanwhile. Look at `paxos status`")
@@ -61,7 +61,7 @@ class Rollbacks:
         return [*release.before]
 
     async def _check(self, builds: dict[int, dict[str, str]], drop: tuple[str, ...]) -> list[str]:
-        """Returns the kinds that would go back. Raises VersionRefused if one of them cannot."""
+        """Returns the kinds that would be rolled back. Raises VersionRefused if that is impossible for any of them."""
         schemas = self._table.schemas
         if not (previous := schemas.previous()):
             raise _refusal(f"no upgrade of a paxos.Replicated is left to take back; see {GUIDE}")

@@ -1,9 +1,9 @@
 """Keeps a node from applying or proposing values under a version whose code it lacks (rule 38).
 
 - The first group of a new cluster has no schema. Its proposals wait until a chosen record has bound one.
-- The first group checks its own state machines; see :mod:`paxos.group.system.agreed`. This module checks those of the kinds.
+- The first group checks its own state machines; see :mod:`paxos.group.system.agreed`. This module checks the named groups.
 - A named group may be ahead of the first group. It then waits until this node has heard of the schema of its next version.
-- The node copies the bound schemas to a file. So ``open`` can refuse other code without reading the log.
+- The node copies the bound schemas to a file. So ``open`` can refuse mismatched code without reading the log.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from paxos.machine.deploy.schema import CODE
 from paxos.machine.statemachine import StateMachine
 from paxos.node.cluster.kinds import Kinds
 
-#: Seconds for which the leader alone tries to bind the first schema, and the time limit of one attempt.
+#: Seconds for which only the leader tries to bind the first schema, and the time limit of one attempt.
 AGAIN: Final = 0.5
 #: Seconds between two attempts.
 PAUSE: Final = 0.02
@@ -51,7 +51,7 @@ class SchemaChecks:
         self._sounded: set[str] = set()  # the kinds that have raised the alarm
         #: The typed kinds for which this node lacks the code in force, or must not use it.
         self.lacking: frozenset[str] = frozenset()
-        #: Whether the last write of the file has failed. ``open`` would judge the next build by an old version then.
+        #: Whether the last write of the file has failed. If so, ``open`` would check the next build against a stale version.
         self.unwritten = False
         self._end_needless_permission()
         first.agreed.follow(FIRST, self._present)
@@ -125,8 +125,8 @@ class SchemaChecks:
             )
 
     def check_mistakes(self, *, joins: bool) -> None:
-        """Raises ConfigError if new code has one of the usual mistakes. Code that may be in force gets only a warning."""
-        # A node that joins, or one of a restored cluster, has not heard yet which code is in force.
+        """Raises ConfigError if new code has a common source of nondeterminism. Only warns about code that may be in force."""
+        # A joining node, or a node of a restored cluster, does not know yet which code is in force.
         knows = bool(self.heard.bound) or not (joins or self._logged)
         for kind in self.codes:
             if (refusal := self.mistakes(kind)) is not None:
@@ -135,7 +135,7 @@ class SchemaChecks:
                 logger.warning("%s", refusal)
 
     def mistakes(self, kind: str) -> ConfigError | None:
-        """Returns the error for the usual mistakes in the live code of a kind, if it has some."""
+        """Returns the error for common sources of nondeterminism in the live code of a kind, or None."""
         return refusal_of(state.rules.owner for state in (self.codes[kind] or BYTES).states.values())
 
     def _check_open(self) -> None:
@@ -203,7 +203,7 @@ class SchemaChecks:
             self.write()
 
     def update(self, group: GroupRuntime) -> None:
-        """Call this after the agreed state of a group has changed. Holds its values back while this node could not apply them."""
+        """Call this after the agreed state of a group has changed. Holds back proposals while this node cannot apply them."""
         agreed = group.agreed
         if agreed.unbound or group.error is not None:
             return
@@ -233,7 +233,7 @@ class SchemaChecks:
             self.write()
 
     def forget_stops(self, kind: str, is_ready: bool) -> None:
-        """Forgets each stop that its group has passed. ``is_ready``: all groups of the kind have applied their logs."""
+        """Forgets each recorded failure that its group is past. ``is_ready``: all groups of the kind have applied their logs."""
 
         def has_passed(group: GroupRuntime | None, stop: StoppedVersion) -> bool:
             works = group is not None and group.error is None and not group.agreed.typed.waits
@@ -248,13 +248,13 @@ class SchemaChecks:
             self.write()
 
     def write(self) -> None:
-        """Writes the file, or sets ``unwritten``."""
+        """Writes the schemas to their file. Sets ``unwritten`` on failure."""
         self._written, files = self.heard, self._first.engine.files()
         signature = self._signature or self._first.engine.node.signature()
         try:
             self.heard.write(files, signature)
             self.unwritten = False
-        except OSError as error:  # other code is then refused when it hears of the schemas
+        except OSError as error:  # not fatal: mismatched code is still refused later, when the node learns the schemas
             if not self.unwritten:
                 logger.warning("the copy of the schemas in %s was not written: %s", files.path, error)
             self.unwritten = True

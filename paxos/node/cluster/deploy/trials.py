@@ -17,7 +17,7 @@ from paxos.node.cluster.deploy.schema_guard import SchemaChecks
 #: After a conversion has failed its trial, the option auto_upgrade waits for this many ns. The result of a long, successful trial
 #: is cached for the same time, so a repeated call needs no new trial.
 NEXT_TRIAL: Final = 60 * 10**9
-#: An upgrade warns of a conversion that takes this many seconds.
+#: An upgrade warns of a conversion that takes at least this many seconds.
 NOTICEABLE = 0.1
 #: Seconds between a long trial and the conversion.
 PAUSE: Final = 0.05
@@ -93,7 +93,7 @@ class Trials:
             if kind in self.failed:
                 raise self.failed[kind][1]
         if self._tasks.now() - begun > nanoseconds(NOTICEABLE):
-            await self._tasks.sleep(PAUSE)  # the program gets a turn before the upgrade holds it up again
+            await self._tasks.sleep(PAUSE)  # yield to the application before the upgrade blocks it again
         if not seconds or sum(seconds) < NOTICEABLE:
             return ""
         warning = f"writes will wait for up to about {sum(seconds):.1f} s while the nodes convert {kind_title(kind)}"

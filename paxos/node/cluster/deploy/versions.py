@@ -2,7 +2,7 @@
 
 A node reports its code with a chosen record, its *version entry*. Another record raises the versions, as far as the entries
 allow: see :mod:`paxos.group.system.deploy.version_table`. A node may have gone back to an older release since its last
-report. So the format is raised only after each member has just said that it knows the new format.
+report. So the format is raised only after each member has freshly confirmed that it knows the new format.
 """
 
 from __future__ import annotations
@@ -137,7 +137,7 @@ class Versions:
         return sorted(found)
 
     def in_use(self, kinds: Iterable[str]) -> list[str]:
-        """Leaves out the kinds without groups. Their next group begins with the newest code."""
+        """Returns the kinds that have groups. For any other kind, the next group begins with the newest code."""
         table = self._first.applier.machines.system.table
         return [kind for kind in sorted(kinds) if kind == FIRST or (table is not None and table.has_groups(kind))]
 
@@ -150,7 +150,7 @@ class Versions:
         agreed, members = self._first.agreed, self.members()
         for kind in sorted(kinds):
             withdrawn = agreed.versions.schemas.withdrawn.get(kind)
-            # Conflicts and errors may quote defaults or the state, and the status page has no login.
+            # Give no details: conflicts and errors may quote defaults or the state, and the status page has no login.
             if nodes := self.held_back([kind]):
                 why = f"it needs the new code on {node_names(nodes)}"
             elif agreed.versions.conflicts(members, kind):
@@ -207,7 +207,7 @@ class Versions:
         if self._goal is None and first.leadership.settled:
             heard_chosen, _, _ = self._engine.backlog()
             self._goal = max(self._engine.chosen(), heard_chosen)
-        # A group that waits for room to open its files will still catch up. Until then its state is out of date.
+        # A group that waits for disk space to open its files will still catch up. Until then its state is out of date.
         given_up = first.error is not None and not first.recovery.unopened
         if self.formed and self._goal is not None and (first.applied + 1 >= self._goal or given_up):
             self.starting = False
@@ -261,8 +261,8 @@ class Versions:
 
     def notice(self, group: GroupRuntime) -> None:
         """Call this after a group has handled events. Its agreed state may have changed."""
-        agreed = group.applier.machines.agreed  # each read comes here, and properties are slow
-        # A new leader of a group with a timer has work to do, too.
+        agreed = group.applier.machines.agreed  # avoids a slow property, because this runs for each read
+        # Also update a group with a pending timer, because this node may just have become its leader.
         if (agreed.news or agreed.due is not None) and not group.applier.applying:
             agreed.clear_news()
             self._update(group)
@@ -454,7 +454,7 @@ class Versions:
         await self.poll(
             lambda: self.reported and not (held_back() or changed() or may_resolve()), self._step_deadline(deadline)
         )
-        # Entries and members may change while a record is under way. So only a check that finds nothing to raise ends the call.
+        # Entries and members may change while a record is in flight. So loop until no version is left to raise.
         while True:
             nodes, kinds = held_back(), agreed.versions.kinds
             if not (raised := agreed.versions.possible(members := self.members(), only, overrules)):
@@ -470,7 +470,7 @@ class Versions:
                     )
                 left = deadline - self._tasks.now()
                 await self.trials.run(kind, goal := self.trials.goal(kind))
-                deadline = self._tasks.now() + left  # the duration of a trial depends on the size of the state
+                deadline = self._tasks.now() + left  # exclude the trial from the timeout: large states take longer
                 drop += goal.drop
             await self.commit(Raise(members, 0, only, overrules, drop).encode(), deadline)
             for kind in [
@@ -508,7 +508,7 @@ class Versions:
         return [warning for kind in kinds if (warning := await self.trials.run(kind, self.trials.goal(kind)))]
 
     async def _wait_for_leaders(self, deadline: int) -> None:
-        """Waits until the other nodes know the new versions. Their timestamps bring the versions to the groups that they lead."""
+        """Waits until the other nodes know the new versions. Each leader passes them to its groups in its timestamps."""
         applied = self._first.applied
         await self._await_reports(lambda report: report.applied >= applied, deadline)
 
@@ -522,11 +522,11 @@ class Versions:
         await self.poll(all_heard, self._step_deadline(deadline), ask=True)
 
     async def commit(self, record: bytes, deadline: int) -> None:
-        """Proposes a record until it is applied. It does no harm if the record is applied twice."""
+        """Proposes a record until it is applied. The record is idempotent."""
         proposed = False
         async for _ in self._tasks.attempts(deadline, first=PAUSE, most=PAUSE):
             if (refusal := self._first.state.refusal()) is not None:
-                raise in_doubt(refusal) if proposed else refusal  # a conversion fails only after the upgrade
+                raise in_doubt(refusal) if proposed else refusal  # the record may be applied, with a failed conversion
             try:
                 await self._first.proposals.commit(record, deadline)
             except PaxosError as error:
@@ -556,11 +556,11 @@ class Versions:
         self._is_ready, self._unsaved = is_ready, unsaved
 
     def reports(self, since: int) -> dict[int, Report]:
-        """Returns the answers of the other members to questions asked at ``since`` or later."""
+        """Returns the other members' reports that were requested at ``since`` or later."""
         return {node: report for node, report in self._reports.items() if report.asked >= since}
 
     def ask(self) -> None:
-        """Asks all members for a report, unless the answers to the last question may be on their way."""
+        """Asks all members for a report, unless the replies to the last request may still be in flight."""
         if self._engine.now() < self._ask_at:
             return
         self._ask_at = self._first.peers.deadline(0, 1 / TRIPS)
@@ -581,7 +581,7 @@ class Versions:
 
     def _receive(self, node: int, report: Report) -> None:
         if isinstance(report, AskReport):
-            self.notice(self._first)  # the answer must not report instances whose stamps the engine does not know
+            self.notice(self._first)  # update the engine's timestamps before the reply reports the applied instances
             self._send(node, Report, report.asked)
         elif report.asked <= self._engine.now():
             self._reports[node] = report

@@ -60,7 +60,7 @@ class DatabaseCreation(creation.DatabaseCreation):
 
 
 class ErrorWrapper(DatabaseErrorWrapper):
-    """Notes that the node of a connection has failed. An error in a statement says nothing about the node."""
+    """Marks the connection as failed after an error of its node. Ordinary SQL errors do not mark it."""
 
     def __exit__(self, kind: Any, error: Any, traceback: Any) -> None:
         if isinstance(error, NotCommitted | MayBeCommitted | Unavailable):
