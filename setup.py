@@ -116,6 +116,8 @@ def flags() -> tuple[list[str], list[str]]:
         return ["-O2", "-g0", "-fvisibility=hidden", "-pthread", *HARDENED, *GENERATED], ["-pthread", *HARDENED_LINK]
     # The reports of sanitizers need only functions and lines. Describing the variables takes a third of the time.
     compile_args = ["-O1", "-g1", "-fno-omit-frame-pointer", "-fvisibility=hidden", "-pthread", *GENERATED]
+    # To check the difference of two byte pointers for overflow, Cython passes them as integers. gcc 14 would refuse that.
+    compile_args.append("-Wno-int-conversion")
     link_args = ["-pthread"]
     if checks := sanitizers():
         # No recovery: a report that only scrolls by in a successful run would go unseen.
@@ -296,7 +298,7 @@ def translated(modules: list[Extension]) -> list[Extension]:
 if __name__ == "__main__":
     gc.set_threshold(200_000)  # with the default, Cython spends a sixth of its time in the garbage collector
     setup(
-        ext_modules=translated(extensions()),
+        ext_modules=extensions() if "dist_info" in sys.argv else translated(extensions()),  # metadata need no C
         cmdclass={"build_ext": BuildExt},
         package_dir={"proof": "tests/proof"},
         options={"build": {"build_temp": f"build/temp-{VARIANT}"}},
