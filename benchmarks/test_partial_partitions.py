@@ -34,7 +34,7 @@ from paxos import Options
 from process_cluster import Cluster, Node
 
 ELECTION_TIMEOUT = Options().election_timeout
-GOAL = 4 * ELECTION_TIMEOUT
+SETTLING_TIME = 4 * ELECTION_TIMEOUT
 EVERY = 0.02  # seconds between two writes at a node
 ESTABLISHED_OR_CONNECTING = ("01", "02")  # in /proc/…/net/tcp
 DEADLINE = 60.0  # seconds in which the cluster must recover, at any speed
@@ -342,7 +342,7 @@ def test_cut_in_part(report: Report, trial_of: Callable[[int], Trial], tiny: boo
         return
     trial = trial_of(5 if tiny else size)  # a tiny run uses one cluster for all cases
     found = [asyncio.run(trial.cut(cut, peace)) for _ in range(times)]
-    figures: dict[str, Any] = {"times": times, "goal ms": GOAL * 1000}
+    figures: dict[str, Any] = {"times": times, "settling time ms": SETTLING_TIME * 1000}
     for name, values in (
         ("writes continue", [one.first for one in found]),
         ("... at all nodes that reach a majority", [one.all for one in found]),
@@ -354,5 +354,5 @@ def test_cut_in_part(report: Report, trial_of: Callable[[int], Trial], tiny: boo
     figures["changes of the leader: p50"] = statistics.median(one.leaders for one in found)
     figures["changes of the leader: most"] = max(one.leaders for one in found)
     figures["ballots raised: most"] = max(one.ballots for one in found)
-    figures["last ballot after the goal: times"] = sum(one.settled > GOAL for one in found)
+    figures["last ballot after the settling time: times"] = sum(one.settled > SETTLING_TIME for one in found)
     report.times("partial partitions", (one.all for one in found), figures)

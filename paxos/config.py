@@ -439,7 +439,7 @@ class Options:
         known = {field.name for field in fields(cls)}
         unknown = sorted(set(options) - known)
         for name in sorted({"event_limit", "key_lifetime", "key_limit"}.intersection(unknown)):
-            raise ConfigError(f"{name} must be the same on all nodes, so it is no option: call set_{name}() once")
+            raise ConfigError(f"{name} must be the same on all nodes, so it is not an option: call set_{name}() once")
         for owner in (Tuning, Access):
             for name in sorted({part.name for part in fields(owner)}.intersection(unknown)):
                 option = owner.__name__.lower()
@@ -609,7 +609,7 @@ def unprotected(book: Mapping[int, tuple[str, int]], bind: str | None, options: 
     for host, port in [*([parse_address(bind)] if bind is not None else []), *book.values()]:
         if reachable_from(host) != "this machine":
             return (
-                f"{address_text(host, port)} is no loopback address, and this node has no TLS. Anybody who reaches its "
+                f"{address_text(host, port)} is not a loopback address, and this node has no TLS. Anybody who reaches its "
                 "port could read and change all data. Give all nodes a shared secret (`paxos certs --secret FILE`, then "
                 "secret=), or certificates (`paxos certs`, then tls=). If you trust the whole network, "
                 "or if other nodes still run without TLS, add insecure=True"

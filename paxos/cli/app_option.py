@@ -44,7 +44,7 @@ def load_app(text: str) -> Any:
     found = load_name(text, "MODULE:CLASS, for example shop.state:Shop for the file shop/state.py")
     for each in found.values() if isinstance(found, Mapping) else [found]:
         if not callable(each) or (isinstance(each, type) and not issubclass(each, StateMachine)):
-            raise ValueError(f"{text} is no state machine: name what the nodes get as state_machine=, or in kinds=")
+            raise ValueError(f"{text} is not a state machine: name what the nodes get as state_machine=, or in kinds=")
         try:
             with suppress(ValueError):  # a compiled class may have no signature
                 inspect.signature(each, follow_wrapped=False).bind()

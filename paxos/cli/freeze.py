@@ -36,7 +36,7 @@ def _machines(names: tuple[str, ...]) -> list[tuple[str, int, StateMachine]]:
         except ValueError as error:
             raise click.UsageError(str(error)) from None
         if not (machines := typed_machines(app)):
-            click.echo(f"{name} needs no copy: it is no paxos.Replicated of your own")
+            click.echo(f"{name} needs no copy: it is not a paxos.Replicated of your own")
         found |= {type(each): (name, id_, each) for id_, each in machines.items()}
     if not (names or given.state_machine or given.kinds):
         raise click.UsageError("give MODULE:CLASS, or -c FILE with the setting state_machine or kinds")

@@ -68,7 +68,9 @@ def parse_moment(text: str) -> int | datetime:
         has_zone = not ago and time.tzinfo is not None
         local, time = time.astimezone(), time.astimezone(UTC)
     except (ValueError, OverflowError):
-        raise ValueError(f"{text!r} is no instance or time, such as 1003, 2026-12-27T09:14:03Z or '90m ago'") from None
+        raise ValueError(
+            f"{text!r} is not an instance or time, such as 1003, 2026-12-27T09:14:03Z or '90m ago'"
+        ) from None
     if not has_zone:
         click.echo(
             f"{text!r} is taken as {local:%Y-%m-%d %H:%M:%S} local time, which is {time:%Y-%m-%dT%H:%M:%S}Z", err=True

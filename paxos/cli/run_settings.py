@@ -246,7 +246,7 @@ def _from_file(file: Path) -> Iterator[tuple[str, _Given]]:
         raise ConfigError(f"the file of settings {file} cannot be read: {error.strerror}") from None
     except ValueError as error:
         advice = "Write texts in quotes, and true and false in lower case"
-        raise ConfigError(f"{file} is no TOML file: {error}. {advice}") from None
+        raise ConfigError(f"{file} is not a TOML file: {error}. {advice}") from None
     for key, value in found.items():
         if key in _TABLES and isinstance(value, dict):
             for name, inner in value.items():

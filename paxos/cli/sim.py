@@ -22,7 +22,7 @@ SAMPLE = "paxos.testing.sample:no_ticket_is_lost_or_sold_twice"
 def _load(text: str) -> tuple[str, Simulated[[]]]:
     test = load_name(text, "MODULE:TEST, for example test_shop:test_orders for the file test_shop.py")
     if not isinstance(test, Simulated):
-        raise ValueError(f"{text} is no simulation: name a function that has the decorator @paxos.testing.simulate")
+        raise ValueError(f"{text} is not a simulation: name a function that has the decorator @paxos.testing.simulate")
     try:
         inspect.signature(test).bind()
     except TypeError as error:

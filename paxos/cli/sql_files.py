@@ -213,7 +213,7 @@ def _export_replayed(database: str, file: Path, locations: dict[str, Any], befor
         ) as copy:
             copy.require_code()
             if not isinstance(machine := copy.serving()[0], Database):
-                raise RequestFailed(f"the group {database!r} is no database. `paxos inspect state` prints its state")
+                raise RequestFailed(f"the group {database!r} is not a database. `paxos inspect state` prints its state")
             _write_pages(machine, file, progress)
             click.echo(f"this is the database {position_text(copy.next, copy.state.agreed.times.wall)}", err=True)
     return file.stat().st_size

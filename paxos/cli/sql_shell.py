@@ -207,7 +207,7 @@ class Shell:
                     if self._db.in_transaction:
                         self._db.execute("release dump")
             case _:
-                raise sqlite3.ProgrammingError(f"{' '.join(words)!r} is no command: .help lists the commands")
+                raise sqlite3.ProgrammingError(f"{' '.join(words)!r} is not a command: .help lists the commands")
 
     def _show_schema(self, column: str, condition: str, table: str | None = None) -> None:
         own = "name not glob 'sqlite_*' and tbl_name = coalesce(?, tbl_name) collate nocase"

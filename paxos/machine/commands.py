@@ -59,7 +59,7 @@ class Command(EncodedCall, Generic[R_co]):
                 return Command(rules_of(each).commands.decode(data)[0].method, data)
             except (Malformed, MissingResource) as error:
                 errors.append(error)
-        raise InvalidValue(f"{data[:40]!r} is no command of {kind.__name__}: {errors[0]}")
+        raise InvalidValue(f"{data[:40]!r} is not a command of {kind.__name__}: {errors[0]}")
 
     @property
     def name(self) -> str:

@@ -47,7 +47,7 @@ def topic_text(topic: bytes) -> str:
 def encoded(rules: ClassRules, topic: object, event: object) -> tuple[bytes, bytes]:
     """Returns the bytes of a topic and of an event. Raises Unfit."""
     if not isinstance(topic, str):
-        raise Unfit(f"has the topic {brief(topic)}, which is no str")
+        raise Unfit(f"has the topic {brief(topic)}, which is not a str")
     name = topic_bytes(topic)
     if len(name) > LONGEST_TOPIC:
         raise Unfit(f"has the topic {brief(topic)} of {len(name):,} bytes, but the limit is {LONGEST_TOPIC:,}")

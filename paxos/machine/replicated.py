@@ -672,7 +672,7 @@ def refusal(root: StateMachine, kind: type, value: bytes) -> Exception | None:
 
 
 def _no_command(name: str, value: bytes, error: Exception) -> InvalidValue:
-    return InvalidValue(f"{value[:40]!r} is no command of {name}: {error}. Make a command with {name}.method(...)")
+    return InvalidValue(f"{value[:40]!r} is not a command of {name}: {error}. Make a command with {name}.method(...)")
 
 
 def misfits(kind: type, values: list[bytes]) -> set[int]:

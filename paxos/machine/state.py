@@ -281,7 +281,7 @@ def _check_constructors(state: StateSpec) -> None:
     for name, text in [each for base in own_classes(owner) for each in _dropped_annotations(base)]:
         if _names_table(text, owner) and name not in describe(owner).fields:
             raise TypeError(
-                f"{owner.__name__}.{name} is no table. Write `{name}: {text}`, without a value, {IN_THE_BODY}"
+                f"{owner.__name__}.{name} is not a table. Write `{name}: {text}`, without a value, {IN_THE_BODY}"
             )
     for kind in state.stored.in_state:
         for base in () if issubclass(kind, enum.Enum) else own_classes(kind):

@@ -350,7 +350,7 @@ class _Listing:
         except ValueError:
             found = None  # the error below says more
         raise ConfigError(
-            f"after={cursor!r:.80} is no cursor, or it is garbled. Give the text of `change.cursor` unchanged, or None to "
+            f"after={cursor!r:.80} is not a cursor, or it is garbled. Give the text of `change.cursor` unchanged, or None to "
             "begin with the present values"
         )
 

@@ -330,7 +330,7 @@ class Lock(Recipe):
         runner_for(group)
         Lock.acquire(name, b"", lease)  # checks the arguments
         if not (is_number(wait) and wait >= 0):
-            raise ConfigError(f"wait={wait!r:.80} must be a number of seconds, at least 0. math.inf is no limit")
+            raise ConfigError(f"wait={wait!r:.80} must be a number of seconds, at least 0. math.inf means no limit")
         check_options(machine, timeout)
         terms = _Terms(group, machine, name, lease, wait if wait < 1e9 else math.inf, timeout)
         return AsyncLock(terms) if isinstance(group, Group) else SyncLock(terms)

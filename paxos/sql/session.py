@@ -55,7 +55,13 @@ _OVER_QUOTA: Final = "the database would exceed its quota. Delete rows, or ask a
 _NODE_TIMEOUT: Final = 20.0
 _PAUSE: Final = 0.02
 #: These texts in a client's error mean a wrong address or setting, so waiting does not help.
-_MISTAKES: Final = ("Permission denied", "TLS has failed", "this is no node", "not on this node", "make a new client")
+_MISTAKES: Final = (
+    "Permission denied",
+    "TLS has failed",
+    "this is not a node",
+    "not on this node",
+    "make a new client",
+)
 _LOCATE: Final = Database.locate()
 _located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock]).decode
 
@@ -113,7 +119,7 @@ class _Shared:
                 machine = self.group.read(Database.machine())
         except (TypeError, NotImplementedError, ConfigError) as error:
             kind = next((f" of the kind {each.kind!r}" for each in client.groups() if each.name == name), "")
-            raise ConfigError(f"the group {name!r}{kind} at {address} is no paxos.sql.Database: {error}") from error
+            raise ConfigError(f"the group {name!r}{kind} at {address} is not a paxos.sql.Database: {error}") from error
         if len({machine, boot_name()} - {""}) > 1:
             raise ConfigError(f"{self.title} is on another machine. Run a node on this one, for example an observer")
         with contextlib.suppress(NotAvailable):  # the node repairs its store, and the first statement waits for that

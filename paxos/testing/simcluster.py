@@ -111,7 +111,7 @@ def _options(options: NodeOptions, defaults: Tuning) -> Options:
     """Checks the options, and adds the defaults of a simulation. If ``log_budget`` is missing, the log is small."""
     if options.get("require_mount") is not None:
         raise ConfigError(
-            f"option require_mount={options['require_mount']!r}: simulated disks are no volumes that can be mounted, so "
+            f"option require_mount={options['require_mount']!r}: simulated disks are not volumes that can be mounted, so "
             "omit this option in a simulation"
         )
     for name in ("serve", "access", "share", "metrics", "stop_delay", "tls", "secret", "insecure"):

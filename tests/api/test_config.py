@@ -45,7 +45,7 @@ CHECKS: list[tuple[str, Callable[[Any], object], list[Any], list[Any]]] = [
     ("number of bytes per second from 65536", option("checkpoint_rate"), [0, 65536], [1, 100, False]),
     ("give a whole number from 0 to", option("results_revision"), [1], [None, 1.0, 1.5]),
     ("unknown option tuning.windows; .* window", lambda name: Tuning(**{name: 1}), ["window"], ["windows"]),
-    ("no option: call set_key_limit", option("key_limit"), [], [1]),
+    ("not an option: call set_key_limit", option("key_limit"), [], [1]),
     ("must be a paxos.Tuning", option("tuning"), [Tuning()], [{"window": 4}]),
     ("three times tuning.heartbeat", option("election_timeout", heartbeat=1), [3], [2.99]),
     ("no room for the largest value", option("max_pending_bytes", max_value=9), [13], [12]),

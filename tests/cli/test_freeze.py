@@ -219,7 +219,7 @@ def test_a_copy_from_an_earlier_checkout(project: Project, freeze: Freeze, check
         subprocess.run(["git", *words.split()], cwd="..", check=True, capture_output=True)
     project.edit("101", "201")
     freeze()
-    assert "no revision of git" in freeze("--from", "v9", status=1)
+    assert "nor a git revision" in freeze("--from", "v9", status=1)
     assert "shop_0001 with the earlier code" in freeze("--from", checkout)
     (old,) = frozen_copies(new := project.load())
     assert new().buy("ann") == old().buy("ann") + 100

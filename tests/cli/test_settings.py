@@ -96,7 +96,7 @@ def test_a_relative_path_starts_where_it_was_written(tmp_path: Path) -> None:
         ("path = '{node_id}'", "node_id is missing"),
         ("path = '{id}'", "{id} is not replaced"),
         ("insecure = True", "true and false in lower case"),
-        ("path = data", "is no TOML file.*line 1"),
+        ("path = data", "is not a TOML file.*line 1"),
         (f"secret = '{'5e' * 32}'", "^(?!.*5e5e).*Do not give the text"),
     ],
 )

@@ -48,7 +48,7 @@ def test_a_failure_prints_a_command_that_repeats_it(capsys: pytest.CaptureFixtur
     ("words", "said"),
     [
         ("test_shop.py", "is not MODULE:TEST"),
-        ("paxos.testing.sample:Tickets", "is no simulation"),
+        ("paxos.testing.sample:Tickets", "is not a simulation"),
         (f"{__name__}:with_a_fixture", "run it with pytest"),
         ("--seed 1 --seeds 2", "not both"),
         ("--keep 1", "need --seed"),

@@ -77,9 +77,9 @@ def test_a_result_that_cannot_be_sent_stops_no_node(what: str) -> None:
 def test_bytes_that_are_no_command_are_not_proposed(tmp_path: Path) -> None:
     async def main() -> None:
         async with cluster(tmp_path, 1, machine=Bank) as nodes:
-            with pytest.raises(paxos.InvalidValue, match=r"b'add 5' is no command of Bank"):
+            with pytest.raises(paxos.InvalidValue, match=r"b'add 5' is not a command of Bank"):
                 nodes[1].propose(b"add 5")
-            with pytest.raises(paxos.InvalidValue, match=r"b'add 6' is no command of Bank"):
+            with pytest.raises(paxos.InvalidValue, match=r"b'add 6' is not a command of Bank"):
                 await nodes[1].propose_many([Bank.deposit("a", 1).data, b"add 6"])
             assert await nodes[1].propose(Bank.deposit("a", 1).data, timeout=DEADLINE)
 

@@ -221,5 +221,5 @@ def test_the_forms_of_a_moment(capsys: pytest.CaptureFixture[str]) -> None:
     assert isinstance(found, datetime)
     assert first <= found + timedelta(minutes=90) <= datetime.now(UTC)
     for text in "-1", "20261227.10", "3 months ago", "9" * 30, "9" * 30 + "d ago":
-        with pytest.raises(ValueError, match="no instance or time"):
+        with pytest.raises(ValueError, match="not an instance or time"):
             parse_moment(text)

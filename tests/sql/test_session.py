@@ -317,9 +317,9 @@ def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.Mo
         SqlSession(site.address, "shop", lock_timeout=0)
     with pytest.raises(paxos.UnknownGroup, match="shoop"):
         site.session(group="shoop")
-    with pytest.raises(paxos.ConfigError, match=r"of the kind 'other' .* is no paxos\.sql\.Database"):
+    with pytest.raises(paxos.ConfigError, match=r"of the kind 'other' .* is not a paxos\.sql\.Database"):
         site.session(group="other")
-    with pytest.raises(paxos.ConfigError, match=r"is no paxos\.sql\.Database"):
+    with pytest.raises(paxos.ConfigError, match=r"is not a paxos\.sql\.Database"):
         site.session(group="")
     with monkeypatch.context() as patch:
         patch.setattr(session, "boot_name", lambda: "another")

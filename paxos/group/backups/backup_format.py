@@ -125,7 +125,7 @@ class BackupReader:
         self._missing: dict[str, str] = {}
         if self._take(len(MAGIC)) != MAGIC:
             raise DamagedBackup(
-                f"{name}, offset 0: this is no backup. Name a file that `paxos backup create` has written"
+                f"{name}, offset 0: this is not a backup. Name a file that `paxos backup create` has written"
             )
         body = self._record("the head", _MAX_TEXT)
         if (version := self._decode(body, _Version).version) != VERSION:

@@ -40,7 +40,7 @@ def parse_cursor(cursor: object) -> tuple[str, int]:
     found = _CURSOR.fullmatch(cursor) if isinstance(cursor, str) else None
     if found is None or cursor_text(found[1], int(found[2])) != cursor:
         raise ConfigError(
-            f"after={cursor!r:.80} is no cursor, or it is garbled. Give the text of `event.cursor` unchanged, or None to "
+            f"after={cursor!r:.80} is not a cursor, or it is garbled. Give the text of `event.cursor` unchanged, or None to "
             "begin with the next event"
         )
     return found[1], int(found[2])

@@ -235,7 +235,7 @@ cdef class Codec:
         cdef Reader reader = new_reader(self, STATE, b"", 0)
         reader.source, reader.root = more, root
         if reader.whole() is not root:
-            raise Malformed("the bytes are no state")
+            raise Malformed("the bytes are not a state")
 
 
 # -- limits of arguments
@@ -643,7 +643,7 @@ cdef bytes _names_text(set names):
     try:
         return json.dumps(sorted(names)).encode()
     except TypeError:
-        raise Unstorable(None, "has a pydantic model with a field whose name is no text") from None
+        raise Unstorable(None, "has a pydantic model with a field whose name is not a string") from None
 
 
 cdef Writer new_writer(Codec codec, Mode mode):

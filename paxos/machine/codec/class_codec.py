@@ -140,7 +140,7 @@ class ClassCodec(Codec):
         kind = type(value)
         name, description, types = self.name_of(kind, value), describe(kind), self.types_of(kind)
         if not all(type(each) is str for each in names) or len(names) != len(attributes(value)):
-            raise Unstorable(value, "has an attribute whose name is no text, or two attributes with one name")
+            raise Unstorable(value, "has an attribute whose name is not a string, or two attributes with one name")
         base = [description.container.kind.__name__] if description.container and kind not in _ALWAYS else []
         try:
             text = msgspec.msgpack.encode((name.decode(), types, None if names == (*types,) else names, *base))
@@ -162,7 +162,7 @@ class ClassCodec(Codec):
     def member_named(self, name: bytes, member: bytes) -> enum.Enum:
         kind = self.class_named(name)
         if not issubclass(kind, enum.Enum):
-            raise Unknown(f"{kind.__name__} is no enum")
+            raise Unknown(f"{kind.__name__} is not an enum")
         if not issubclass(kind, enum.Flag):
             found = kind.__members__.get(member.decode())
         else:

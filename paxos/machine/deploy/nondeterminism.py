@@ -50,7 +50,7 @@ _QUERY: Final = (
 _CACHE: Final = "keeps results, which would be out of date on some nodes. Remove the cache"
 _DEFAULT: Final = "changes the default of a parameter, which no checkpoint has. Use None as the default"
 _NO_CONSTANT: Final = (
-    "is no constant, because {}. Pass the value as an argument, or keep it in the state and set it with a command"
+    "is not a constant, because {}. Pass the value as an argument, or keep it in the state and set it with a command"
 )
 _IMPORT: Final = "hides code from the checksum and the frozen copy. Write an import statement at the top of the file"
 _STOPS: Final = "is an OSError, which stops the nodes. Name its class in raises= of the command"

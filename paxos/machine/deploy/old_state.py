@@ -168,7 +168,7 @@ class OldReader(ClassCodec):
 
     def _stand_in(self, kind: type, name: str, why: str = "") -> type:
         if name == NoData.__name__:
-            why = "it is no data, but a function or the like"
+            why = "it is not data, but a function or the like"
         elif name not in self._classes:
             why = f"no annotation of the new code names the class {name}"
         self.stand_ins[kind] = why or self._changes.changed.get(name, "")

@@ -50,7 +50,7 @@ def encode_bound(key_type, key, bint is_prefix):
 
 cdef bytes _tuple(object key_type, object key, bint whole):
     if not isinstance(key, tuple):
-        raise TypeError(f"{brief(key)} is no tuple" + ("" if whole else f". Write ({brief(key)},) for the first part"))
+        raise TypeError(f"{brief(key)} is not a tuple" + ("" if whole else f". Write ({brief(key)},) for the first part"))
     if _has_any_length(key_type):
         return b"".join([b"\1" + _part(key_type[0], each) for each in key]) + (b"\0" if whole else b"")
     if len(key) > len(key_type) or (whole and len(key) < len(key_type)):

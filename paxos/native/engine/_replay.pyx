@@ -33,7 +33,7 @@ cdef class Replay:
         alone.members[0].node = options.node = node
         formation_init(&f, node, incarnation[0], incarnation[1], restart_count, &alone, 0, 0, False)
         if formation_restore(&f, RECORD_FORMATION, formation, <uint32_t>len(formation)) != 0:
-            raise ValueError(f"this is no formation of a cluster with node {node}")
+            raise ValueError(f"this is not a formation of a cluster with node {node}")
         if group != 0:
             # The group's members are in its RECORD_BASE. Clear the cluster's members: on a late joiner they would look newer.
             memset(&f.first, 0, sizeof(Membership))

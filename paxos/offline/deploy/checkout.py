@@ -29,7 +29,7 @@ def _run(*words: str | Path, folder: Path, failure: str) -> str:
 
 def _check_out(revision: str, beside: Path, into: Path) -> Path:
     """Writes the files of a revision into a new folder. Returns the top of the user's repository, which stays as it is."""
-    failure = f"--from {revision} is no folder, and no revision of git"
+    failure = f"--from {revision} is neither a folder nor a git revision"
     top = _run("git", "rev-parse", "--show-toplevel", folder=beside, failure=failure)
     _run(
         "git",

@@ -729,7 +729,7 @@ class Wire(asyncio.BufferedProtocol):
             elif isinstance(reply, PaxosError) and str(reply) == NEEDS_TLS:
                 self.end(_NO_TLS)
             else:
-                self.end(f"this is no node that was opened with serve=; its answer is {reply!r:.200}")
+                self.end(f"this is not a node that was opened with serve=; its answer is {reply!r:.200}")
         if self._parser.has_data():
             self.moved_at = self._received_at
         if self._left and not self.calls:

@@ -16,7 +16,7 @@ _UNIX: Final = "unix:"
 def parse_endpoint(text: str) -> str | tuple[str, int]:
     """Returns the path in ``unix:PATH``, or host and port in ``HOST:PORT``. Raises ConfigError if the text is neither."""
     if not isinstance(text, str):
-        raise ConfigError(f'address {text!r} is no text such as "unix:/run/app/paxos.sock" or "127.0.0.1:7201"')
+        raise ConfigError(f'address {text!r} is not a string such as "unix:/run/app/paxos.sock" or "127.0.0.1:7201"')
     if not text.startswith(_UNIX):
         if "://" in text:
             raise ConfigError(f"address {text!r} is a URL: write HOST:PORT or unix:PATH, as in serve= of the node")

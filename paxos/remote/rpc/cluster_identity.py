@@ -33,7 +33,7 @@ class Identity(msgspec.Struct, frozen=True):
         try:
             return msgspec.json.decode(reply, type=cls)
         except (TypeError, msgspec.DecodeError) as error:
-            raise PaxosError(f"this is no node that was opened with serve=; its answer is {reply!r:.200}") from error
+            raise PaxosError(f"this is not a node that was opened with serve=; its answer is {reply!r:.200}") from error
 
 
 @dataclass(slots=True)

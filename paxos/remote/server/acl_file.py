@@ -107,7 +107,9 @@ def _apply(user: User, rule: bytes, port: Port) -> User:
         raise ValueError("key patterns are not supported. A user has all keys (~*) or none")
     if sign == b"(":
         raise ValueError("selectors are not supported. Make a user for each set of rights")
-    raise ValueError("this is no rule. Rules look like these: on >PASSWORD ~* +@read -keys. A password has no spaces")
+    raise ValueError(
+        "this is not a rule. Rules look like these: on >PASSWORD ~* +@read -keys. A password has no spaces"
+    )
 
 
 def _change_password(user: User, sign: bytes, text: bytes) -> User:

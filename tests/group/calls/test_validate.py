@@ -180,5 +180,5 @@ def test_validate_can_read_a_command() -> None:
             return [await cluster.node(1).execute(Capped.deposit(amount)) for amount in (3, 30)]
 
         assert cluster.run(deposit()) == [3, 10]
-    with pytest.raises(paxos.InvalidValue, match="no command of OldBank: there is no command withdraw"):
+    with pytest.raises(paxos.InvalidValue, match="not a command of OldBank: there is no command withdraw"):
         paxos.Command.decode(OldBank, Bank.withdraw(1).data)

@@ -54,7 +54,7 @@ BAD: dict[str, tuple[Any, Any, str]] = {  # paxos: allow
     "content": ("a", Said(1, print), r"event\.text"),  # type: ignore[arg-type]
     "size": ("a", Said(1, "x" * (256 << 10)), "the limit is 262,144"),
     "long topic": ("aé" * 3000, Said(1), "9,000 bytes"),
-    "no topic": (b"a", Said(1), "b'a', which is no str"),
+    "no topic": (b"a", Said(1), "b'a', which is not a str"),
 }
 
 

@@ -323,7 +323,7 @@ FOUND = [
         "for _ in old.a: self.a.append(1); assert len(self.a) < 9",
         "still an old",
     ),
-    (machine("pass"), "m.a = lambda: 0", "", "M.a is still an old value, and it is no data"),
+    (machine("pass"), "m.a = lambda: 0", "", "M.a is still an old value, and it is not data"),
     (machine("a: Any = None"), "", "self.a = {1}", "after the conversion, M.a is a built-in set"),
 ]
 

@@ -229,7 +229,7 @@ def test_earlier_code_gets_a_warning_and_works_as_before(project: Project, capsy
     shutil.copytree(".", "../old")
     release(project, SETTINGS.replace("fee:", "tax: int = 0\n fee:"), main="settings.fee = 7")
     freeze(project, "--from", "../old")
-    assert capsys.readouterr().out.count("is no constant") == 2
+    assert capsys.readouterr().out.count("is not a constant") == 2
     assert old(project.load("till.main:Till")).pay() == (7, SECRET)
 
 

@@ -37,7 +37,7 @@ def alone(**options: Any) -> paxos.SyncNode:
 
 def test_a_new_node_that_others_can_reach_needs_a_decision() -> None:
     for exposed in ({"bind": f"0.0.0.0:{free_port()}"}, {"cluster": book(1) | {2: "192.0.2.1:7101"}}):
-        with pytest.raises(paxos.ConfigError, match=r"no loopback address.*secret=.*tls=.*insecure="):
+        with pytest.raises(paxos.ConfigError, match=r"not a loopback address.*secret=.*tls=.*insecure="):
             alone(**exposed)
     far = {"cluster": {1: "192.0.2.1:7101"}, "bind": book(1)[1]}
     for options, alarms in (

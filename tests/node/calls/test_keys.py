@@ -242,7 +242,7 @@ def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
             await c.start(node, serve=sockets[node - 1])
         async with paxos.connect(sockets) as client:
             assert await client.execute(Bank.deposit(1), key="a") == await c.nodes[2].execute(Bank.deposit(1), key="a")
-            with pytest.raises(paxos.InvalidValue, match="no command of Bank"):
+            with pytest.raises(paxos.InvalidValue, match="not a command of Bank"):
                 await client.propose(b"this would stop all nodes")
             (connection,) = c.nodes[1]._server.connections  # type: ignore[union-attr]
             answer = connection.answer

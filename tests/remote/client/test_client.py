@@ -444,7 +444,7 @@ async def test_a_cancelled_proposal_is_not_sent_later(tmp_path: Path) -> None:
         ("redis://host:6379", paxos.ConfigError, "is a URL: write HOST:PORT"),
         ("/run/node.sock", paxos.ConfigError, "write unix: before the path"),
         ("localhost", paxos.ConfigError, "is not HOST:PORT"),
-        (7201, paxos.ConfigError, "is no text"),
+        (7201, paxos.ConfigError, "is not a string"),
         ([], paxos.ConfigError, "name at least one node"),
         ("unix:nothing-here.sock", paxos.NotAvailable, r"unix:nothing-here.sock: No such file"),
         (["unix:nothing-here.sock", "127.0.0.1:1"], paxos.NotAvailable, r"127.0.0.1:1: .*[Rr]efused"),
@@ -504,7 +504,7 @@ async def test_a_refused_greeting_is_not_kept_for_another_connection(
 @story
 async def test_a_server_that_is_no_node_is_named_in_the_error(tmp_path: Path) -> None:
     async with Fake(tmp_path / "redis", done, b"-ERR unknown command 'CALL'\r\n") as redis:
-        with pytest.raises(paxos.NotAvailable, match=r"this is no node .* unknown command 'CALL'"):
+        with pytest.raises(paxos.NotAvailable, match=r"this is not a node .* unknown command 'CALL'"):
             await paxos.connect(redis.address, timeout=0.2)
 
 

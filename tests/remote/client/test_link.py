@@ -224,7 +224,7 @@ def test_nothing_counts_after_a_reply_that_belongs_to_no_call(net: Net, reply: o
     done = begin(net.connect(), changes=True)
     (sent := net.request()).socket.reply(reply, [sent.number, b"ok"])
     net.advance()
-    assert f"call: {reply if type(reply) is AccessDenied else 'this is no node'}" in str(done.exception(0))
+    assert f"call: {reply if type(reply) is AccessDenied else 'this is not a node'}" in str(done.exception(0))
 
 
 def test_a_call_that_cannot_be_sent_fails_alone(net: Net) -> None:

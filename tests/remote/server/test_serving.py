@@ -82,7 +82,7 @@ def test_a_new_socket_at_the_same_path_is_not_removed(tmp_path: Path) -> None:
         ("node.sock", "is not HOST:PORT"),
         ("0.0.0.0:{port}", "need no password.*access.password_file.*insecure=True"),
         ("127.0.0.1:{taken}", "another process listens there"),
-        (7201, "is no text such as"),
+        (7201, "is not a string such as"),
     ],
 )
 def test_an_unusable_address_is_refused_with_the_way_out(serve: Any, words: str, tmp_path: Path) -> None:
