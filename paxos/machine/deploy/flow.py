@@ -13,7 +13,7 @@ from paxos.machine.deploy.syntax import FUNCTIONS, bindings, has_allow, path_of
 
 ALLOW: Final = "# paxos: allow"
 #: Where a value is stored. "shared": in a module or in a class. "": local to the running call, or unknown.
-#: A "table" differs from other state: it sorts its keys, and a query gets copies of its rows.
+#: A "table" differs from other state: a query gets copies of its rows.
 Storage = Literal["state", "table", "transient", "shared", ""]
 
 _LOGS: Final = {"print", "debug", "info", "warning", "error", "exception", "critical", "observe", "set_attribute"}
@@ -272,8 +272,7 @@ class Flow:
         """Whether the order of the items of a set has an effect."""
         match parent := self.parents.get(node):
             case ast.For():
-                steps = [each for statement in parent.body for each in ast.walk(statement)]
-                return any(self._depends_on_order(each) or self._fills_one_row(each, parent) for each in steps)
+                return any(self._depends_on_order(each, parent) for statement in parent.body for each in ast.walk(statement))
             case ast.comprehension() | ast.Starred():
                 return getattr(parent, "iter", node) is node and self._keeps_order(self.parents[parent])
             case ast.Attribute(attr="pop") | ast.AugAssign(op=ast.Add()):
@@ -297,30 +296,21 @@ class Flow:
             return False
         return called(parent) not in _IGNORE_ORDER and not isinstance(self.statement(node), ast.Raise)
 
-    def _fills_one_row(self, node: ast.AST, loop: ast.For) -> bool:
-        """Whether a step adds an item to the same row of a table in each pass of a loop. Only the table sorts its keys."""
-        match node:
-            case ast.Assign(targets=[ast.Subscript(value=container)]):
-                pass
-            case ast.Call(func=ast.Attribute(value=container, attr=name)) if name in _ADDS:
-                pass
-            case _:
-                return False
-        varying = {each.id for each in ast.walk(loop) if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Store)}
-        is_same = not any(isinstance(each, ast.Name) and each.id in varying for each in ast.walk(container))
-        return is_same and self.storage(container) == "table" and path_of(container)[:-1] != ("self",)
-
-    def _depends_on_order(self, node: ast.AST) -> bool:
-        """Whether a step in a loop depends on the order of the items. Deleting and counting do not."""
+    def _depends_on_order(self, node: ast.AST, loop: ast.For) -> bool:
+        """Whether a step in a loop may depend on the order of the items. Deleting and counting do not."""
         match node:
             case ast.Assign(targets=[ast.Subscript() as target]):
-                return self.storage(target) == "state"
+                # A table sorts its keys, but the order still decides which row gets which serial or random number.
+                return self.storage(target) in ("state", "table")
             case ast.Call(func=ast.Attribute(value=ast.Name(id=name), attr="append")) if (
                 len(values := self._values(name)) == 1
             ):
                 return any(self._answers(self._keeps_order, values))
             case ast.Call(func=ast.Attribute(value=value, attr=name)) if name in _ADDS:
-                return self.storage(value) == "state" and not isinstance(value, ast.Subscript)
+                varying = {each.id for each in ast.walk(loop) if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Store)}
+                names = {each.id for each in ast.walk(value) if isinstance(each, ast.Name)}
+                has_own_container = isinstance(value, ast.Subscript) and names & varying  # as in self.index[item].append(...)
+                return self.storage(value) in ("state", "table") and not has_own_container
             case ast.Subscript(value=ast.Attribute(attr=name), ctx=ast.Store()):  # a Counter adds missing keys
                 return str(self._hints.get(name)).startswith("collections.Counter")
             case ast.Return():
