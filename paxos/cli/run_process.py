@@ -153,7 +153,7 @@ async def opened(
         yield None
         return
     if options.get("stop_delay"):
-        from paxos.metrics import announce_stop  # lazy: without stop_delay, prometheus_client is not needed
+        from paxos.metrics import announce_stop  # lazy: other nodes may not need prometheus_client
 
         _announcers.append(lambda: announce_stop(node))
     try:

@@ -140,7 +140,7 @@ async def open_port(settings: RunSettings, redis: RedisSettings) -> RedisPort:
 
 
 async def _set_lease(node: paxos.Group, seconds: float) -> None:
-    """Whenever this node becomes the leader, sets the lease length to ``seconds``, unless it is already set.
+    """Whenever this node becomes the leader, sets the lease length to ``seconds``, unless it already has this value.
 
     So the current leader's settings win, and replace any lease length that was configured earlier.
     """

@@ -248,7 +248,7 @@ def _export_live(database: str, file: Path, at: Target, reads: str) -> int:
             sync_data(unfinished.fileno())  # one large sync at the end would delay the node's log writes
             progress("copying", pages - left, pages)
 
-        copy.executescript("pragma journal_mode=off; pragma synchronous=off")  # `new_file` syncs it at the end
+        copy.executescript("pragma journal_mode=off; pragma synchronous=off")  # `new_file` syncs or removes the file
         pages = _begin_reading(db)
         db.backup(copy, pages=_STEP, progress=step)
     return pages * PAGE

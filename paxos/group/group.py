@@ -198,7 +198,7 @@ class GroupRuntime:
         return first < first_logged <= self.checkpoints.unapplied.end(first)
 
     def _start_engine(self, first: int, first_logged: int, recovered: Notify, *, from_files: bool) -> None:
-        """Starts the engine at instance ``first``. ``from_files`` suspends the group until it has applied the copied values."""
+        """Starts the engine. ``first`` is the next instance to apply. ``from_files``: suspend until the log is reached."""
         recovered(self)
         self.applier.started(self.engine.start(first - 1))
         if self.applier.marked is not None:
@@ -497,7 +497,7 @@ class GroupRuntime:
         """Makes a checkpoint. ``completion`` receives the number of instances that the checkpoint holds.
 
         The checkpoint covers all applied values. A group that was refusing proposals then accepts them again, so that a write
-        can correct its state. With ``for_backup``, the checkpoint may be older, and the group keeps refusing proposals.
+        can correct its state. With ``for_backup``, the checkpoint may be older, and such a group keeps refusing proposals.
         """
         ended: Future[None] = Future()
         needed = 0 if for_backup else self.applied + 1

@@ -9,8 +9,8 @@ The state also has the memory limit and a count of the bytes that the data needs
 when the data has reached the limit, whatever else is in the memory of each node.
 
 A key expires once the agreed time of an instance reaches its deadline (rule 50). From then on, no command sees the key. Expired
-keys are freed later, a few per instance, so that a mass expiry does not stall the node. A query changes nothing. If only this
-node's clocks suggest that a key has expired, the answer is :class:`Unsure`.
+keys are freed later, a few per instance, so that a mass expiry does not stall the node. A query changes nothing. If a key has
+expired by this node's clocks, but not yet by the agreed time, the answer is :class:`Unsure`.
 """
 
 from __future__ import annotations

@@ -142,8 +142,8 @@ class Replicated(StateMachine):
         The subscribers get a copy of ``event``, after the instance has been applied. Without a node, the event goes to
         ``self.paxos.emitted``. In a class with a table, a command that raises emits nothing, and a bad event raises TypeError.
 
-        Without a table, events survive an exception, as changes do, and a bad event does not raise, which would leave the command
-        half done. Instead, the caller gets :exc:`EventRefused`, and the topic's subscribers get :exc:`EventsLost`.
+        Without a table, events survive an exception, as changes do. A bad event then does not raise, because that would leave
+        the command half done. Instead, the caller gets :exc:`EventRefused`, and the topic's subscribers get :exc:`EventsLost`.
 
         :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers select topics by prefix.
         :param event: an object of a class in :attr:`emits`, of up to 256 KiB.
@@ -401,7 +401,7 @@ def _quiet_in_replay(root: StateMachine, call: Callable[..., T], *arguments: obj
 
 
 def report_writes_to(machine: StateMachine, report: Callable[[int, int], object] | None) -> None:
-    """Makes a state machine report checksums of its table writes (rule 77). Afterwards, only chosen values may change tables."""
+    """Makes a state machine report checksums of its table writes (rule 77). Afterwards, tables change only through the log."""
     if isinstance(machine, Replicated):
         running = _running_of(machine)
         running.report = report
@@ -572,7 +572,7 @@ def serve_with(root: StateMachine, kind: type | None, *, new: bool = False) -> N
 
 
 def serve_new(root: StateMachine) -> None:
-    """Lets the object of the live class answer reads for a group that has not started yet."""
+    """Lets the object of the live class answer reads for a group that has no version in force yet."""
     assert isinstance(root, Replicated)
     _running_of(root).server = None
 

@@ -211,8 +211,8 @@ class StateMachine:
         """Checks a value before it is proposed. Returns None to keep the value, or ``bytes`` to propose in its place.
 
         If this method raises an exception or returns something else, nothing is proposed, and the caller gets
-        :exc:`InvalidValue`. Both values must fit within ``max_value``. A :class:`paxos.Replicated` may return a command or its
-        bytes, but only the same command with other arguments. :meth:`paxos.Command.decode` reads the bytes.
+        :exc:`InvalidValue`. ``max_value`` limits the value and its replacement. A :class:`paxos.Replicated` may return a command
+        or its bytes, but only the same command with other arguments. :meth:`paxos.Command.decode` reads the bytes.
 
         This method is optional. It runs only on the node where the value is proposed, on the thread of the caller. So
         it must not use the state, but it may use clocks and random numbers. The key of ``execute`` is tied to the caller's

@@ -24,8 +24,8 @@ from paxos.native.log._recovery import recover
 from paxos.offline.log_records import Record
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
 
-#: Rows of the table in native/log/_recovery.pyx. When recovery runs on a single segment, they mean not damage, but only that the
-#: rest of the log is missing.
+#: Rows of the table in native/log/_recovery.pyx. When recovery runs on a single segment, they do not indicate damage. They only
+#: show that the rest of the log is missing.
 ENDED, OLDEST_MISSING = 7, 5
 _OFFSET: Final = re.compile(r"^(?P<name>\S+?)(?:, offset (?P<offset>\d+))?: (?P<why>.*)", re.DOTALL)
 

@@ -172,7 +172,7 @@ class JobMachine(Recipe, Generic[T]):
         attempts: Annotated[int, msgspec.Meta(ge=1)] | None,
         wait: bool,
     ) -> Job[T] | None:
-        """Returns the next job of a queue, and hides it for ``visibility`` seconds. ``attempts`` limits its attempts.
+        """Returns the next job of a queue, and hides it for ``visibility`` seconds. The job gets at most ``attempts`` attempts.
 
         Returns None if there is no job, or if the group is paused. With ``wait``, the ticket then joins the wait list.
         """

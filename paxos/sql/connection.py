@@ -225,7 +225,7 @@ class Connection(sqlite3.Connection):
     ``execute``, because these rows may be from the lost transaction.
 
     Changes beyond 4 MiB are buffered in a temporary file, in the folder that ``SQLITE_TMPDIR`` names. A transaction may also
-    write to an attached plain file, but after a failure only one of the two may be committed.
+    write to an attached plain file, but a failure may leave one of the two committed without the other.
 
     Outside a transaction, a statement with ``RETURNING`` commits when its last row is fetched or its cursor is closed. If the
     program does neither, the statement commits when its cursor is garbage-collected. If that commit fails, the next call raises

@@ -39,7 +39,7 @@ _LARGE, _DUE_IF_LARGE = 32768, 250
 _CUT: Final = 8192  # the most slots to truncate in one step, because truncating gigabytes is slow
 _SPARE: Final = 8  # this many wasted slots do not justify moving pages
 _ROUNDS: Final = 3  # rounds of shrinking. One may not be enough: readers and commits may hold the last slots
-_TRIES: Final = 100  # attempts to move pages while an instance is being applied
+_TRIES: Final = 100  # the most steps for which a move of pages waits for the current instance to end
 _AT_A_TIME: Final = 16  # the most idle stores (of maybe thousands) to shrink at once; each needs a thread and an fd
 
 _shrinking: Final[WeakSet[Iterator[None]]] = WeakSet()

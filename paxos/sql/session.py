@@ -280,7 +280,9 @@ def _filled(changes: Iterable[Change], old_size: int, size: int) -> Iterator[Cha
 
 
 class SqlSession:
-    """The link from one SQLite connection to its node. Not thread-safe. Only a process's first session sends a message to open.
+    """The link from one SQLite connection to its node. One thread at a time may use it.
+
+    Opening a session sends a message only if it is the first session of its process.
 
     :meth:`commit` raises errors of ``sqlite3``. The other methods raise those of :mod:`paxos`, such as ``NotAvailable``.
 

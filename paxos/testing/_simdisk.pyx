@@ -298,7 +298,7 @@ cdef int _unlink(Disk *disk, const char *name) noexcept nogil:
 
 
 cdef int _allocate(Disk *disk, int fd, uint64_t size) noexcept nogil:
-    """Preallocates by writing unsynced zeros. So the disk may be too full, and a loss of power can undo the allocation."""
+    """Preallocates by writing unsynced zeros. So this fails on a full disk, and a loss of power can undo the allocation."""
     cdef const SimFile *f = opened(<SimDisk *>disk.context, fd)
     if f == NULL:
         return EBADF

@@ -300,7 +300,7 @@ class SimReplica:
 
     def __init__(self, cluster: Cluster, index: int) -> None:
         self.cluster = cluster
-        self.store = SimStore(cluster.archived if index < cluster.nodes else {})  # a copy gets its own archive
+        self.store = SimStore(cluster.archived if index < cluster.nodes else {})  # copies may fork the history
         self.index = index
         self.copy = index >= cluster.nodes  # whether this process runs on a copy of the node's directory, elsewhere
         self.id = index - cluster.nodes + 1 if self.copy else index + 1

@@ -95,7 +95,7 @@ class Reads(WaitingReads):
             self._asked, self._new = [*self._asked, (now, self._token, self._new)], []
 
     def _ask_soon(self) -> None:
-        """Requests a read index for the new reads, now or by timer, unless the pipeline is full. Call with the lock held."""
+        """Requests a read index for new reads, now or by timer, unless an earlier answer must arrive first. Hold the lock."""
         if not self._asked:
             self._ask()
         elif self._gap >= MIN_GAP and len(self._asked) < 2 * PIPELINED:

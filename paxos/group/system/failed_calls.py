@@ -99,7 +99,7 @@ class FailedCalls:
         self.unreported: dict[str, tuple[int, Exception]] = {}
         self._watcher: Callable[[], object] = int
         self._reports = []
-        # Only in-memory states use verdicts, because a state on disk would commit the instance before its verdict.
+        # A group with any state on disk uses no verdicts, because that state would commit the instance before its verdict.
         if not any(map(stores_state, machines.values())):
             agreed.typed.watch(partial(self._note_initial, machines))
             for id_, machine in machines.items():

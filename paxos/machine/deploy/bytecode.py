@@ -115,7 +115,7 @@ def named_by(value: object, owner: type = object) -> list[Any]:
 
 
 def is_deterministic(factory: object) -> bool:
-    """Whether a default factory is certain to return the same value on all nodes: it uses only constants and data classes."""
+    """Whether a default factory surely returns the same value on all nodes: it uses only constants and classes for data."""
 
     def is_harmless(each: Any) -> bool:
         if isinstance(each, type):

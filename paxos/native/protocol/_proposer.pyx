@@ -402,7 +402,8 @@ cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
     s.under_way = under_way
     # A disconnected member gets the Accept again when it reconnects.
     missing &= ~under_way & ~(r.down if under_way else 0)
-    # Wait until all members are overdue. They share one timer, so early resends to the nearest would starve the others.
+    # Wait until all members in `missing` are overdue. They share one timer, so early resends to the nearest would starve the
+    # others.
     for i in range(r.members.count):
         if missing & bit(i) and r.now - max(s.sent, s.arrived) < _pause(r, i, s.value, doublings):
             return 0

@@ -208,7 +208,7 @@ class Groups:
             self.running[group.id], self.appliers[group.id] = group, group.applier
 
     def _follow_own_membership(self, change: StateChange) -> None:
-        """Stops all groups after this node has been removed or replaced. It would otherwise miss later drops and re-creations."""
+        """Stops all groups after this node has been removed or replaced. Such a node never hears of a drop or a re-creation."""
         if change is StateChange.LEAVE:
             for group in self.snapshot().values():
                 if group.id:

@@ -118,7 +118,7 @@ class Scores:
         return {(node, voters) for node, (_, delays) in self._heard.items() for voters in delays.declines}
 
     def rest(self, voters: Voters) -> None:
-        """Declines to lead for a while. Call this at a hand-over to a better node. Uses exponential back-off."""
+        """Declines to lead for a while. Call this at a hand-over to a better node. A rest soon after another is twice as long."""
         now = self._engine.now()
         end, length = self._rests.get(voters, (now, 0))
         if now >= end:

@@ -59,7 +59,7 @@ class MemberView(Struct, frozen=True):
     code: list[str] | None = None  #: checksums of the code that its next start may need; also None if it cannot tell
     links: list[LinkFact] | None = None  #: to the members that it reaches
     archive_lag: float | None = None  #: seconds; also None without an archive
-    archive_id: int | None = None  #: equal for members that share an archive; also None until the first access
+    archive_id: int | None = None  #: equal for members that share an archive; also None until the member reaches it
     comparison_lag: float | None = None  #: seconds
     limits: list[Limit] | None = None  #: each limit, for the group that is closest to it
 

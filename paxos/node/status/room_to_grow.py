@@ -69,7 +69,7 @@ class Room:
                 self._peers.send(node, own)
 
     def of(self, group: GroupRuntime) -> tuple[int, int]:
-        """Returns the bytes that a group can add, and change, without filling this node or too many voters for a majority."""
+        """Returns the bytes that a group can add, and change. They must fit on a majority of its voters, and on this node."""
         if not group.checkpoints.stored_bytes():
             return 0, 0
         own, size, up, voters = self._own(), self._stored()[0], self._engine.peers(), group.members.now.voters

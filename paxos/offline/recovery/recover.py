@@ -187,7 +187,7 @@ class Recovery:
             except RecoveryRefused as error:
                 raise RecoveryRefused(f"group {row.name!r}: {error}") from error
             if row.restoring and found.kept <= row.start:
-                continue  # unfinished restore; with later instances, the first group may just have lost `EndRestore`
+                continue  # a group with later instances is kept: the first group may have lost its `EndRestore`
             if found.kept < row.start or (found.kept == 0 and found.may_be_lost_from is not None):
                 report.lost_groups.append(LostGroup(row.name, "its values are in none of these directories"))
                 continue

@@ -31,7 +31,7 @@ from paxos.remote.server.users import NOBODY, User
 CONNECTIONS: Final = 16_000
 SUBSCRIPTIONS: Final = 1 << 17
 BYTES: Final = min(max(available_memory() // 8, 256 << 20), 1 << 30)
-#: A connection that holds at most this many bytes is not paused when its user runs short of bytes. So status calls still work.
+#: A connection that holds at most this many bytes is not paused while its user is tight. So status calls still work.
 SMALL: Final = 1 << 16
 #: Seconds for which a user may stay tight (short of bytes). Its largest connections are then closed, as they may have stalled.
 GRACE_PERIOD: Final = 10.0
@@ -261,7 +261,7 @@ class Account:
         """Begins, enforces or ends the limits for a client without a login. ``commands``: how many it has just sent."""
         budgets, stranger = self._budgets, self.stranger
         known = user is not NOBODY and (tunnel is None or tunnel.open)
-        # If the user has no connections left, keep the pre-login limits: the client may still log in as another user.
+        # If the user is at its connection limit, keep the pre-login limits: the client may still log in as another user.
         if (known and not self.enter(user)) or self not in budgets._accounts:
             if stranger is not None:
                 stranger.leave()

@@ -264,7 +264,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         if "data" in arguments:  # do not log this call: it contains the state of a group
             return
         if right not in FOR_PROGRAMS and (name, args[6:]) != ("BACKUP", [b"NEXT"]):
-            # re-encode: padding could hide arguments
+            # Re-encode the arguments, because the log line is truncated and padding could hide one.
             told = [msgspec.json.encode(arguments)] if name in VERBS else args[5:]
             self._log(args[3], *([b"GROUP", group] if group else []), *told)
 
