@@ -37,6 +37,7 @@ cdef class RequestReader:
     cdef Py_ssize_t _at  # the first byte that was not parsed yet, at the start of a header or in an inline command
     cdef Py_ssize_t _missing  # the number of arguments still to parse; -1 until the command's header is parsed
     cdef Py_ssize_t _limit
+    cdef str _error  # the message of the first error, or None
     cdef readonly bint more
 
     def __init__(self, Py_ssize_t max_value):
@@ -57,6 +58,8 @@ cdef class RequestReader:
         cdef list found = []
         cdef list args
         self.more = False
+        if self._error is not None:
+            raise ProtocolError(self._error)
         try:
             while (args := self._next()) is not None:
                 if args:
@@ -64,8 +67,9 @@ cdef class RequestReader:
                     if len(found) == most:
                         self.more = True
                         break
-        except ProtocolError:
-            # The reader has not moved on, so the next call finds the same error.
+        except ProtocolError as error:
+            # An error is final. `_at` may be past a refused length, and `_args` would trust that length.
+            self._error = str(error)
             if not found:
                 raise
             self.more = True

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from paxos.remote.server._resp_parser import ProtocolError, RequestReader
 
 LIMIT = 1 << 20
+SLACK = 1 << 19  # a command may be this much larger than its largest value
 
 
 def wire(commands: list[list[bytes]]) -> bytes:
@@ -108,6 +109,25 @@ def test_a_command_above_the_limit_is_refused_at_its_header() -> None:
     assert fed(reader, b"*3\r\n" + half) == []
     with pytest.raises(ProtocolError, match="at most"):
         fed(reader, half[:20])
+
+
+@pytest.mark.parametrize(
+    ("data", "error"),
+    [
+        (b"*2\r\n$4\r\nECHO\r\n$%d\r\n" % (LIMIT + SLACK), "at most"),
+        (b"*2\r\n$4\r\nECHO\r\n$-1\r\n", "bulk length"),
+        (b"*x\r\n", "multibulk length"),
+        (b"'open\r\n", "quotes"),
+    ],
+)
+def test_nothing_is_parsed_after_an_error(data: bytes, error: str) -> None:
+    """If the reader went on after a refused length, it would return that many bytes of the process's memory."""
+    reader = RequestReader(LIMIT)
+    reader.feed(b"PING\r\n" + data + b"$1\r\nx\r\n")
+    assert reader.commands(10) == [[b"PING"]]
+    for _ in range(2):
+        with pytest.raises(ProtocolError, match=error):
+            reader.commands(10)
 
 
 def test_an_unfinished_command_needs_only_the_memory_of_its_bytes() -> None:
