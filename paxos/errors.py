@@ -181,7 +181,7 @@ class ResultNotKept(Applied):
     """The proposal was executed once, but the cluster no longer has its result. Possible reasons:
 
     - The result had more than 4096 bytes.
-    - The result was not of type ``bytes``.
+    - The result was not plain data.
     - The result for a key was evicted to make room for newer results.
     - The state machine has ``last_applied``, and was restarted after it had executed the proposal.
     """

@@ -70,7 +70,7 @@ async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop:
                     await port.start(node)
                     stack.push_async_callback(port.close)
                 upkeep = [port.look_after(node)] if port else []
-                await keep_running(node, settings, (stop, again), _get_ready(node, settings, missing, say), *upkeep)
+                await keep_running(node, (stop, again), _get_ready(node, settings, missing, say), *upkeep)
         if again.is_set():
             unfreeze()
 

@@ -180,9 +180,7 @@ async def until(ends: Sequence[asyncio.Event], work: Coroutine[Any, Any, T]) -> 
     return None if task.cancelled() else task.result()
 
 
-async def keep_running(
-    node: paxos.Node, settings: RunSettings, ends: Sequence[asyncio.Event], *beside: Coroutine[Any, Any, None]
-) -> None:
+async def keep_running(node: paxos.Node, ends: Sequence[asyncio.Event], *beside: Coroutine[Any, Any, None]) -> None:
     """Watches the node, and runs the tasks ``beside``, until one of the events is set or a task raises an error."""
     tasks = [asyncio.create_task(work) for work in (_watch(node), *beside)]
     try:

@@ -1,4 +1,4 @@
-"""The replicated state of the service: a dictionary. Only :meth:`KvStateMachine.apply_batch` changes it, and
+"""The replicated state of the service: a dictionary. :meth:`KvStateMachine.apply_batch` changes it, and
 :meth:`KvStateMachine.read_batch` reads it.
 
 The state machine is deterministic: its commands use no clock, no randomness and no iteration over unordered sets. It checks the

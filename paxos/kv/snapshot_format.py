@@ -5,7 +5,7 @@ Numbers are little-endian and without padding::
     "PXKV"  version u32  last instance i64  number of keys u64
     memory limit u64  1 if an operator has chosen it u8  last version of a watched key u64  watched keys u32
     agreed time of the last instance i64
-    for each watched key, the one that was watched first comes first:
+    for each watched key, least recently watched first:
         version u64  deadline i64, or 0  length u32, its name
     number of addresses u32, and for each, ordered by node:
         id of the node u32  length u32, HOST:PORT

@@ -40,7 +40,7 @@ def sqlalchemy_url(
 ) -> URL:
     """Returns the URL for ``create_engine`` or ``create_async_engine`` of SQLAlchemy 2. The latter needs aiosqlite.
 
-    A transaction takes the write lock at its first write. If it has read before, and another writer has come first, that write
+    A transaction takes the write lock at its first write. If another writer has changed what it read before, that write
     fails with "database is locked". With ``isolation_level="IMMEDIATE"``, it waits for the write lock at its first statement.
     If a commit fails, the ``orig`` of SQLAlchemy's ``OperationalError`` is :exc:`NotCommitted` or :exc:`MayBeCommitted`.
 

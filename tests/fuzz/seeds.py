@@ -114,5 +114,6 @@ def service() -> list[bytes]:
 
 
 def resp() -> list[bytes]:
-    at_the_limit = b"\0PING\r\n*1\r\n$%d\r\n$1\r\nx\r\n" % (1024 + (1 << 19))  # the fuzzer cannot guess a decimal number
+    # The fuzzer cannot guess a decimal number.
+    at_the_limit = b"\0PING\r\n*1\r\n$%d\r\n$1\r\nx\r\n" % (1024 + (1 << 19))
     return [at_the_limit, b"\0*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*0\r\n", b"\3PING\r\nSET 'a\\'' \"\\x41\\n\"\n"]

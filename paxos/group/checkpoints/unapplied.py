@@ -157,7 +157,7 @@ class Unapplied:
         self._sizes: dict[int, int] = {}  # maps the first instance of each file to its size in bytes
         #: The bytes of all files.
         self.size = 0
-        #: The ``size`` at the program's last failed request for a checkpoint; see :mod:`paxos.node.checkpoints.log_budget`.
+        #: The ``size`` at the program's last request for a checkpoint; see :mod:`paxos.node.checkpoints.log_budget`.
         self.excused = 0
         # Where `values` has stopped: the first instance of a file, an instance in it, and the offset of that instance.
         self._read_to = 0, 0, _VALUES_AT

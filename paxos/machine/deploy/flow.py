@@ -32,6 +32,11 @@ def called(node: object) -> str:
     return getattr(node.func, "attr", getattr(node.func, "id", "")) if isinstance(node, ast.Call) else ""
 
 
+def _names(node: ast.AST, use: type[ast.expr_context]) -> set[str]:
+    """Returns the variables that the code loads or stores."""
+    return {each.id for each in ast.walk(node) if isinstance(each, ast.Name) and isinstance(each.ctx, use)}
+
+
 class Flow:
     """A function, or a statement of a class or a module.
 
@@ -272,7 +277,9 @@ class Flow:
         """Whether the order of the items of a set has an effect."""
         match parent := self.parents.get(node):
             case ast.For():
-                return any(self._depends_on_order(each, parent) for statement in parent.body for each in ast.walk(statement))
+                return any(
+                    self._depends_on_order(each, parent) for statement in parent.body for each in ast.walk(statement)
+                )
             case ast.comprehension() | ast.Starred():
                 return getattr(parent, "iter", node) is node and self._keeps_order(self.parents[parent])
             case ast.Attribute(attr="pop") | ast.AugAssign(op=ast.Add()):
@@ -307,10 +314,9 @@ class Flow:
             ):
                 return any(self._answers(self._keeps_order, values))
             case ast.Call(func=ast.Attribute(value=value, attr=name)) if name in _ADDS:
-                varying = {each.id for each in ast.walk(loop) if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Store)}
-                names = {each.id for each in ast.walk(value) if isinstance(each, ast.Name)}
-                has_own_container = isinstance(value, ast.Subscript) and names & varying  # as in self.index[item].append(...)
-                return self.storage(value) in ("state", "table") and not has_own_container
+                # The order does not matter if each item has its own container, as in self.index[item].append(...).
+                is_per_item = isinstance(value, ast.Subscript) and _names(value, ast.Load) & _names(loop, ast.Store)
+                return self.storage(value) in ("state", "table") and not is_per_item
             case ast.Subscript(value=ast.Attribute(attr=name), ctx=ast.Store()):  # a Counter adds missing keys
                 return str(self._hints.get(name)).startswith("collections.Counter")
             case ast.Return():

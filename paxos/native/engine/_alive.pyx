@@ -104,14 +104,14 @@ cdef void _rouse(Host *h, HostedGroup *g, uint32_t member_index) noexcept nogil:
 
 cdef void _doubt(Host *h) noexcept nogil:
     """Wakes a few sleeping leaders that have a silent member. The other nodes may have elected that member as leader."""
-    cdef uint32_t elections_begun = max(DOUBT_EVERY, h.group_count // DOUBTS_AT_ONCE)
-    cdef uint32_t k = <uint32_t>(h.now // _period(h) % elections_begun) + 1
+    cdef uint32_t stride = max(DOUBT_EVERY, h.group_count // DOUBTS_AT_ONCE)
+    cdef uint32_t k = <uint32_t>(h.now // _period(h) % stride) + 1
     cdef uint32_t i, heard
     cdef bint silent
     cdef HostedGroup *g
     while k < h.group_count:
         g = h.groups[k]
-        k += elections_begun
+        k += stride
         if g.replica == NULL:
             continue
         heard, silent = NOWHERE, False

@@ -30,7 +30,7 @@ from paxos.native.engine._queues cimport ALARM_TOO_LARGE, queues_alarm
 from paxos.native.engine._state cimport BacklogRecord, LogBacklog, group_of
 from paxos.native.log._log_format cimport log_body_crc
 from paxos.native.log._log_writer cimport STORE_NO_ROOM, highs_note, index_set, store_append, store_takes
-from paxos.native.protocol._codec cimport CRC_HISTORY, crc32c, crc_with_value, value_at
+from paxos.native.protocol._codec cimport CRC_JOIN_SIZE, crc32c, crc_with_value, value_at
 from paxos.native.protocol._types cimport (
     BLOCK, ChunkHead, FRAME_FORWARD, FRAME_LEARNED, Forward, Learned, RECORD_ACCEPT, RECORD_LEARN, Value, ValueHead,
     value_ref, value_unref, xalloc, xrealloc,
@@ -48,7 +48,7 @@ cdef uint64_t _append(Host *h, HostedGroup *g, uint8_t type, uint32_t group, uin
         if error != STORE_NO_ROOM:
             h.hooks.fatal(h, "writing the log failed", error)
         return 0
-    if value != NULL and value.size >= CRC_HISTORY:
+    if value != NULL and value.size >= CRC_JOIN_SIZE:
         log_body_crc(&h.store.writer, position, crc_with_value(crc32c(0, head, size), value))
     if g == NULL:
         h.formation_appended += 1

@@ -112,7 +112,7 @@ cdef void tell(Host *h, HostedGroup *g, int what, uint32_t nodes, const Ballot *
     queues_step(&h.queues, g.id, &s)
 
 
-cdef inline uint32_t member_index(const Replica *r, uint32_t node) noexcept nogil:
+cdef inline uint32_t member_bit(const Replica *r, uint32_t node) noexcept nogil:
     return bit(membership_index(&r.members, node)) & r.members.present
 
 
@@ -127,7 +127,7 @@ cdef bint sends(const Replica *r, uint32_t type) noexcept nogil:
 
 cdef void tell_role(Host *h, HostedGroup *g) noexcept nogil:
     cdef const Replica *r = g.replica
-    cdef uint32_t leader = member_index(r, g.told.leader)
+    cdef uint32_t leader = member_bit(r, g.told.leader)
     if r.role == ROLE_PRE_CANDIDATE:
         if g.told.role == ROLE_PREPARING:
             tell(h, g, CANDIDATE_NO_PROMISES, 0, NULL, NULL, 0)
@@ -149,7 +149,7 @@ cdef void tell_role(Host *h, HostedGroup *g) noexcept nogil:
     elif not r.may_lead or r.options.priority == 0:
         tell(h, g, FOLLOWER_MAY_NOT_LEAD, 0, NULL, NULL, 0)
     elif r.leader != 0:
-        tell(h, g, FOLLOWER_HEARS_LEADER, member_index(r, r.leader), &r.leader_ballot, NULL, 0)
+        tell(h, g, FOLLOWER_HEARS_LEADER, member_bit(r, r.leader), &r.leader_ballot, NULL, 0)
     elif ballot_compare(&r.promised, &g.told.promised) != 0:
         tell(h, g, FOLLOWER_PROMISED, 0, &r.promised, NULL, 0)
     elif sends(r, FRAME_RELIEVE):
@@ -186,9 +186,9 @@ cdef void tell_leader(Host *h, HostedGroup *g, const Effect *e) noexcept nogil:
         if g.told.role == r.role:   # otherwise the message about the new role covers the loss of the leader
             tell(h, g, NO_LEADER, 0, NULL, NULL, 0)
     elif e.end:
-        tell(h, g, TAKEN_OVER, member_index(r, e.code), &r.leader_ballot, NULL, 0)
+        tell(h, g, TAKEN_OVER, member_bit(r, e.code), &r.leader_ballot, NULL, 0)
     elif e.code != r.options.node:
-        tell(h, g, FOLLOWS, member_index(r, e.code), &r.leader_ballot, NULL, 0)
+        tell(h, g, FOLLOWS, member_bit(r, e.code), &r.leader_ballot, NULL, 0)
 
 
 cdef void step_log(Host *h, HostedGroup *g) noexcept nogil:
@@ -205,7 +205,7 @@ cdef void step_log(Host *h, HostedGroup *g) noexcept nogil:
             tell_leader(h, g, &r.out.effects[i])
     if r.grant_lease != 0 and r.grant.round != 0 and (
             ballot_compare(&r.grant, &g.told.grant) != 0 or r.grant_lease != g.told.lease):
-        tell(h, g, LEASE, member_index(r, r.grant.node), &r.grant, NULL, r.grant_lease // 1000000)
+        tell(h, g, LEASE, member_bit(r, r.grant.node), &r.grant, NULL, r.grant_lease // 1000000)
     if r.members.version != g.told.version:
         tell(h, g, MEMBERS_CHOSEN, r.members.voters, NULL, NULL, r.members.in_force)
         g.told.in_force = False

@@ -153,7 +153,7 @@ cdef struct Net:
     uint64_t dropped                # number of frames that were dropped because a queue was full
     uint64_t refused[21]            # number of refusals, by reason
     int64_t logged_at[21]           # time of the last log message about a refusal, by reason
-    uint64_t backlog[21]            # number of refusals since the last log message, by reason
+    uint64_t unlogged[21]           # number of refusals since the last log message, by reason
 
 cdef enum:
     NO_PEER = 0xFFFFFFFF

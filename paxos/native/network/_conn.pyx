@@ -61,16 +61,16 @@ cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexc
     cdef char address[80]
     net.refused[reason] += 1
     if net.logged_at[reason] and net.now - net.logged_at[reason] < NOTE_EVERY * <int64_t>SECOND:
-        net.backlog[reason] += 1
+        net.unlogged[reason] += 1
         return
     address_text(&conn.address, address, sizeof(address))
-    if net.backlog[reason]:
+    if net.unlogged[reason]:
         snprintf(text, sizeof(text), "closed the connection with %s: %s (and %llu more for this reason since the last "
-                 "message)", address, why, <unsigned long long>net.backlog[reason])
+                 "message)", address, why, <unsigned long long>net.unlogged[reason])
     else:
         snprintf(text, sizeof(text), "closed the connection with %s: %s", address, why)
     net.logged_at[reason] = net.now
-    net.backlog[reason] = 0
+    net.unlogged[reason] = 0
     queues_log(net.queues, 30, text)
 
 

@@ -165,7 +165,7 @@ cdef uint32_t crc_joined(uint32_t first, uint32_t second, uint32_t size) noexcep
 
 
 cdef uint32_t crc_with_value(uint32_t crc, const Value *value) noexcept nogil:
-    if value.size < CRC_HISTORY:
+    if value.size < CRC_JOIN_SIZE:
         return _extend(crc, value.data, value.size)
     if not value.known:
         (<Value *>value).known = 1ULL << 32 | _extend(0, value.data, value.size)
@@ -488,7 +488,7 @@ cdef Value *value_of_frame(const Frame *frame, const ValueHead *head) noexcept n
     cdef const uint8_t *data = <const uint8_t *>frame
     cdef size_t before = frame.length - head.size
     cdef Value *value = value_copy(head, data + before)
-    if value.size >= CRC_HISTORY:      # derive the value's crc from the frame's: adding the prefix's crc again cancels it
+    if value.size >= CRC_JOIN_SIZE:      # derive the value's crc from the frame's: adding the prefix's crc again cancels it
         value.known = 1ULL << 32 | crc_joined(_extend(0, data + 12, before - 12), frame.crc, value.size)
     return value
 

@@ -49,7 +49,7 @@ _MISSING: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
     AnswerCode.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
     AnswerCode.NOT_KEPT: (
         ResultNotKept,
-        "the value was executed once, but its result was too long or no plain data, or only other nodes know it",
+        "the value was executed once, but its result was too long or not plain data, or only other nodes know it",
     ),
 }
 _FULL: Final = (

@@ -54,7 +54,7 @@ _ERRORS: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
     AnswerCode.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
     AnswerCode.NOT_KEPT: (
         ResultNotKept,
-        "the value was executed once, but its result was too long or no plain data, has made room for newer ones, "
+        "the value was executed once, but its result was too long or not plain data, has made room for newer ones, "
         "or is known only to other nodes",
     ),
 }
