@@ -258,7 +258,12 @@ cdef class LogStore:
         for segment, offset, length in found.erase:
             self._overwrite(segment, offset, length, NULL)
         for segment in found.drop:
-            self._check(pool_give(&s.spares, segment, found.length_of(segment)), "giving back an unused segment")
+            length = found.length_of(segment)
+            if length > s.writer.segment_size:      # if the log wrote to this file, the next start would refuse it
+                segment_name(name, segment)
+                self._check(s.disk.unlink(s.disk, name) or s.disk.sync_directory(s.disk), "removing an unused segment")
+            else:
+                self._check(pool_give(&s.spares, segment, length), "giving back an unused segment")
         for segment, offset, length in found.rewrite:
             self._overwrite(segment, offset, length, found.bytes_of(segment) + offset)
         segment, offset = found.cut

@@ -72,3 +72,16 @@ def test_long_writes_survive_a_loss_of_power_at_each_step(direct: bool) -> None:
         disk.ended(True)
         with LogStore(disk.folder(), 1, segment_size=SIZE // 4) as store:
             assert [record[4] for record in store.replay if record[1] == ACCEPT][:count] == [LONG] * count
+
+
+def test_an_oversized_file_does_not_become_a_spare(tmp_path: Path) -> None:
+    """The log would write to such a segment, and the next start would refuse it as damaged."""
+    size, body = 1 << 16, b"v" * 50_000
+    LogStore(tmp_path, 1, segment_size=size).close()
+    for spare in tmp_path.glob("log/spare-*"):
+        spare.unlink()
+    (tmp_path / f"log/{2:016x}.seg").write_bytes(bytes(2 * size))
+    with LogStore(tmp_path, 1, segment_size=size) as store:
+        write(store, body, 40)
+    with LogStore(tmp_path, 1, segment_size=size) as store:
+        assert [record[4] for record in store.replay if record[1] == ACCEPT] == [body] * 40
