@@ -11,17 +11,19 @@ import itertools
 import json
 import types
 from collections import defaultdict
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field, make_dataclass
 from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 
 import msgspec
 import pydantic
 import pytest
+from typing_extensions import TypeAliasType
 
 import paxos
 from nodes import DEADLINE, Cluster, run
+from paxos.machine.codec.errors import Malformed
 from paxos.machine.methods import label_of
 from paxos.machine.outcomes import compared
 from paxos.testing import SimCluster
@@ -212,6 +214,59 @@ def test_shared_parts_count_at_their_deepest_place() -> None:
 def test_a_small_argument_cannot_stand_for_a_huge_one() -> None:
     with pytest.raises(paxos.InvalidValue, match="repeats its parts too often"):
         Box.keep(nested(60, wrap=lambda value: [value, value]))
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [(b"", b""), (b"\x8a\1\x88\0", b""), (b"\x8a\1", b"\0")],
+    ids=["alone", "under a tuple key", "as a key"],
+)
+def test_forged_bytes_cannot_stand_for_a_huge_argument(before: bytes, after: bytes) -> None:
+    """Each tuple holds the next one twice. The reader fills a dict with tuple keys last, but its content counts too."""
+
+    def doubled(levels: int) -> bytes:
+        references = b"".join(bytes([0x90, number]) for number in range(levels, 0, -1))
+        return before + b"\x8f\x88\2" * levels + b"\x8f\x88\0" + references + after
+
+    decode = Box.keep(0).method.codec.decode_arguments
+    assert decode(doubled(17), 0, (None,))
+    with pytest.raises(Malformed, match="repeats its parts too often"):
+        decode(doubled(18), 0, (None,))
+
+
+def test_the_defaults_of_omitted_fields_count_towards_the_size() -> None:
+    def keeper(item: type) -> Any:
+        def keep(self: Any, items: Any) -> None: ...
+
+        keep.__annotations__ = {"items": list[item], "return": None}
+        return type("Keeper", (paxos.Replicated,), {"keep": paxos.command(keep)})
+
+    old, new = make_dataclass("Item", []), make_dataclass("Item", [("sizes", tuple, (0,) * 1000)])
+    decode = keeper(new).keep([]).method.arguments
+    assert decode(keeper(old).keep([old()] * 200).data)
+    with pytest.raises(Malformed, match="repeats its parts too often"):
+        decode(keeper(old).keep([old()] * 300).data)
+
+
+Tree = TypeAliasType("Tree", "int | Sequence[Tree] | Collection[Tree]")
+Circle = TypeAliasType("Circle", "int | Circle")
+Words = TypeAliasType("Words", "Sequence[Words] | Collection[Words] | str")
+
+
+def test_the_check_of_a_recursive_type_ends() -> None:
+    """The only item of "a" is "a". A check that followed it would overflow the stack."""
+
+    class Forest(paxos.Replicated):
+        @paxos.command
+        def plant(self, tree: Tree, words: Words, circle: Circle = 0) -> Words:
+            return words
+
+    assert applied(Forest(), Forest.plant(nested(99, [1]), ["a", "€"])) == ["a", "€"]
+    for text in "a", "€":
+        with pytest.raises(paxos.InvalidValue, match="the argument tree"):
+            Forest.plant(text, [])
+    with pytest.raises(paxos.InvalidValue, match="the argument circle"):
+        Forest.plant(1, [], [])
 
 
 def test_arguments_are_bound_as_python_binds_them() -> None:

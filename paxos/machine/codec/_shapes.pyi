@@ -19,7 +19,6 @@ class Shape:
     """The values that an annotation allows. ``text`` is the annotation in a form that is the same on every Python.
 
     A new shape allows all values. One call of a method below narrows it in place, so a shape can contain itself.
-    Values must stay within the limits for arguments, because the check recurses.
     """
 
     def __init__(self, text: str) -> None: ...

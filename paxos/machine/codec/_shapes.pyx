@@ -10,6 +10,10 @@ cdef enum Sort:
 cdef Py_ssize_t STEPS = 1 << 27
 #: Ranges need their own limit, because a few bytes can encode a range of any length.
 cdef Py_ssize_t LONGEST_RANGE = 1 << 22
+#: Limits the recursion, because a shape can contain itself. Each of an argument's 100 levels may pass a few nested shapes.
+cdef int DEEPEST = 1000
+#: The only item of "a" is "a", without end. So the check goes only this much deeper inside a string.
+cdef int DEEPEST_IN_STRING = 12
 
 
 @cython.final
@@ -69,67 +73,72 @@ cdef class Shape:
 
     def misfit(self, value):
         cdef Py_ssize_t left = STEPS
-        return self.check(value, &left)
+        return self.check(value, 0, &left)
 
-    cdef Misfit check(self, object value, Py_ssize_t *left):
+    cdef Misfit check(self, object value, int depth, Py_ssize_t *left):
         cdef Misfit found
         left[0] -= 1
         if left[0] < 0:
             return Misfit(value, "a value that takes less time to check")
+        depth += 1
+        if depth > DEEPEST:
+            return Misfit(value, self.text)
         if self.sort == ANY:
             return None
         if self.sort == UNION:
-            return self.check_choices(value, left)
+            return self.check_choices(value, depth, left)
         if self.sort == LITERAL:
             for each in <tuple>self.parts:
                 if type(each) is type(value) and each == value:
                     return None
             return Misfit(value, self.text)
         if self.sort == LIMITED:
-            found = (<Shape>self.parts).check(value, left)
+            found = (<Shape>self.parts).check(value, depth, left)
             return found if found is not None or self.more(value) else Misfit(value, self.text)
         if not isinstance(value, self.classes):
             return Misfit(value, self.text)
         if self.sort == INSTANCE:
             fields = (<dict>self.more).get(type(value))
-            return None if fields is None else _check_fields(<dict?>fields, value, left)
+            return None if fields is None else _check_fields(<dict?>fields, value, depth, left)
         if self.sort == ITEMS or self.sort == POSITIONS:
-            return self.check_items(value, left)
-        return self.check_entries(value, left)
+            return self.check_items(value, depth, left)
+        return self.check_entries(value, depth, left)
 
-    cdef Misfit check_choices(self, object value, Py_ssize_t *left):
+    cdef Misfit check_choices(self, object value, int depth, Py_ssize_t *left):
         cdef Misfit found, deepest = None
         for choice in <tuple>self.parts:
-            found = (<Shape?>choice).check(value, left)
+            found = (<Shape?>choice).check(value, depth, left)
             if found is None:
                 return None
             if found.path and (deepest is None or len(found.path) > len(deepest.path)):
                 deepest = found
         return deepest if deepest is not None else Misfit(value, self.text)
 
-    cdef Misfit check_items(self, object value, Py_ssize_t *left):
+    cdef Misfit check_items(self, object value, int depth, Py_ssize_t *left):
         cdef Misfit found
         cdef Py_ssize_t index = 0
         if self.sort == POSITIONS and tuple.__len__(value) != len(<tuple>self.parts):
             return Misfit(value, self.text)
         if type(value) is range and value[LONGEST_RANGE:]:
             return Misfit(value, f"{self.text} with at most {LONGEST_RANGE} items")
+        if isinstance(value, str):
+            depth = max(depth, DEEPEST - DEEPEST_IN_STRING)
         for item in tuple.__iter__(value) if self.sort == POSITIONS else value:
-            found = (<Shape?>(self.parts if self.sort == ITEMS else (<tuple>self.parts)[index])).check(item, left)
+            found = (<Shape?>(self.parts if self.sort == ITEMS else (<tuple>self.parts)[index])).check(item, depth, left)
             if found is not None:
-                return found.within([index])
+                return found if item is value else found.within([index])
             index += 1
         return None
 
-    cdef Misfit check_entries(self, object value, Py_ssize_t *left):
+    cdef Misfit check_entries(self, object value, int depth, Py_ssize_t *left):
         cdef Misfit found
         for key, item in type(value).items(value):      # the object may have an attribute `items`
             if self.sort == MAPPING:
-                if (<Shape>self.parts).check(key, left) is not None:
+                if (<Shape>self.parts).check(key, depth, left) is not None:
                     return Misfit(key, (<Shape>self.parts).text).within("keys()")
-                found = (<Shape>self.more).check(item, left)
+                found = (<Shape>self.more).check(item, depth, left)
             elif key in <dict>self.parts:
-                found = (<Shape?>(<dict>self.parts)[key]).check(item, left)
+                found = (<Shape?>(<dict>self.parts)[key]).check(item, depth, left)
             else:
                 return Misfit(key, f"one of the keys of {self.text}").within("keys()")
             if found is not None:
@@ -141,13 +150,13 @@ cdef class Shape:
         return None
 
 
-cdef Misfit _check_fields(dict fields, object value, Py_ssize_t *left):
+cdef Misfit _check_fields(dict fields, object value, int depth, Py_ssize_t *left):
     cdef Misfit found
     cdef list values = []
     for name, each in zip(access_of(value).gather(value, values), values):
         shape = fields.get(name)
         if shape is not None:
-            found = (<Shape?>shape).check(each, left)
+            found = (<Shape?>shape).check(each, depth, left)
             if found is not None:
                 return found.within(name)
     return None
@@ -164,7 +173,7 @@ cpdef first_misfit(tuple shapes, values):
         if type(value) is shape.first_class and not <dict>shape.more:       # the usual case: a class without fields
             continue
         try:
-            found = shape.check(value, &left)
+            found = shape.check(value, 0, &left)
         except (MemoryError, RecursionError):
             raise                       # other nodes may have other limits
         except Exception as error:      # a check runs methods such as __iter__, which may fail on an incomplete object

@@ -167,6 +167,7 @@ cdef class Codec:
                 else:
                     reader.skip_default(each)
             reader.finish()
+            # The reader has counted only what is in the bytes. Fields that the caller omitted now have their defaults.
             if reader.shared is not None and not _are_small(values, len(data)):
                 raise Malformed("an argument repeats its parts too often")
         except Exception as error:
@@ -701,7 +702,8 @@ cdef class Reader:
     cdef Py_ssize_t promised    # the values whose memory is allocated, but that were not read yet
     cdef Py_ssize_t copyable    # the bytes received, minus those that objects have copied
     cdef list shared, layouts
-    cdef dict heights           # for arguments: the nesting height of each numbered part, once it is fully read
+    cdef dict extents           # for arguments: the height and the number of values of each numbered part, once it is fully read
+    cdef Py_ssize_t expanded    # the values read so far, counting a shared part at each occurrence
     cdef int deepest            # the deepest level that was reached in the present numbered part
     cdef bint at_once           # true while reading the items of an immutable container
     cdef object waiting
@@ -841,8 +843,9 @@ cdef class Reader:
 
     cdef object value(self, int depth):
         cdef int tag = self.byte()
-        cdef Py_ssize_t index
+        cdef Py_ssize_t index, before = self.expanded
         cdef int outer
+        self.expanded += 1
         if tag == DEFAULT and self.mode != STATE:
             self.byte()
             tag = self.byte()
@@ -851,14 +854,14 @@ cdef class Reader:
         if tag != SHARED:
             return self.tagged(tag, -1, depth)
         if self.shared is None:
-            self.shared, self.heights = [], {}
+            self.shared, self.extents = [], {}
         index = len(self.shared)
         self.shared.append(UNREAD)
         if self.mode != ARGUMENTS:
             return self.tagged(self.byte(), index, depth)
         outer, self.deepest = self.deepest, depth
         value = self.tagged(self.byte(), index, depth)
-        self.heights[index] = self.deepest - depth
+        self.extents[index] = self.deepest - depth, self.expanded - before
         self.deepest = max(outer, self.deepest)
         return value
 
@@ -867,10 +870,14 @@ cdef class Reader:
         if self.shared is None or number >= <uint64_t>len(self.shared) or self.shared[number] is UNREAD:
             raise Malformed("a reference names no value")
         if self.mode == ARGUMENTS:
-            # Check the depth now: even freeing a long chain of deques could overflow the stack.
-            self.deepest = max(self.deepest, depth + <int>self.heights.get(number, DEEPEST + 1))
+            # Check the limits now: hashing a key expands it, and even freeing a long chain of deques could overflow the stack.
+            height, count = self.extents.get(number, (DEEPEST + 1, 1))
+            self.deepest = max(self.deepest, depth + <int>height)
+            self.expanded += count - 1
             if self.deepest > DEEPEST:
                 raise Malformed(f"an argument {TOO_DEEP}")
+            if self.expanded > MOST_REPEATED + len(self.buffer):
+                raise Malformed("an argument repeats its parts too often")
         return self.shared[number]
 
     cdef object tagged(self, int tag, Py_ssize_t index, int depth):
