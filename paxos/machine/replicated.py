@@ -91,7 +91,7 @@ class Replicated(StateMachine):
 
     **State on disk.** With :meth:`open_files`, the attributes are not state, and may hold anything, such as a connection. The
     class then writes its own snapshots. The live class always opens, commits and restores the files, and a frozen copy shares its
-    attributes. ``open_files`` creates the initial tables. ``upgrade_from`` migrates them, in its instance's transaction.
+    attributes. ``open_files`` creates the initial tables. ``upgrade_from`` migrates them, in the upgrade's transaction.
 
     **New code.** The cluster records a checksum of the code, and only the code in force applies values. For a rolling deployment,
     ``paxos freeze`` keeps a copy of that code. The upgrade converts the state by names and defaults. Only a rename, a removal or

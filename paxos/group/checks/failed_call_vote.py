@@ -190,7 +190,9 @@ class Verdicts:
         if any(each.end == end and self._computes(round_, each.samples) for each in questions):
             return True
         self._answer_questions()
-        if round_.asks and end >= round_.goal and max(self._read, end) >= round_.chosen:  # unread log may have a verdict
+        if (
+            round_.asks and end >= round_.goal and max(self._read, end) >= round_.chosen
+        ):  # unread log may have a verdict
             self._ask(round_, end)
             return True
         return False

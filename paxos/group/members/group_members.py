@@ -125,7 +125,7 @@ def next_members(
         if (there is None or there.role == OBSERVER) and known is not None and known.incarnation:
             instead = next((row.node for row in unwanted if row.role == VOTER and row.node not in replaced), 0)
             return group.put(Row(node, LEARNER, known.inc_hi, known.inc_lo, instead=instead))
-    if needless := group.learners.difference(wanted):  # remove unwanted learners even while a learner is down
+    if needless := group.learners.difference(wanted):  # remove unwanted learners even if a wanted one is down
         return group.without(min(needless))
     if group.learners:
         if spare and _keeps_majority(group, cluster, spare, down):

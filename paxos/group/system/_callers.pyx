@@ -94,7 +94,7 @@ cdef class Caller:
 
 @cython.final
 cdef class _Entered:
-    """A batch whose values the fast path applies next."""
+    """A batch that the fast path is about to apply."""
 
     cdef CallerBatch batch
     cdef Py_ssize_t start, end

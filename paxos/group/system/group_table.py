@@ -116,7 +116,7 @@ class _Saved(msgspec.Struct):
     removed: list[int] = []
 
 
-#: A callback with the arguments: a kind without groups, the new group's voters, all nodes that know the kind, the creating node.
+#: Called before a kind gets its first group, with the kind, the group's voters, all nodes that know the kind, and the creator.
 BeginKind = Callable[[str, Sequence[r.Incarnation], Sequence[int], int], None]
 
 

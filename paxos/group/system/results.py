@@ -254,7 +254,7 @@ class Results:
     def apply(self, instance: int, record: Check, comparable: bool) -> None:
         """Applies a record, before everything else in its instance. Raises OtherResults."""
         if record.first != self.first or instance == self.first:
-            return  # the proposer had missed the previous record, so that range's checksums would never be recorded
+            return  # the proposer missed the previous record: applying this one would skip a range of checksums
         self.compare(instance, record, comparable)
         self._compare_tail()  # if done later, this node could send the leader a checksum that it then finds wrong
         if any([each.end == instance and each.results is not None for each in record.checksums]):

@@ -33,7 +33,7 @@ _ALWAYS: Final = (
     collections.defaultdict, collections.OrderedDict, collections.Counter, collections.deque, OrderedSet, FrozenOrderedSet,
     set, frozenset, bytearray, array.array, functools.partial, random.Random, types.SimpleNamespace,
 )  # fmt: skip
-#: Classes that may be a value themselves, mostly as the factory of a defaultdict. Their objects have no layout.
+#: Class objects that can be stored as values, such as ``list`` in ``defaultdict(list)``. Their objects have no layout.
 _FACTORIES: Final = (bool, int, float, str, bytes, list, tuple, dict, Decimal, Fraction)
 _ROOT: Final = ""  # stands for the state machine's class, so that the class can be renamed at any time
 _ATTRS_HASH: Final = "_attrs_cached_hash"

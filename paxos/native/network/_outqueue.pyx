@@ -191,7 +191,7 @@ cdef int out_lane(uint8_t type, size_t size) noexcept nogil:
         return LANE_DATA
     if type == FRAME_LEARNED or (type == FRAME_PEER_MESSAGE and size > PIECE_MIN):
         return LANE_BULK
-    return LANE_CONTROL if size <= READY else LANE_DATA     # a frame that refuses very many chunks must be split into pieces
+    return LANE_CONTROL if size <= READY else LANE_DATA     # a long list of refusals must be split into pieces, like data
 
 
 cdef inline size_t size_of(const Value *value) noexcept nogil:

@@ -35,7 +35,7 @@ def ask(link: ClientLink, done: Completion, group: TargetGroup, name: str, timeo
             f"this call concerns one node, but the client may use any of {link.addresses}. Nothing was sent. Connect "
             "another client with only the address of the node that you mean"
         )
-    # Pin an operator's call to the present cluster: after a move, not even a first attempt may go to the new one (rule 47).
+    # If the client moves to another cluster, an operator's call must not follow, even if it was not sent yet (rule 47).
     moves = link.cluster_identity.moves if verb.right not in FOR_PROGRAMS else None
     changes = verb.effect is not VerbEffect.NONE
     link.begin(Call(Then(done, verb.decode), group, name, timeout, (arguments,), changes, moves=moves, hold=verb.hold))
