@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import gc
 import hashlib
+import operator
 import os
 import shlex
 import shutil
@@ -272,25 +273,24 @@ def shared_helpers() -> str:
     return source.as_posix()
 
 
-def translate(module: Extension, declarations: str) -> list[Extension]:
-    return cythonize(
-        module,
-        include_path=[".", "tests", declarations],  # the first two hold the packages "paxos" and "proof"
+def translated(modules: list[Extension]) -> list[Extension]:
+    """Returns the modules with C files as their sources, the largest first. So all cores have work until the end."""
+    # Under pip, the worker processes cannot import a function of this file.
+    translate = partial(
+        cythonize,
+        include_path=[".", "tests", cython_declarations()],  # the first two hold the packages "paxos" and "proof"
         shared_utility_qualified_name=SHARED,
         build_dir=f"build/cython-{VARIANT}",
         compiler_directives=DIRECTIVES,
         emit_linenums=DEBUG,  # the reports of sanitizers name lines of the .pyx files
-        cache=str(KEPT / "c" / module.name),  # in a shared folder, Cython's clean-up races with the other processes
         quiet=True,
     )
-
-
-def translated(modules: list[Extension]) -> list[Extension]:
-    """Returns the modules with C files as their sources, the largest first. So all cores have work until the end."""
     *modules, shared = modules
     built, progress = [shared], Progress("translating to C", len(modules))
     with ProcessPoolExecutor(JOBS) as pool:
-        for (module,) in pool.map(partial(translate, declarations=cython_declarations()), modules):
+        # Each module has its own cache. In a shared one, Cython's clean-up races with the other processes.
+        jobs = [partial(translate, module, cache=str(KEPT / "c" / module.name)) for module in modules]
+        for (module,) in pool.map(operator.call, jobs):
             built.append(module)
             progress.advance()
     link_openssl(next(module for module in built if module.name == "paxos.native.network._tls"))
