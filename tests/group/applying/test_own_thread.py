@@ -373,6 +373,16 @@ def test_work_waits_or_fails_if_no_thread_can_start(monkeypatch: pytest.MonkeyPa
     workers.close(DEADLINE)
 
 
+def test_the_closing_thread_does_the_last_work_only_if_no_thread_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    workers, work = own_thread.WorkerThreads(Mock()), Mock()
+    monkeypatch.setattr(threading, "Thread", thread := Mock())
+    workers.run_all([work], DEADLINE)
+    assert not work.called, "work that hangs would hold up the close"
+    thread.return_value.start.side_effect = RuntimeError("can't create new thread at interpreter shutdown")
+    workers.run_all([work, work], DEADLINE)
+    assert work.call_count == 2
+
+
 def test_methods_that_hang_keep_no_other_method_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(own_thread, "MOST", 2)
     monkeypatch.setattr(own_thread, "LONG", 0.01)

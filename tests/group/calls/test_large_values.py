@@ -94,6 +94,24 @@ def test_a_value_without_all_its_parts_is_refused() -> None:
     assert journal.values == [LONG[::-1]], "the next value does not wait for the first one"
 
 
+def test_a_late_part_of_a_failed_value_is_not_mixed_into_the_next_one() -> None:
+    script, g, journal = made()
+    g.proposals.submit(future(), LONG, 1.0, 0)
+    seq, _, late = script.given.pop(0)
+    script.events.append([ChunkFailed(0, seq, UNKNOWN)])
+    drain(g)
+    while script.given:
+        script.choose(g)
+    g.proposals.submit(done := future(), LONG[::-1], 1.0, 0)
+    script.choose(g)
+    script.events.append([Chosen(0, script.instance, 1, [(SYSTEM, list(late))], [])])
+    script.instance += 1
+    drain(g)
+    while not done.done():
+        script.choose(g)
+    assert journal.values == ([] if done.exception() else [LONG[::-1]])
+
+
 def test_values_of_one_call_stay_in_order_around_a_large_one() -> None:
     script, g, journal = made()
     done = future()

@@ -7,7 +7,7 @@ import io
 import os
 import resource
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -248,6 +248,16 @@ def test_checkpoints_are_listed_newest_first_without_removed_ones(store: Checkpo
     check(store, manifests[300], SMALL)
     with pytest.raises(DamagedCheckpoint, match="differs from the expected one"):
         store.verify(replace(manifests[300], chain=78))
+
+
+def test_a_late_removal_of_leftovers_cannot_hit_a_new_checkpoint(store: CheckpointStore) -> None:
+    store.files.create(f"{9:016x}-0.data").close()
+    removals: list[Callable[[], None]] = []
+    store.clean(removals.append)
+    with pytest.raises(StorageError, match="try again later"):
+        write(store, 9, SMALL)
+    removals.pop()()
+    check(store, write(store, 9, SMALL), SMALL)
 
 
 def test_clean_removes_only_leftovers_of_a_crash(store: CheckpointStore) -> None:

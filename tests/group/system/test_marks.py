@@ -106,6 +106,11 @@ class MoreNotes(Notes):
     pass
 
 
+class Digested(Table):
+    def digest(self) -> object:
+        return self.select()
+
+
 # -- the folder
 
 
@@ -603,6 +608,20 @@ def test_the_checksum_of_an_orderly_close_covers_the_last_event(tmp_path: Path) 
             assert node.execute(Notes.add("a"), timeout=DEADLINE) == row
 
 
+def test_a_replay_does_not_compare_old_digests_with_a_newer_state() -> None:
+    async def story(sim: SimCluster) -> None:
+        for value in (b"a", b"b"):
+            await sim.execute(value)
+            await sim.sleep(4)  # an idle group records its checksums
+        await sim.execute(b"c")
+        await sim.crash(1)
+        await sim.start(1)
+        assert await sim.node(1).read(None, timeout=WAIT) == [b"a", b"b", b"c"]
+        assert not set_aside(sim, 1)
+
+    simulate(story, Digested, nodes=1, seed=2)
+
+
 def test_the_checksums_of_results_survive_a_restart() -> None:
     class Varied(Table):
         def apply(self, instance: int, value: bytes) -> object:
@@ -881,10 +900,6 @@ def test_a_checkpoint_that_the_start_finds_damaged_is_replaced() -> None:
 
 
 def test_a_digest_may_find_the_damage() -> None:
-    class Digested(Table):
-        def digest(self) -> object:
-            return self.select()
-
     async def story(sim: SimCluster) -> None:
         await sim.execute(b"a")
         sim.machine(1).damage = "select"

@@ -80,6 +80,16 @@ def test_a_dropped_group_is_freed_despite_a_checkpoint_and_an_early_collection(m
         sim.run(story())
 
 
+def test_scarce_memory_costs_one_scan_for_each_doubling(collector: Mock, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("SLOW", "SCARCE", "_blocks", "_freezes_at"):
+        monkeypatch.setattr(garbage, name, 0)
+    for blocks, scans in (100, 1), (199, 1), (200, 2), (399, 2):
+        monkeypatch.setattr("sys.getallocatedblocks", Mock(return_value=blocks))
+        for phase in ("start", "stop"):
+            garbage.freeze_if_slow(phase, {"generation": 2})
+        assert collector.unfreeze.call_count == scans
+
+
 @pytest.mark.parametrize("command", ["run", "status"])
 def test_only_paxos_run_unfreezes_after_a_drop_or_restore(
     command: str, collector: Mock, monkeypatch: pytest.MonkeyPatch

@@ -12,6 +12,8 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+from paxos.group.checks.skip_vote import Reply
+from paxos.group.members.member_table import ChangeKind
 from paxos.group.tasks import messages
 from paxos.group.tasks.messages import (
     ALL,
@@ -53,6 +55,12 @@ def test_all_messages_are_listed_and_documented_with_their_fields() -> None:
         fields += field.split()
     assert documented == {kind.__name__: list(kind.__struct_fields__) for kind in ALL}
     assert encode(Piece(QUESTION, b"data")) == b"\x93\xa5Piece\x94\xa8AskPiece\x07\x01\x02\xc4\x04data"
+
+
+def test_the_numbers_in_messages_mean_the_same_in_all_releases() -> None:
+    assert [Reply(number).name for number in (1, 2, 3)] == ["FAILED", "APPLIED", "ELSEWHERE"]
+    changes = ["ADD", "ADD_OBSERVER", "REMOVE", "REMOVE_FORCED", "REPLACE", "PROMOTE", "MOVE", "JOIN"]
+    assert [ChangeKind(number).name for number in range(1, 9)] == changes
 
 
 def test_further_fields_of_a_later_release_are_ignored() -> None:

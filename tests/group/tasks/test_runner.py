@@ -208,6 +208,7 @@ def test_abandoned_tasks_have_no_effect(rig: Rig) -> None:
     rig.time.deliver()
     rig.tasks.start(rig.sleeper())
     rig.tasks.abandon()
+    assert len(rig.tasks) == 0, "they end now, and not when the garbage collector finds them"
     rig.time.advance(2)
     gc.collect()
     assert (rig.seen, rig.reported, rig.outcome.done(), len(rig.tasks)) == ([], [], False, 0)

@@ -233,6 +233,16 @@ def test_a_long_log_is_an_alarm_each_time_that_it_lasts_or_doubles() -> None:
         assert first.alarms.sound.call_count == alarms, (size, seconds)
 
 
+def test_a_long_log_is_an_alarm_even_if_its_group_is_unknown() -> None:
+    engine, first = Mock(log_used=lambda: 300, oldest_log_user=lambda: 7), Mock()
+    first.checkpoints.unapplied.size = first.checkpoints.extra_budget.return_value = 0
+    watch = LogBudget(engine, {0: first}, Mock(rows={}), 100)
+    for second in range(20):
+        engine.now.return_value = second * 10**9
+        watch.check()
+    assert "the group with the id 7" in first.alarms.sound.call_args.args
+
+
 def test_values_wait_if_the_checkpoints_of_small_groups_fall_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(sim: Failing) -> None:
         node = sim.node(1)

@@ -24,8 +24,10 @@ from mirror_machines import Bare, Counted
 from nodes import DEADLINE, PATIENT, book, cluster, merged, story, until
 from paxos.errors import RecoveryRefused
 from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.node.backups.backup_stream import BackupStream
 from paxos.offline import restore, verify_backup
 from paxos.offline.backups.backup_reader import group_in_backup
+from paxos.testing import SimCluster
 
 
 class Listed(Counted):
@@ -274,3 +276,17 @@ def test_a_large_value_under_way_is_restored(tmp_path: Path, monkeypatch: pytest
         assert state(nodes[1])["a"] == [whole]
         nodes[0].group("a").execute(later, timeout=DEADLINE)
         assert state(nodes[0])["a"] == state(nodes[1])["a"] == [whole, later]
+
+
+def test_a_partial_backup_that_is_closed_during_a_read_does_not_seem_complete() -> None:
+    def wait(futures: list[Future[Any]]) -> None:
+        if stream._taking.awaited is groups.get("a"):
+            stream.close()
+        while not any(each.done() for each in futures):
+            sim.run(sim.sleep(0.1))
+
+    with SimCluster(Listed, kinds=KINDS, nodes=1, seed=1) as sim:
+        sim.run(sim.node(1).create_group("a", kind="listed"))
+        groups = sim.cluster.replicas[0].groups
+        with BackupStream(groups, partial=True, wait=wait) as stream, pytest.raises(paxos.PaxosError, match="given up"):
+            stream.read(1 << 20)

@@ -227,6 +227,19 @@ def test_nothing_counts_after_a_reply_that_belongs_to_no_call(net: Net, reply: o
     assert f"call: {reply if type(reply) is AccessDenied else 'this is not a node'}" in str(done.exception(0))
 
 
+def test_a_refused_write_is_not_repeated_on_a_connection_that_has_just_ended(net: Net) -> None:
+    link = net.connect("abc")
+    begin(link)
+    done = begin(link, changes=True)
+    read, write = net.requests(2)
+    read.answer(NotAvailable("no leader"))
+    net.request().socket.reply(paxos.Overloaded("too many clients"))
+    write.answer(NotAvailable("no leader"))
+    for sent in net.requests(0.1):
+        sent.answer(b"ok")
+    assert outcome(done) == b"ok"
+
+
 def test_a_call_that_cannot_be_sent_fails_alone(net: Net) -> None:
     link = net.connect()
     calls = [begin(link, "1"), begin(link, args=(None,)), Future(), Future()]

@@ -1011,6 +1011,18 @@ def test_accepted_code_must_keep_a_conversion_that_no_checkpoint_has(
         assert bank.read(old.get(), timeout=DEADLINE) == 701
 
 
+def test_after_a_stop_the_old_code_serves_the_other_groups_despite_a_permission(
+    release: Release, tmp_path: Path
+) -> None:
+    old, path = release(0, STOPS), tmp_path / "node"
+    with opened(path, old, "bank") as (node, _), pytest.raises(paxos.PaxosError, match="AssertionError"):
+        node.create_group("b", kind="bank", timeout=DEADLINE).execute(old.spoil(), timeout=DEADLINE)
+    assert "acknowledged writes stay" in accept(path)
+    with opened(path, old, "bank") as (_, bank):
+        assert bank.execute(old.deposit(7), timeout=DEADLINE) == 7
+        assert bank.status().version == 1
+
+
 def test_a_start_with_the_old_code_takes_the_permission_back(release: Release, tmp_path: Path) -> None:
     old = release()
     for _ in range(2):
