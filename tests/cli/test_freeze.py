@@ -75,6 +75,14 @@ def test_a_copy_works_without_the_live_modules(
     assert not {"mart", "mart_taxes"} & {*sys.modules}
 
 
+def test_a_copy_does_not_import_a_module_that_its_class_never_uses(project: Project, freeze: Freeze) -> None:
+    project.write({"mart/views.py": ""})
+    project.edit("mart.fees as prices", "mart.fees as prices, mart.views as pages")
+    freeze()
+    (copy,) = copies_of(shop := project.load())
+    assert copy.load()().buy("ann") == shop().buy("ann")
+
+
 def test_new_code_with_a_mistake_gets_no_copy(project: Project, freeze: Freeze) -> None:
     project.edit("103, 104", "hash('a'), 104")
     assert "fees.py" in freeze(status=1)

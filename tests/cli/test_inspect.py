@@ -292,6 +292,7 @@ def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Too
             numbers = found[2]["instance"], found[2]["index"], found[2]["checksum"]
             assert numbers == (alarm.instance, alarm.index, alarm.checksum)
             assert "(400,003 bytes)" in await tool("history", *words, "--text", "xend")
+            assert await tool.history(*words, "--command", "add") == []
             assert f"cannot apply instance {alarm.instance}" in await tool("state", *words, status=1)
             assert f"RuntimeError('cannot apply this') at {__file__}:" in tool.err
             assert "give its instance to --before" in tool.err

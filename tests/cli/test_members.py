@@ -181,6 +181,7 @@ def test_a_change_prints_the_members_and_what_to_do_next(tmp_path: Path) -> None
         tmp_path, node_id=1, cluster={1: one}, state_machine=Dict, serve=serve, mirror=False
     ) as node:
         node.admin.move(1, one, timeout=DEADLINE)
+        assert "now start" not in printed(0, "member", "move", 1, one, "--at", serve)
         said, members = printed(0, "member", "replace", 1, 4, four, "--at", serve), node.members()
     expected = f"""
         members, version {members.version}, as node 1 knows them

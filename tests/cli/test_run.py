@@ -329,6 +329,16 @@ def test_a_client_cannot_stop_the_keys_with_a_value_of_a_later_release(tmp_path:
     asyncio.run(body())
 
 
+@pytest.mark.parametrize(("more", "words"), [({}, "is ready"), ({"auto_init": "false"}, "waits for its cluster")])
+def test_the_first_node_says_whether_it_waits_for_an_operator(tmp_path: Path, more: dict[str, str], words: str) -> None:
+    cluster = ",".join(f"{node}={address}" for node, address in book(3).items())
+    settings = load(None, {"node_id": "1", "cluster": cluster, "path": f"{tmp_path}/1", **more})
+    said: list[str] = []
+    stop = asyncio.Event()
+    asyncio.run(serve(settings, {"state_machine": Shop}, lambda line: (said.append(line), stop.set()), stop))
+    assert words in said[0]
+
+
 @story
 async def test_a_node_whose_class_applies_nothing_does_not_say_that_it_is_ready(tmp_path: Path) -> None:
     async with running(tmp_path) as client:

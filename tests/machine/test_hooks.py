@@ -40,6 +40,11 @@ def test_a_hook_needs_the_mark(base: type, name: str) -> None:
         define(marked, **helper)
 
 
+def test_a_refusal_says_that_a_hook_comes_from_a_recipe() -> None:
+    with pytest.raises(TypeError, match="every class with this recipe has a method add_effect"):
+        define(Outbox, add_effect=lambda self: None)
+
+
 def test_a_hook_of_a_later_release_needs_the_mark(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paxos.StateMachine, "compact", lambda self: None, raising=False)
     with pytest.raises(TypeError, match=r"App\.compact"):

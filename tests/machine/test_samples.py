@@ -331,6 +331,12 @@ def test_a_key_that_refers_to_the_state_is_not_named() -> None:
     assert len(choose(machine, 0) or b"") < 1000
 
 
+def test_an_attribute_whose_name_is_not_valid_unicode_stops_no_sample() -> None:
+    machine = holding(Box([*range(2 * SIZE)]))
+    setattr(machine.data, "\ud800", 1)
+    assert agree(machine, machine)
+
+
 def test_hostile_bytes_do_no_harm() -> None:
     machine = holding({"a": numbers(SIZE), (1, 2): deque(range(SIZE)), Name("a"): "text" * SIZE})
     before, chance = saved(machine), random.Random(0)

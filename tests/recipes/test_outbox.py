@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
@@ -390,6 +391,17 @@ def test_effects_share_their_writes(at_client: bool, seconds: float) -> None:
 
     with SimCluster(Orders, tuning=paxos.Tuning(batch_bytes=1 << 16)) as world:
         world.run(story())
+
+
+@simulate(SeatsV1, **QUIET)
+async def test_a_finished_effect_is_deleted_soon_and_without_a_busy_wait(world: SimCluster) -> None:
+    node = world.node(1)
+    await node.execute_many([SeatsV1.book("hangs")] * 5 + [SeatsV1.book("ada")])
+    with patch("asyncio.timeout", wraps=asyncio.timeout) as waits:
+        async with serving(node, concurrency=8):
+            await world.sleep(0.5)
+            assert await SeatsV1.outbox(node).counts() == Counts(taken=5)
+    assert waits.call_count < 100
 
 
 class NewOrders(Orders):

@@ -224,6 +224,15 @@ def test_pytest_fail_counts_as_a_failure() -> None:
         fails()
 
 
+def test_pytest_skip_is_no_failure() -> None:
+    @simulate(Counter, seeds=1, faults="none")
+    async def skips(cluster: SimCluster) -> None:
+        pytest.skip("by hand")
+
+    with pytest.raises(pytest.skip.Exception, match="by hand"):
+        skips()
+
+
 def test_a_test_that_chooses_no_value_fails() -> None:
     @simulate(Counter, seeds=3, faults="none")
     async def idle(cluster: SimCluster) -> None:

@@ -116,6 +116,12 @@ def test_only_an_ignored_field_may_have_new_classes(value: str) -> None:
         answer(new, old.Shop.find())
 
 
+@pytest.mark.parametrize("default", ["()", "(1, ())"])
+def test_an_old_node_accepts_a_new_tuple_that_has_its_default(default: str) -> None:
+    new = code(field=f"tags: tuple = {default}")
+    assert answer(code(), new.Shop.find(new.ORDER)) == new.ORDER
+
+
 @pytest.mark.parametrize("style", STYLES)
 def test_a_renamed_field_does_not_become_its_default(style: str) -> None:
     with pytest.raises(paxos.VersionRefused, match="net"):

@@ -83,6 +83,11 @@ def test_wrong_numbers_are_refused(shop: Make, names: str, refusal: str) -> None
         shop("\n".join(f"def {name}(self, old): pass" for name in names.split()))
 
 
+@pytest.mark.parametrize("line", ["upgrade_to_v2 = True", "def upgrade_to(self, old, new): pass"])
+def test_a_name_alone_makes_no_misspelled_conversion(shop: Make, line: str) -> None:
+    shop(line)
+
+
 def test_each_conversion_and_each_reverse_gets_the_result_of_the_one_before(shop: Make) -> None:
     old = shop("euros: int = 7")
     new = shop("""

@@ -228,6 +228,13 @@ def test_two_clusters_share_an_archive(tool: Tool, tmp_path: Path, mode: str) ->
     assert tool.items("--path third/1 --group acme") == [2, 3, 5]
 
 
+def test_a_group_comes_back_with_the_class_that_the_command_names(tool: Tool, tmp_path: Path) -> None:
+    Path("node.toml").write_text(SETTINGS.replace("archives:Notes", "missing:Notes"))
+    with opened(tmp_path, "new", archive=None) as node:
+        tool("backup restore archive --group acme --as back --app archives:Notes")
+        assert node.group("back").read(Notes.all()) == [2, 3]
+
+
 @pytest.mark.proof
 def test_a_dropped_group_comes_back_without_an_alarm(tool: Tool, tmp_path: Path) -> None:
     tool("backup restore --replace --to new")

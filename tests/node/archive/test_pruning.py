@@ -39,6 +39,13 @@ async def test_the_window_stays_and_older_objects_go(sim: Archiving) -> None:
 
 
 @scene(window=WINDOW, nodes=1)
+async def test_an_expired_checkpoint_is_not_offered_while_it_waits_for_its_deletion(sim: Archiving) -> None:
+    await sim.add(*range(10), pause=6)
+    assert len(Catalog(sim.archive, None, silent).checkpoints[0]) < len(sim.names("checkpoints"))
+    assert len(sim.listed().periods) == 1
+
+
+@scene(window=WINDOW, nodes=1)
 async def test_a_restore_under_way_keeps_its_files(sim: Archiving) -> None:
     await sim.add(*range(10), pause=3)
     catalog = Catalog(sim.archive, None, silent)

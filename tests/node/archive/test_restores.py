@@ -49,6 +49,17 @@ async def test_all_groups_come_back_as_they_were(sim: Archiving, tmp_path: Path)
     assert restored("instance", before=wrong, group="early") == {"": [1, 3], "early": [2]}
 
 
+@scene()
+async def test_the_new_members_have_a_higher_version_than_all_old_ones(sim: Archiving, tmp_path: Path) -> None:
+    await sim.add(1, pause=3)
+    for id_ in 3, 2:
+        await sim.node(1).admin.remove(id_)
+    await sim.add(2, pause=3)
+    made = restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, code=lambda kind: Notes)
+    with StoppedNode(made.directories[1]) as node:
+        assert node.system().membership_version > (await sim.node(1).members()).version
+
+
 class Doubled(Notes):
     @paxos.command
     def add(self, item: int, ballast: bytes = b"") -> int:
