@@ -33,11 +33,10 @@ def old(tmp_path: Path) -> Iterator[Old]:
 
 @pytest.mark.linux_calls
 def test_a_large_file_is_shortened_in_steps(old: Old) -> None:
-    with mock.patch("os.ftruncate", wraps=os.ftruncate) as truncate:
+    with mock.patch("os.ftruncate", wraps=os.ftruncate) as truncate, mock.patch("os.close", wraps=os.close) as close:
         old[1]()
     assert [call.args[1] for call in truncate.call_args_list] == [2 * STEP, STEP]
-    with pytest.raises(OSError, match="Bad file descriptor"):  # an open file would keep the rest of its space
-        os.fstat(truncate.call_args.args[0])
+    close.assert_any_call(truncate.call_args.args[0])  # an open file would keep the rest of its space
 
 
 def test_a_reader_gets_all_bytes(old: Old) -> None:
