@@ -33,10 +33,11 @@ def old(tmp_path: Path) -> Iterator[Old]:
 
 @pytest.mark.linux_calls
 def test_a_large_file_is_shortened_in_steps(old: Old) -> None:
-    with mock.patch("os.ftruncate", wraps=os.ftruncate) as truncate, mock.patch("os.close", wraps=os.close) as close:
+    with mock.patch("os.ftruncate", wraps=os.ftruncate) as truncate:
         old[1]()
     assert [call.args[1] for call in truncate.call_args_list] == [2 * STEP, STEP]
-    close.assert_any_call(truncate.call_args.args[0])  # an open file would keep the rest of its space
+    open_file = os.path.realpath(f"/proc/self/fd/{truncate.call_args.args[0]}")
+    assert old[0].name not in open_file, "an open file would keep the rest of its space"
 
 
 def test_a_reader_gets_all_bytes(old: Old) -> None:
