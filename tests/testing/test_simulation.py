@@ -224,12 +224,14 @@ def test_pytest_fail_counts_as_a_failure() -> None:
         fails()
 
 
-def test_pytest_skip_is_no_failure() -> None:
+def test_another_outcome_of_the_test_runner_is_not_a_failure() -> None:
+    class Skipped(BaseException): ...
+
     @simulate(Counter, seeds=1, faults="none")
     async def skips(cluster: SimCluster) -> None:
-        pytest.skip("by hand")
+        raise Skipped
 
-    with pytest.raises(pytest.skip.Exception, match="by hand"):
+    with pytest.raises(Skipped):
         skips()
 
 
