@@ -140,7 +140,7 @@ def test_another_cluster(site: Site) -> None:
     wait_until(
         lambda: all(any(a.kind == "other-cluster" and a.active for a in site.look(n).alarms) for n in (1, 2)), "alarms"
     )
-    site.nodes[2].propose(b"it keeps working", timeout=DEADLINE)
+    site.nodes[2].execute(b"it keeps working", timeout=DEADLINE)
     site.heals(2, **SECRET)
 
 
@@ -219,7 +219,7 @@ def test_the_doctor_disturbs_no_node(site: Site) -> None:
     site.heals(1, 2, **SECRET)
     before = site.nodes[2].status().frames_refused
     assert site.doctor(**SECRET).startswith("ok")
-    site.nodes[1].propose(b"one", timeout=DEADLINE)
+    site.nodes[1].execute(b"one", timeout=DEADLINE)
     assert site.nodes[2].status().frames_refused == before
 
 
@@ -231,7 +231,7 @@ def test_an_old_copy_is_named_by_the_others(site: Site, caplog: pytest.LogCaptur
     shutil.copytree("3", "copy")
     for _ in range(2):
         site.heals(3)
-        site.nodes[3].propose(b"one", timeout=DEADLINE)
+        site.nodes[3].execute(b"one", timeout=DEADLINE)
     site.stop(1, 2)  # so that the start cannot find out that it has an old copy
     site.start(3, path="copy")
     site.start(1, 2)
@@ -301,7 +301,7 @@ def test_two_damaged_logs_need_a_recovery(site: Site, caplog: pytest.LogCaptureF
     site.heals(1, 2, 3)
     for value in (b"damage this", b"two", b"three"):
         for node in site.nodes.values():
-            node.propose(value, timeout=DEADLINE)
+            node.execute(value, timeout=DEADLINE)
     site.stop(1, 2, 3)
     for id_ in (1, 2):
         segment = min(Path(f"{id_}/log").glob("*.seg"))

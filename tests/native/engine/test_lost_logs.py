@@ -83,7 +83,7 @@ class Changed:
             await one.admin.add(new, self.addresses[new], timeout=DEADLINE)
             await self.open(new, [1, new])
             await self.votes(new)
-        await one.propose(b"v", timeout=DEADLINE)
+        await one.execute(b"v", timeout=DEADLINE)
         await self.copied(1, 2, 3)
 
     async def copied(self, *voters: int) -> None:
@@ -140,7 +140,7 @@ def test_an_old_copy_from_before_the_cluster_grew_takes_no_writes(tmp_path: Path
 
     async def story(c: Changed) -> None:
         one = await c.open(1, [1])
-        await one.propose(b"v", timeout=DEADLINE)
+        await one.execute(b"v", timeout=DEADLINE)
         await c.nodes.pop(1).close()
         shutil.copytree(c.path / "1", saved)
         await c.grown()
@@ -149,7 +149,7 @@ def test_an_old_copy_from_before_the_cluster_grew_takes_no_writes(tmp_path: Path
             shutil.rmtree(c.path / "1")
             await c.open(1, [1, 2, 3])
             await c.votes(1)
-        await c.nodes[2].propose(b"w", timeout=DEADLINE)
+        await c.nodes[2].execute(b"w", timeout=DEADLINE)
         await c.nodes.pop(1).close()
         shutil.rmtree(c.path / "1")
         saved.rename(c.path / "1")
@@ -296,7 +296,7 @@ def test_a_data_directory_whose_place_was_taken_joins_again(tmp_path: Path) -> N
             await c.open(node, [1, 2, 3])
         await c.votes(1, 2, 3)
         for _ in range(3):
-            await c.nodes[1].propose(b"v", timeout=DEADLINE)
+            await c.nodes[1].execute(b"v", timeout=DEADLINE)
         await c.nodes.pop(3).close()
         (tmp_path / "3").rename(tmp_path / "volume")
         await c.open(3, [1, 2, 3])
@@ -428,7 +428,7 @@ def test_a_copy_from_before_the_cluster_was_formed_joins_anew(tmp_path: Path, cr
         for node in (1, 2, 3):
             await c.open(node, [1, 2, 3])
         await c.nodes[1].wait_ready(DEADLINE)
-        await c.nodes[1].propose(b"v", timeout=DEADLINE)
+        await c.nodes[1].execute(b"v", timeout=DEADLINE)
         await until(
             lambda: c.nodes[3].status().result().votes and c.nodes[3].status().result().applied >= 0,
             "node 3 takes part",
