@@ -65,13 +65,19 @@ class Databases:
     @contextlib.contextmanager
     def counting(self, figures: Figures) -> Iterator[None]:
         """Adds the costs of one call at the nodes, from their own counters. The block sets ``figures["calls"]``."""
-        before, used = self.nodes.counters(), self.processor_time()
-        yield
-        figures["us of the nodes"] = 1e6 * (self.processor_time() - used) / figures["calls"]
-        grown = self.nodes.growth(before).values()
+        # The leader publishes its rounds for a follower's reads only at the next heartbeat, or with a read of its own.
+        # Without these two reads, a window would count rounds of the window before it.
+        with self.connect("leader") as leader:
+            leader.execute("pragma schema_version").fetchall()
+            before, used = self.nodes.counters(), self.processor_time()
+            yield
+            figures["us of the nodes"] = 1e6 * (self.processor_time() - used) / figures["calls"]
+            leader.execute("pragma schema_version").fetchall()
+            grown = self.nodes.growth(before).values()
         total = {name: sum(each[name] for each in grown) for name in before[1]}
         figures["elections"] = total["elections"]
         figures["log entries"] = total["proposed_values"] / figures["calls"]
+        total["read_rounds"] -= 1  # the second read above
         figures["round trips"] = (total["rounds"] + total["read_rounds"]) / figures["calls"]
         figures["syncs"] = total["log_writes"] / NODES / figures["calls"]
 
@@ -310,8 +316,8 @@ def test_a_query_by_key(report: Report, databases: Databases, tmp_path: Path, pl
         "time of linearizable / read of a client": ratio(found, "read of a client", "linearizable"),
     }
     report.times("sql", times(found["linearizable"]), figures)
-    assert figures["linearizable: round trips"] < 1.5
-    assert figures["request of 20: round trips"] < 1.3
+    assert 0.5 < figures["linearizable: round trips"] < 1.5
+    assert 0.5 < figures["request of 20: round trips"] < 1.3
     assert figures["linearizable: syncs"] < 0.5
 
 
