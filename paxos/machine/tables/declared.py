@@ -76,7 +76,7 @@ def table_shape(annotations: Annotations, hint: Any, site: AnnotationSite) -> Sh
 def check_tables(owner: type) -> None:
     """Raises TypeError if a class has tables but breaks the rules for them."""
     mistake = None
-    # Ignore unresolved forward references for now. The first use of the class checks again, and reports any that remain.
+    # A forward reference may not resolve yet. The first use of the class checks again, and reports any that remain.
     with contextlib.suppress(TypeError):
         mistake = next(_mistakes_in(owner), None)
     if mistake is not None:
