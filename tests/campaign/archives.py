@@ -85,6 +85,7 @@ class Archives:
         #: Times, each with the applied instances of each group, and with the groups whose drop no node had seen.
         self._past: list[tuple[int, dict[int, int], set[int]]] = []
         self._dropped: set[int] = set()
+        self._ever: dict[str, bytes] = {}  # also has the objects that were deleted
 
     # -- during the faults
 
@@ -117,6 +118,7 @@ class Archives:
 
     def _note_past(self) -> None:
         cluster = self._cluster
+        self._ever |= cluster.archived
         lengths = {id_: len(history) for (id_, _), history in cluster.histories.items()}
         if (newest := cluster.newest()) is not None:
             self._dropped.update(filter(newest.groups.table.was_dropped, lengths))
@@ -169,7 +171,7 @@ class Archives:
                 )
         for group in groups.values():
             # Without a period, the archive has not begun: a node cannot know that it should have had earlier values.
-            if len(group.periods) > group.current and group.id not in self.alarmed:
+            if len(group.periods) > group.current and group.id not in self.alarmed and not self._lags(copy, group):
                 raise Violation(f"the archive of {copy.at / SECOND:.3f} s has a gap without an alarm: {group}")
         restorable = [each for each in groups.values() if each.periods]
         for group in self._dice.sample(restorable, min(RESTORES, len(restorable))):
@@ -182,6 +184,14 @@ class Archives:
                 ) from error
             self.hits["restores of dropped groups"] += bool(living) and group.id not in living
             self.hits["restores during the faults"] += not living
+
+    def _lags(self, copy: _Copy, group: ArchivedGroup) -> bool:
+        """Returns whether a copy has nothing behind the first period, and all values that it misses have arrived later."""
+        packs = {name: data for name, data in (self._ever | self._cluster.archived).items() if "/values/" in name}
+        then, ever = Catalog(copy.archive, None, silent), Catalog(Archive(SimStore(packs), 0), None, silent)
+        end = group.periods[0].last
+        arrived = max([span.end for _, span in ever.following(group.id, end)], default=end)
+        return then.end_of(group.id) == end and arrived >= then.reached[group.id]
 
     def _judge_window(self, copy: _Copy, id_: str) -> None:
         """Checks that nothing has expired which a moment in the window needs."""
@@ -210,7 +220,12 @@ class Archives:
             # The list does not say whether a group went on after its last upload.
             went_on = moment is None and Catalog(copy.archive, None, silent).reached[group.id] > group.periods[-1].last
             if is_listed(group, moment) and not went_on:
-                raise Violation(f"it refuses a moment that it lists: {error}") from error
+                if not (isinstance(moment, datetime) and _recurs_in_gap(copy.archive, group, wall_at(moment))):
+                    raise Violation(f"it refuses a moment that it lists: {error}") from error
+                for each in [each for each in group.periods if each.first_time < wall_at(moment) <= each.last_time]:
+                    if not (0 < each.set_back_to < wall_at(moment) and "name an instance" in str(error)):
+                        raise Violation(f"it does not say that the time went back: {error}") from error
+                    self._restore(copy, group, each.last, code, settled)
             self.hits["refusals"] += 1
 
 
@@ -219,6 +234,18 @@ def is_listed(group: ArchivedGroup, moment: Moment | None) -> bool:
     if isinstance(moment, datetime):
         return any(0 < each.first_time < wall_at(moment) <= each.last_time for each in group.periods)
     return group.current if moment is None else any(each.first <= moment <= each.last for each in group.periods)
+
+
+def _recurs_in_gap(archive: Archive, group: ArchivedGroup, time: int) -> bool:
+    """Returns whether the group last reaches a time outside of all periods. Reads the values, and not the times in their index."""
+    with group_in_archive(archive, group.name, since=0, group_id=group.id) as source:
+        ends = [instance + 1 for instance, each in source._linked() if 0 < each[4] < time]  # also behind a tombstone
+        ends += [each.instance for each in source._catalog.checkpoints[group.id] if each.time < time]
+    is_whole = group.current and not group.dropped
+    return not any(
+        each.first <= max(ends) <= each.last and (time <= each.last_time or (is_whole and each is group.periods[-1]))
+        for each in group.periods
+    )
 
 
 def _judge_end(source: ArchiveSource, group: ArchivedGroup, moment: Moment | None) -> None:

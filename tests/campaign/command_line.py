@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import secrets
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -275,8 +276,12 @@ def _replay(options: SimOptions) -> bool:
 
 
 def parse_seeds(text: str) -> range:
-    """Parses ``A:B``, the seeds from A to B - 1, or a single seed."""
+    """Parses ``A:B``, the seeds from A to B - 1, or a single seed. ``new:N`` draws N seeds, and prints them."""
     first, colon, end = text.partition(":")
+    if first == "new" and end.isdecimal() and int(end):
+        start = 10**6 + secrets.randbelow(10**9)  # the tests have played the low seeds
+        click.echo(f"new seeds: --seeds {start}:{start + int(end)}", err=True)
+        return range(start, start + int(end))
     if not first.isdecimal() or (colon and not end.isdecimal()):
         raise ValueError(f"{text!r} is not A:B, such as 0:1000, or one seed, such as 17")
     seeds = range(int(first), int(end) if colon else int(first) + 1)
@@ -308,7 +313,8 @@ Examples:
 """,
 )
 @click.option("--seeds", metavar="A:B", callback=parsed(parse_seeds), default="0:100", show_default=True,
-              help="The seeds from A to B - 1, or a single seed, which gives a more detailed report.")  # fmt: skip
+              help="The seeds from A to B - 1, or a single seed, which gives a more detailed report. "
+              "new:N draws N seeds, and prints them.")  # fmt: skip
 @click.option("--nodes", type=click.Choice(["1", "2", "3", "4", "5", "7", "9", "mixed"]), default="3",
               show_default=True,
               help="Number of nodes in each cluster. mixed: 3 or 5, depending on the seed.")  # fmt: skip

@@ -88,6 +88,7 @@ def test_mutants_are_only_where_make_looks_for_them() -> None:
         ("check", "wheels/build"),
         ("check", "-m faults --seconds 180$"),
         ("nightly", "-m faults --seconds 900$"),
+        ("nightly", "-m campaign --seeds new:1000$"),
         ("nightly", "-m fuzz$"),
         ("nightly", r"debug_test.sh .*python$"),
     ],

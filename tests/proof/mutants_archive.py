@@ -105,4 +105,20 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "True",
         hunt="test node/archive/test_pruning.py::test_a_dropped_group_stays_for_a_window_after_its_drop",
     ),
+    Mutant(
+        "archive-prunes-a-slow-upload",
+        "76: the parts of an upload expire by their age alone",
+        "node/archive/pruning.py:prune",
+        "is_expired and ",
+        "",
+        hunt="test node/archive/test_pruning.py::test_a_checkpoint_whose_last_request_arrives_late_has_its_parts",
+    ),
+    Mutant(
+        "archive-publishes-without-parts",
+        "76: a checkpoint is published although a part is gone",
+        "node/archive/checkpoint_uploads.py:publish",
+        "return False",
+        "pass",
+        hunt="test node/archive/test_pruning.py::test_an_upload_that_has_lost_a_part_begins_again",
+    ),
 )

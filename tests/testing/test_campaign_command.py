@@ -247,3 +247,10 @@ def test_a_missing_ray_cluster_is_reported_at_once(capsys: pytest.CaptureFixture
     status, _, err = sim(capsys, "--seeds", "0:9", "--ray", "--ray-address", f"127.0.0.1:{port}")
     assert status == 1
     assert f"no Ray cluster at 127.0.0.1:{port}" in err
+
+
+def test_new_seeds_are_printed_so_that_they_can_be_played_again(capsys: pytest.CaptureFixture[str]) -> None:
+    drawn = [parse_seeds("new:5") for _ in range(3)]
+    assert [parse_seeds(line.split()[-1]) for line in capsys.readouterr().err.splitlines()] == drawn
+    assert len({*drawn}) > 1
+    assert {*map(len, drawn)} == {5}

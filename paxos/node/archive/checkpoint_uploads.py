@@ -18,7 +18,7 @@ from paxos.group.group import GroupRuntime
 from paxos.group.system.records import CheckAgain
 from paxos.group.system.skip_list import UNDECIDED
 from paxos.group.tasks.runner import Future, Task, Tasks
-from paxos.node.archive.archive_format import Index, Saved
+from paxos.node.archive.archive_format import ClusterArchive, Index, Saved
 from paxos.node.archive.backlog import Backlog, Tracked, read_ages
 from paxos.node.archive.store_requests import Requests
 from paxos.node.archive.uploaders import DECLINED, Uploaders
@@ -218,7 +218,16 @@ class CheckpointUploads:
             raise
         await self._requests.put_schemas()
         head = index_of([tracked], date.steady)
-        await self._requests.make(lambda archive: archive.put(f"checkpoints/{saved.name}", head, (count, part)))
+
+        def publish(archive: ClusterArchive) -> bool:
+            """Each attempt counts the parts, because a rule of the bucket may delete them during a long outage (rule 76)."""
+            if count and len(archive.names(f"parts/{saved.name}")) < count:
+                return False
+            archive.put(f"checkpoints/{saved.name}", head, (count, part))
+            return True
+
+        if not await self._requests.make(publish):
+            raise StorageError(f"the archive has lost parts of checkpoint {saved.instance} during its upload")
         self._uploaders.uploaded(group.id, self._backlog.of(group.id).with_checkpoint(saved))
 
 

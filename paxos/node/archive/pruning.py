@@ -22,7 +22,8 @@ def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable
     notices, checkpoints = archive.notices([]), archive.checkpoints()
     ripe = [name for name, notice in notices.items() if now.since(notice.date) > min(GRACE, archive.window)]
     floors = _founded(notices[ripe[-1]], checkpoints) if ripe else {}
-    skips = {saved.group: SkipList() for saved in checkpoints}  # has all groups of the archive
+    begun = archive.checkpoints("parts")
+    skips = {saved.group: SkipList() for saved in checkpoints + begun}  # has all groups of the archive
     for volume, index in archive.volumes([]):
         for group in index.spans.keys() - skips.keys():
             skips[group] = SkipList()
@@ -35,8 +36,10 @@ def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable
     expired = sorted({*checkpoints} - staying, key=lambda saved: saved.date)  # object locks expire oldest first
     archive.delete(f"checkpoints/{saved.name}" for saved in expired)
     staying.update(archive.checkpoints())  # a checkpoint that could not be deleted keeps its parts
-    for saved in archive.checkpoints("parts"):
-        if saved not in staying and now.since(saved.date) > archive.window:  # else its upload may be under way
+    for saved in begun:
+        # No age proves that an upload has ended. But if its last request arrives late, readers ignore it below the floor.
+        is_expired = saved.instance < floors.get(saved.group, 0)
+        if is_expired and saved not in staying and now.since(saved.date) > archive.window:
             _delete_folder(archive, f"parts/{saved.name}")
     # The bucket's object lock may last for a whole window.
     archive.delete(name for name in ripe[:-1] if now.since(notices[name].date) > archive.window)

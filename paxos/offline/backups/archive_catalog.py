@@ -6,7 +6,7 @@ import glob
 import os
 from collections import defaultdict
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, UnknownGroup, group_title, listed
@@ -43,10 +43,13 @@ class Period:
     first_time: int
     last_time: int
     """The times of the first and the last write, in ns since 1970. 0: there was none."""
+    set_back_to: int = 0
+    """The lowest time behind this period, if it is below ``last_time``. A higher time no longer names a state of this period."""
 
     def __str__(self) -> str:
         times = f"{time_text(self.first_time)} to {time_text(self.last_time)}" if self.last_time else "no writes"
-        return f"{times} (instances {self.first} to {self.last})"
+        advice = f"; name an instance, because the time later went back to {time_text(self.set_back_to)}"
+        return f"{times} (instances {self.first} to {self.last}{advice if self.set_back_to else ''})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,10 +235,15 @@ class Catalog:
                     if span.end > period.last:
                         times = period.first_time or span.earliest, span.latest or period.last_time
                         period = Period(first, span.end, *times)
-                periods.append(period)
+                periods.append(replace(period, set_back_to=self._set_back_to(id_, period)))
         dropped = self.reached[id_] == GONE
         current = dropped or (bool(periods) and periods[-1].last >= max(self.end_of(id_), self.reached[id_]))
         return ArchivedGroup(id_, self.name_of(id_), self.rows[id_].kind if id_ else "", periods, current, dropped)
+
+    def _set_back_to(self, id_: int, period: Period) -> int:
+        times = [span.earliest for _, span in self.spans[id_] if span.first > period.last]
+        times += [saved.time for saved in self.checkpoints[id_] if saved.instance > period.last]
+        return min([time for time in times if 0 < time < period.last_time], default=0)
 
     def refusal(self, id_: int, why: str, advice: str = "") -> RecoveryRefused:
         """Returns the error for a moment that cannot be restored. The name of the group is appended to ``why``."""

@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 from functools import partial
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
+from campaign.archives import Archives
 from campaign.brought_back import call, newest_checkpoint
 from campaign.callback import Callback
 from campaign.runner import Outcome, Plan, run
 from campaign.workload import Registers
 from marks import nightly, proofs
 from paxos.group.system.records import Tombstone
+from paxos.node.archive.archive_format import ClusterArchive, Index, pack_name
 from paxos.node.archive.archiver import Archiver
-from paxos.offline.backups.archive_reader import group_in_archive
+from paxos.offline import restore
+from paxos.offline.backups.archive_reader import ArchiveSource, group_in_archive
 from paxos.offline.backups.restore_group import GroupRestore
+from paxos.testing.cluster import Violation
 
 
 @pytest.mark.parametrize(
@@ -110,3 +115,56 @@ def test_an_uploader_that_cannot_read_its_newest_segment_holds_up_nobody(seed: i
 @pytest.mark.nightly
 def test_a_late_uploader_closes_the_gap_of_another_one() -> None:
     assert run(Plan(seconds=6, rate=3, groups=None, workload="service", archive=True), 56).violation is None
+
+
+def judge_of(sim: Archiving) -> Archives:
+    (judge := Archives(0)).begin(sim.cluster, 0)
+    return judge
+
+
+@scene(nodes=1)
+async def test_a_time_that_comes_again_behind_a_gap_needs_an_instance(
+    sim: Archiving, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    judge = judge_of(sim)
+    await sim.add(1, pause=2)
+    once = sim.time()
+    await sim.add(2, pause=30)
+    twice = sim.time()
+    await sim.sleep(1)
+    instance = await sim.add(3, pause=3)
+    before = sim.names("values")
+    sim.set_clock(1, -30)
+    await sim.sleep(2)
+    await sim.node(1).admin.reset_time()
+    await sim.add(4, 5, pause=3)
+    assert "name an instance" not in str(*sim.listed().periods)
+    del sim.objects[sim.names("values")[len(before)]]
+
+    assert "name an instance" in str(*sim.listed().periods)
+    with pytest.raises(paxos.StorageError, match=r"has a gap.*name an instance"):
+        notes_in(sim.archive, "", twice)
+    with pytest.raises(paxos.StorageError, match=r"has a gap.*name an instance"):
+        restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, before=twice)
+    assert (notes_in(sim.archive, "", once), notes_in(sim.archive, "", instance)) == ([1], [1, 2])
+
+    judge._restore(judge.copy(), sim.listed(), twice, None, False)
+    monkeypatch.setattr(ArchiveSource, "has_gap", True)
+    with pytest.raises(Violation, match="refuses a moment that it lists"):
+        judge._restore(judge.copy(), sim.listed(), once, None, False)
+
+
+@scene(nodes=1)
+async def test_the_judge_tells_a_lag_from_a_gap(sim: Archiving) -> None:
+    judge = judge_of(sim)
+    await sim.add(1, pause=3)
+    head = Index(reached={0: sim.listed().periods[0].last + 1})  # as from a node that does not hold the group
+    ClusterArchive(sim.archive, *sim.archive.clusters()).put(pack_name(f"{0:012}-{0:016}", 1), head, [])
+    lagging, before = judge.copy(), sim.names("values")
+    with pytest.raises(Violation, match="a gap without an alarm"):  # the value has never arrived
+        judge._judge_copy(lagging, {}, {})
+    await sim.add(2, 3, pause=3)
+    judge._judge_copy(lagging, {}, {})
+    del sim.objects[sim.names("values")[len(before)]]
+    with pytest.raises(Violation, match="a gap without an alarm"):
+        judge._judge_copy(judge.copy(), {}, {})

@@ -6,7 +6,10 @@ import pytest
 
 import paxos
 from archives import Archiving, notes_in, scene
-from paxos.offline.backups.archive_catalog import Catalog
+from paxos.node.archive import checkpoint_uploads
+from paxos.node.archive.archive_format import ClusterArchive, Date
+from paxos.node.archive.pruning import prune
+from paxos.offline.backups.archive_catalog import Catalog, list_archive
 from paxos.offline.stopped_node import silent
 
 WINDOW = 28
@@ -93,6 +96,36 @@ async def test_a_dropped_group_stays_for_a_window_after_its_drop(sim: Archiving)
     with pytest.raises(paxos.UnknownGroup):
         notes_in(sim.archive, "old")
     assert all("/checkpoints/0-" in name for name in sim.names("checkpoints"))
+
+
+@scene(window=WINDOW, nodes=1)
+async def test_a_checkpoint_whose_last_request_arrives_late_has_its_parts(
+    sim: Archiving, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checkpoint_uploads, "PART", 100)
+    await sim.add(1)
+    await sim.until(lambda: sim.names("checkpoints"))
+    late, parts = {name: sim.objects.pop(name) for name in sim.names("checkpoints")}, sim.names("parts")
+    assert parts
+    for days in 1, 2:  # the audits of another node
+        now = Date(days * 86_400_000, int(sim.time().timestamp() + days * 86_400) * 1000)
+        prune(ClusterArchive(sim.archive, *sim.archive.clusters()), now, days, lambda id_: False)
+    assert sim.names("parts") == parts
+    await sim.until(lambda: sim.objects.keys().isdisjoint(parts), within=4 * WINDOW)
+    sim.objects |= late
+    assert not list_archive(sim.archive, verify=True)[0].damage
+
+
+@scene(window=WINDOW, nodes=1)
+async def test_an_upload_that_has_lost_a_part_begins_again(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(checkpoint_uploads, "PART", 100)
+    sim.stores[1].fails = lambda method: len(sim.names("parts")) > 1
+    await sim.add(1)
+    await sim.until(lambda: "archive-failed" in sim.causes())
+    del sim.objects[sim.names("parts")[0]]
+    sim.cut_off()
+    await sim.until(lambda: sim.names("checkpoints"))
+    assert not list_archive(sim.archive, verify=True)[0].damage
 
 
 class NoSnapshots(paxos.StateMachine):
