@@ -40,7 +40,7 @@ run.newest        = bash .ci/newest $(abspath $(PY)) $(ARGS)
 run.cross         = $(PY) .ci/cross.py $(ARGS)
 run.hints         = $(PY) .ci/performance_hints.py && $(PY) .ci/narrowed_numbers.py
 
-needs.programs = .dev .peers .programs-light .programs-s3 $(if $(findstring not nightly,$(PART)),,.programs-heavy)
+needs.programs = .dev .peers .programs-light .programs-pydantic .programs-s3 $(if $(findstring not nightly,$(PART)),,.programs-heavy)
 needs.fuzz     = .fuzz
 needs.cross    = .dev
 

@@ -289,3 +289,4 @@ def make_engines(tmp_path: Path) -> Iterator[MakeEngines]:
 def replay_after_close(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets each state count as large. So the nodes of this process make no checkpoint at their close, and replay their logs."""
     monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SMALL", 0)
+    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints._has_tables", lambda group: False)

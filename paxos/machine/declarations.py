@@ -16,6 +16,7 @@ from paxos.machine.codec.class_codec import ClassCodec, TolerantCodec
 from paxos.machine.codec.classes import describe, is_foreign, is_immutable, type_name
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.hints import annotations_of, choices_of
+from paxos.machine.codec.urls import check_urls
 from paxos.machine.deploy.steps import check_methods
 from paxos.machine.inspection import UNVERSIONED, known_versions, of_library
 from paxos.machine.methods import CallDecoder, Declaration, Method, Signature
@@ -23,7 +24,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables.declared import check_tables, table_shape
 
 #: Attributes that configure a state machine.
-_SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits"})
+_SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits", "own_packages"})
 
 
 class ClassRules:
@@ -69,6 +70,7 @@ class ClassRules:
         for error in {error: None for each in commands.values() for error in each.raises}:
             _declare_attributes(known, error)
         _declare_subclasses(known, known.classes, owner)
+        check_urls(known.classes)
         #: The codec for results, exceptions and queries.
         self.results = ClassCodec(known.classes, known.fields)
         # No caller sends a private command of a recipe.

@@ -103,6 +103,10 @@ class Replicated(StateMachine):
     """The classes of the events that :meth:`emit` takes, as in ``emits = Booked | Cancelled``. They belong to the schema. A class
     inherits the events of its bases. In a pydantic model, write ``emits: ClassVar = Booked``."""
 
+    own_packages: ClassVar[tuple[str, ...]] = ()
+    """Installed packages that count as your own code, as in ``own_packages = ("shop_models",)``. The checksum and the frozen
+    copies then have all that the class uses of them. So a release can change their classes."""
+
     stop_on_error: ClassVar[bool] = False
     """If True, an undeclared exception stops the node instead of just failing its call with :exc:`CommandFailed`, so nobody sees
     a half-applied command. A group with a state on disk always stops on such an exception."""

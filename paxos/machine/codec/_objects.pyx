@@ -5,7 +5,7 @@ import enum
 from cpython.dict cimport PyDict_GetItem
 from cpython.object cimport PyObject
 
-from paxos.machine.codec.classes import describe, is_value, type_name
+from paxos.machine.codec.classes import describe, is_value, name_in_checksums
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.leaves import leaf_of
 
@@ -21,7 +21,7 @@ cdef class ContentAccess:
     def __init__(self, kind):
         code = leaf_of(kind)
         self.leaf = -1 if code is None else code
-        self.name = type_name(kind).encode()
+        self.name = name_in_checksums(kind).encode()
         self.is_enum = issubclass(kind, enum.Enum)
         self.is_flag = issubclass(kind, enum.Flag)
         if code is not None or self.is_enum:

@@ -71,6 +71,7 @@ cdef bytes ONE_NAN = bytes.fromhex("000000000000f87f")
 cdef object BY_ADDRESS = object.__hash__
 cdef object DICTS = containers.CONTAINERS[dict]
 cdef tuple LEAVES = leaves.LEAVES
+cdef int URL = leaves.URLS[0], MULTI_HOST_URL = leaves.URLS[1]
 cdef str FIELDS_SET = classes.FIELDS_SET
 cdef object TOO_DEEP = f"is nested more than {DEEPEST} levels deep, or contains itself"
 
@@ -485,6 +486,8 @@ cdef class Writer:
             self.has_nan |= type(value) is complex and value != value
             self.put_byte(LEAF)
             self.put_byte(access.leaf)
+            if access.leaf == URL or access.leaf == MULTI_HOST_URL:
+                return self.put_sized(self.codec.url_prefix(value) + LEAVES[access.leaf].encode(value))
             return self.put_sized(LEAVES[access.leaf].encode(value))
         if access.is_enum:
             self.put_byte(MEMBER)

@@ -23,6 +23,7 @@ from paxos.machine.codec.hints import alias_value, annotations_of, bounds_of, is
 from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import exact
+from paxos.machine.codec.urls import with_url_class
 
 _SETS: Final = (set, frozenset, OrderedSet, FrozenOrderedSet)
 #: Classes whose objects the codec writes without a layout.
@@ -144,7 +145,8 @@ class Annotations:
         if hint is None:
             hint = type(None)
         if origin is Annotated:
-            return self._limited(self.shape(arguments[0], site), list(_limits(arguments[1:])))
+            inner, extras = with_url_class(arguments[0], arguments[1:])
+            return self._limited(self.shape(inner, site), list(_limits(extras)))
         if origin in _WRAPPERS:
             return self.shape(arguments[0], site)
         if origin in (typing.Union, types.UnionType):
@@ -157,7 +159,7 @@ class Annotations:
             return self.shape(hint.__supertype__, site)
         if isinstance(hint, TypeVar):
             return self._union([self.shape(each, site) for each in bounds_of(hint)])
-        kind = origin or hint
+        kind = origin or with_url_class(hint, ())[0]
         if is_alias(kind):
             return self._alias(kind, arguments, site)
         if not isinstance(kind, type) or kind in (Any, object):  # also Self, and the inner name of a recursive alias
@@ -246,11 +248,10 @@ class Annotations:
     def declare(self, kind: type, site: AnnotationSite) -> None:
         """Declares a class, and the classes of its fields."""
         seen = self.in_state if site.in_state else self.in_commands if site.in_command else self.classes
-        if kind in seen or kind in _PLAIN or leaf_of(kind) is not None:
+        # A codec must know the classes of URLs, although they are leaves.
+        if kind in seen or kind in _PLAIN or (_is_leaf(kind) and not type_name(kind).startswith("pydantic.")):
             return
-        if is_foreign(kind) and (
-            inspect.isabstract(kind) or any(map(_is_leaf, kind.__subclasses__())) or kind is enum.Enum
-        ):
+        if is_foreign(kind) and (inspect.isabstract(kind) or _is_base_of_leaves(kind) or kind is enum.Enum):
             return  # such as Sequence, Path or tzinfo
         self.classes[kind] = None
         if site.in_state:
@@ -291,6 +292,10 @@ def _need(hint: Any) -> object:
 
 def _is_leaf(kind: type) -> bool:
     return leaf_of(kind) is not None
+
+
+def _is_base_of_leaves(kind: type) -> bool:
+    return not _is_leaf(kind) and any(map(_is_leaf, kind.__subclasses__()))
 
 
 def _cannot(site: AnnotationSite, why: str) -> str:

@@ -27,6 +27,7 @@ from paxos.machine.codec.errors import Malformed, Undeclared, Unknown, Unstorabl
 from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import brief
+from paxos.machine.codec.urls import allows, stand_ins
 
 #: Classes that need no annotation.
 _ALWAYS: Final = (
@@ -99,6 +100,7 @@ class ClassCodec(Codec):
             self._names[root] = _ROOT
         self._classes = {name: kind for kind, name in self._names.items()}
         self._fields = fields
+        self._urls = stand_ins(self._names)
 
     def encoded_default(self, value: object) -> bytes | None:
         """Returns the bytes by which a writer recognizes a default, or None if the default cannot be recognized."""
@@ -110,7 +112,7 @@ class ClassCodec(Codec):
     @staticmethod
     def has_layout(kind: type) -> bool:
         """Whether the objects of a class are written with the names of their attributes."""
-        return kind not in _FACTORIES and not issubclass(kind, enum.Enum)
+        return kind not in _FACTORIES and not issubclass(kind, enum.Enum) and leaf_of(kind) is None
 
     def types_of(self, kind: type) -> dict[str, int]:
         """Returns a checksum of the type of each field."""
@@ -135,6 +137,10 @@ class ClassCodec(Codec):
         if type(member).__members__.get(member._name_) is not member:
             raise Unstorable(member, f"is not a member of {type(member).__name__}. Add it to the enum")
         return name_of_member(member).encode()
+
+    def url_prefix(self, url: Any) -> bytes:
+        kind = next((each for each in self._urls if each.core is type(url) and allows(each, url.scheme)), type(url))
+        return b"" if kind.__module__.startswith("pydantic_core") else f"{kind.__name__} ".encode()
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
         kind = type(value)

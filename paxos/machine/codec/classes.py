@@ -23,6 +23,7 @@ from paxos.machine.codec.containers import CONTAINERS, Container
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.hints import alias_value, annotations_of, is_alias, resolved
 from paxos.machine.codec.leaves import leaf_of
+from paxos.machine.codec.urls import core_name, with_url_class
 
 T = TypeVar("T")
 
@@ -108,6 +109,11 @@ def type_name(kind: type) -> str:
         package = kind.__module__.partition(".")[0].lstrip("_")
         return kind.__name__ if package == "builtins" else f"{package}.{kind.__name__}"
     return kind.__qualname__.rpartition("<locals>.")[2]
+
+
+def name_in_checksums(kind: type) -> str:
+    """Like :func:`type_name`, but for the class of a value. That of a URL depends on the release of pydantic."""
+    return f"pydantic_core.{name}" if (name := core_name(kind)) else type_name(kind)
 
 
 def name_of_member(member: enum.Enum) -> str:
@@ -310,6 +316,7 @@ def _model_annotations(kind: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
     fields = {}
     for name, info in kind.model_fields.items():
         hint = resolved(info.annotation, kind.__module__, {kind.__name__: kind}, kind.__name__)
+        hint = with_url_class(hint, info.metadata)[0]
         fields[name] = Annotated[hint, _TRANSIENT] if any(extra is _TRANSIENT for extra in info.metadata) else hint
     if not kind.__private_attributes__:
         return fields, ()
@@ -362,7 +369,7 @@ def describe(kind: type) -> Description:
 
 def is_value(kind: type) -> bool:
     """Whether objects of this class are interchangeable with their copies. They cannot change, though their parts may."""
-    if issubclass(kind, tuple | str | bytes | int | float):
+    if issubclass(kind, tuple | str | bytes | int | float) or leaf_of(kind) is not None:
         return True
     description = describe(kind)
     is_frozen = description.frozen or (is_foreign(kind) and description.container is None and bool(kind.__hash__))

@@ -6,6 +6,7 @@ import functools
 import importlib
 import ipaddress
 import pathlib
+import re
 import struct
 import uuid
 import zoneinfo
@@ -18,6 +19,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
+from paxos.machine.codec.urls import core_name, stand_ins, url_classes
 
 _DATE: Final = struct.Struct("<HBB")
 _TIME: Final = struct.Struct("<BBBIB")  # the last byte is the fold
@@ -74,6 +76,21 @@ def _pydantic(name: str) -> Any:
         return getattr(importlib.import_module("pydantic_core"), name)
     except ImportError:
         raise MissingResource(f"a value contains a {name} of pydantic: install pydantic on this machine") from None
+
+
+def _url(core: str, data: bytes) -> object:
+    """Runs no validator. The name of a class and a space may precede the text; see ``ClassCodec.url_prefix``."""
+    name, text = data.decode().split(" ", 1) if re.match(rb"\w+ ", data) else ("", data.decode())
+    url = _pydantic(core)(text)
+    if name and name not in url_classes():
+        raise MissingResource(f"a value contains a {name:.80} of pydantic: install a newer pydantic on this machine")
+    if name and core_name(url_classes()[name]) != core:
+        raise Malformed(f"a {name} is no {core}")
+    if not name or stand_ins([url_classes()[name]]):
+        return url
+    wrapper = object.__new__(url_classes()[name])
+    wrapper._url = url
+    return wrapper
 
 
 def _timedelta_bytes(value: timedelta) -> bytes:
@@ -187,12 +204,13 @@ LEAVES: Final = (
         lambda zone: _numbers(int(zone.utcoffset(None).total_seconds())),
         lambda data: _pydantic("TzInfo")(int(data, 16)),
     ),
-    Leaf("Url", _text, lambda data: _pydantic("Url")(data.decode())),
-    Leaf("MultiHostUrl", _text, lambda data: _pydantic("MultiHostUrl")(data.decode())),
+    Leaf("Url", _text, functools.partial(_url, "Url")),
+    Leaf("MultiHostUrl", _text, functools.partial(_url, "MultiHostUrl")),
 )
 _CODES: Final = {leaf.kind: code for code, leaf in enumerate(LEAVES)}
+URLS: Final = _CODES["Url"], _CODES["MultiHostUrl"]
 
 
 def leaf_of(kind: type) -> int | None:
     """Returns the code of a class in :data:`LEAVES`, or None."""
-    return _CODES.get(kind.__name__ if kind.__module__.startswith("pydantic_core") else kind)
+    return _CODES.get(core_name(kind) or kind)

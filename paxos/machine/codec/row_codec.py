@@ -86,7 +86,7 @@ class RowCodec(Codec):
     """The codec of one table. Given an old table's ``forms``, it is read-only. One thread may write while others read."""
 
     def __init__(self, classes: ClassCodec, forms: Mapping[str, Form] = {}) -> None:
-        self.classes = classes
+        self.classes, self.url_prefix = classes, classes.url_prefix
         #: The classes that rows may contain, by name.
         self.forms = dict(forms)
         self._names = {_id(name): name for name in forms}

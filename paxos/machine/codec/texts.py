@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from paxos.machine.codec._checksum import Checksum
 from paxos.machine.codec._objects import attributes
-from paxos.machine.codec.classes import name_of_member, type_name
+from paxos.machine.codec.classes import name_in_checksums, name_of_member, type_name
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.leaves import leaf_of
 
@@ -32,7 +32,7 @@ def exact(value: object) -> str:
         return f"{type_name(type(value))}.{name_of_member(value)}"
     checksum = Checksum(_STEPS)
     checksum.add(value)
-    return f"<{type_name(type(value))} with the checksum {checksum.value:016x}>"
+    return f"<{name_in_checksums(type(value))} with the checksum {checksum.value:016x}>"
 
 
 def brief(value: Any) -> str:

@@ -37,6 +37,10 @@ def _names(node: ast.AST, use: type[ast.expr_context]) -> set[str]:
     return {each.id for each in ast.walk(node) if isinstance(each, ast.Name) and isinstance(each.ctx, use)}
 
 
+def _may_be(node: ast.AST, key: str) -> bool:
+    return not isinstance(node, ast.Constant) or node.value == key
+
+
 class Flow:
     """A function, or a statement of a class or a module.
 
@@ -169,6 +173,38 @@ class Flow:
                 case _:
                     return ""
         return "shared"
+
+    def may_have(self, node: ast.AST, key: str, in_parameter: Callable[[str], bool]) -> bool:
+        """Whether data, such as a dict or the dump of a model, may have a key. Data of an unknown origin may."""
+
+        def has(node: ast.AST) -> bool:
+            match node:
+                case ast.Dict():
+                    pairs = zip(node.keys, node.values, strict=True)
+                    return any(_may_be(each, key) if each else has(value) for each, value in pairs)
+                case ast.BinOp(op=ast.BitOr()):
+                    return has(node.left) or has(node.right)
+                case ast.keyword():
+                    return node.arg == key if node.arg else has(node.value)
+                case ast.Call(func=ast.Attribute(attr="model_dump" | "model_dump_json" | "dict", value=model)):
+                    left_out = [each.value for each in node.keywords if each.arg == "exclude"]
+                    names = [getattr(name, "value", None) for each in left_out for name in getattr(each, "elts", ())]
+                    return key not in names and has(model)
+                case ast.Call() if called(node) in ("dict", "asdict", "vars", "loads"):
+                    return any(map(has, [*node.args, *node.keywords]))
+                case ast.Name(id=name) if not self.definition.is_global(node):
+                    values = self._values(name)[name in self.parameters :]
+                    added = (adds(each) for each in self.parents if getattr(each, "id", "") == name)
+                    is_given = name in self.parameters and in_parameter(name)
+                    return is_given or None in values or any(added) or any(self._answers(has, values))
+            return True
+
+        def adds(use: ast.AST) -> bool:
+            if isinstance(parent := self.parents[use], ast.Subscript) and parent.value is use:
+                return isinstance(parent.ctx, ast.Store) and _may_be(parent.slice, key)
+            return isinstance(parent, ast.AugAssign) or getattr(parent, "attr", "") in ("update", "setdefault")
+
+        return has(node)
 
     def is_set(self, node: ast.AST) -> bool:
         """Whether a value is certainly a built-in set. Arguments of commands never are, because they arrive as ordered sets."""

@@ -103,9 +103,23 @@ def is_installed(path: str) -> bool:
     return "/site-packages/" in path or "/dist-packages/" in path
 
 
-def loaded_files(beside: ModuleFile) -> dict[str, ModuleFile]:
+def own_packages(kind: type) -> tuple[str, ...]:
+    """Returns the ``own_packages`` of a class and its bases. A frozen copy contains them, so it has none. Raises TypeError."""
+    found: tuple[str, ...] = ()
+    for base in kind.__mro__:
+        names = vars(base).get("own_packages", ())
+        if not isinstance(names, tuple) or not all(isinstance(each, str) and each.isidentifier() for each in names):
+            raise TypeError(
+                f"{base.__name__}.own_packages is {names!r}. Give a tuple of top-level names as `import` takes them, such "
+                'as ("shop_models",)'
+            )
+        found += names
+    return () if kind.__module__.startswith(FROZEN) else found
+
+
+def loaded_files(beside: ModuleFile, packages: tuple[str, ...]) -> dict[str, ModuleFile]:
     """Returns the loaded modules that may be in the same program as ``beside``, in the order in which their imports ended."""
-    everywhere = is_installed(beside.path)
+    everywhere = is_installed(beside.path) or bool(packages)
     files, left_out = {}, _left_out[everywhere]
     for name, module in sys.modules.copy().items():
         if left_out.get(name, False) is module:
@@ -123,7 +137,7 @@ def note_files(kind: type) -> None:
         own = file_of(kind.__module__)
         with contextlib.suppress(ConfigError):  # `open` raises it again, and a client needs no source
             own.data()
-        _noted[kind] = loaded_files(own)
+        _noted[kind] = loaded_files(own, own_packages(kind))
 
 
 def files_at(kind: type) -> Mapping[str, ModuleFile]:

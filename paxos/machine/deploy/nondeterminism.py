@@ -11,6 +11,7 @@ import datetime
 import inspect
 import os
 import random
+import re
 import sys
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
@@ -93,6 +94,9 @@ _SETTINGS: Final = "django.conf.settings", "flask.current_app.config", "decouple
 #: Users often raise these subclasses of OSError as errors of their own domain.
 _OS_ERRORS: Final = PermissionError, TimeoutError, FileExistsError, FileNotFoundError, ConnectionError
 _CONSTRUCTORS: Final = "__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init"
+#: These methods of pydantic build an object from data, and run the factories of the fields that the data lack.
+_FROM_DATA: Final = "model_validate", "model_validate_json", "model_validate_strings", "model_construct", "parse_obj"
+_OF_OWN_CLASS: Final = ("cls",), *(("cls", name) for name in _FROM_DATA)
 _CONTAINERS: Final = dict, list, set, deque, bytearray, OrderedSet
 
 
@@ -252,8 +256,8 @@ class _Scan:
     def _callees(self, flow: Flow, node: ast.AST) -> list[Flow]:
         if flow.definition.is_global(node):
             found = self._globals(flow, node)
-        elif path_of(node) == ("cls",) and flow.call_of(node) and flow.holder in self._stored:
-            found = self._constructors(self._stored[flow.holder], flow.call_of(node))
+        elif path_of(node) in _OF_OWN_CLASS and flow.call_of(node) and flow.holder in self._stored:
+            found = self._constructors(flow, self._stored[flow.holder], flow.call_of(node))
         else:
             found = self._attributes(flow, node)
         return found if found and not flow.is_only_shown(node) else []
@@ -295,25 +299,41 @@ class _Scan:
             return []
         if isinstance(value, type):
             is_factory = "factory" in str(getattr(parent, "arg", "")) or called(parent) == "defaultdict"
-            return self._constructors(value, call) if call or is_factory else []
+            return self._constructors(flow, value, call) if call or is_factory else []
         holder, name = flow.definition.resolve(node, -1), path_of(node)[-1]
         if holder is not None and not inspect.ismodule(holder):
             kind = holder if isinstance(holder, type) else type(holder)
-            return self._members(kind.__mro__, [name], functions=kind is not holder) + self._at_top(
-                path_of(node)[-2:-1]
-            )
+            found = self._members(kind.__mro__, [name], functions=kind is not holder)
+            built = self._constructors(flow, kind, call) if call and name in _FROM_DATA else []
+            return found + built + self._at_top(path_of(node)[-2:-1])
         return self._at_top({name, _name_of(value).rpartition(".")[2]})
 
     def _at_top(self, names: Iterable[str]) -> list[Flow]:
         return [each for name in names for each in self._named.get(name, ()) if not each.holder]
 
-    def _constructors(self, kind: type, call: ast.Call | None) -> list[Flow]:
+    def _may_give(self, flow: Flow, call: ast.Call, kind: type, field: str) -> bool:
+        """Whether a call that builds an object may give a value for one of its fields."""
+
+        def in_parameter(name: str) -> bool:
+            words = re.findall(r"\w+", flow.parameters[name])
+            if classes := [fields for each, fields in self._rules.known.fields.items() if each.__name__ in words]:
+                return any(field in fields for fields in classes)
+            # Nothing makes the caller of a command put the field into a dict or a text.
+            return not (flow.definition.member_of and flow.name in self._rules.commands.methods)
+
+        data = call.args[:1] if called(call) in _FROM_DATA else []
+        alias = getattr(getattr(kind, "model_fields", {}).get(field), "validation_alias", None) or field
+        return (
+            (not data and field in getattr(kind, "__match_args__", ())[: len(call.args)])
+            or any(isinstance(each, ast.Starred) for each in call.args)
+            or any(flow.may_have(each, key, in_parameter) for each in [*data, *call.keywords] for key in (field, alias))
+        )
+
+    def _constructors(self, flow: Flow, kind: type, call: ast.Call | None) -> list[Flow]:
         """Returns the code that builds an object, including the defaults of the fields that the call leaves out."""
         fields = [name for base in kind.__mro__[::-1] for name in annotated_names(base)]
         if call is not None:
-            given = [*getattr(kind, "__match_args__", ())[: len(call.args)], *(each.arg for each in call.keywords)]
-            is_open = None in given or any(isinstance(each, ast.Starred) for each in call.args)
-            fields = [] if is_open else [name for name in fields if name not in given]
+            fields = [name for name in fields if not self._may_give(flow, call, kind, name)]
         fields += [
             each.name
             for flows in self._named.values()

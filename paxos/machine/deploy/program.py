@@ -35,6 +35,7 @@ from paxos.machine.deploy.imported import (
     is_standard,
     loaded_files,
     original,
+    own_packages,
 )
 from paxos.machine.deploy.syntax import FUNCTIONS, Import, Use, bindings, effects_of, lines_of
 from paxos.machine.methods import Declaration
@@ -165,6 +166,8 @@ class Program:
         self._noted = files_at(owner)
         self._root_file = defining_file(owner)
         self._own = {owner.__module__.partition(".")[0]: not is_standard(owner.__module__)}  # it may be __main__
+        self._packages = own_packages(owner)
+        self._own |= {top: not is_standard(top) for top in self._packages}
         self._changes: dict[Module, dict[NameTarget, list[ast.stmt]]] = {}
         self._loaded: list[ModuleFile] = []
         self._fillers: dict[tuple[Module, str], list[Module]] = {}
@@ -315,7 +318,7 @@ class Program:
     def loaded(self) -> list[ModuleFile]:
         """Returns the loaded files that may be the user's, in the order in which their imports end."""
         if not self._loaded:
-            files = {**loaded_files(self._root_file), **self._noted}
+            files = {**loaded_files(self._root_file, self._packages), **self._noted}
             self._loaded = [files[name] for name in sorted(files, key=lambda name: name.endswith("main__"))]
         return self._loaded
 

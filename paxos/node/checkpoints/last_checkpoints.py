@@ -28,7 +28,9 @@ from paxos.group.system.machines import Machines
 from paxos.group.system.records import Check
 from paxos.group.tasks.messages import Closes
 from paxos.logger import logger
+from paxos.machine.replicated import serving
 from paxos.machine.statemachine import make_machines, stop_hook
+from paxos.machine.tables.stored import tables_in
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.timestamps import Timestamps
 from paxos.node.platform import Platform
@@ -42,7 +44,7 @@ FINISH = 0.25
 LINGER: Final = 0.02
 #: The time limit for the checkpoints of all groups, in seconds.
 WRITE = 5.0
-#: A small state has at most this many bytes in a checkpoint, before the compression.
+#: A small state has at most this many bytes in a checkpoint, before the compression. Only the time limits a state with tables.
 SMALL = 16 << 20
 
 _LARGE: Final = f"the state has more than {SMALL >> 20} MiB"
@@ -101,7 +103,9 @@ class Closing:
         """Call this on any thread, after all other work of the groups has ended. Takes at most ``seconds``."""
         due = sorted(filter(_needs_checkpoint, groups), key=lambda group: (group.id > 0, group.checkpoints.size))
         left_out = {group: _obstacle(group) or _LATE for group in due}
-        copies = {group: _SmallCopy() for group in due if left_out[group] == _LATE}
+        copies = {
+            group: CopyMonitor() if _has_tables(group) else _SmallCopy() for group in due if left_out[group] == _LATE
+        }
         stopped = {group: CopyMonitor() for group in groups if self._directory and _can_be_rebuilt(group)}
         left_out |= dict.fromkeys(stopped, _LATE)
 
@@ -124,7 +128,7 @@ class Closing:
         end, members, older = applier.applied + 1, engine.membership(), store.list()
         if older and older[0].instance >= end:
             return  # a regular checkpoint has just been completed
-        if older and older[0].raw_size > SMALL and not applier.stopped:
+        if older and older[0].raw_size > SMALL and isinstance(copy, _SmallCopy):
             raise CheckpointFailed(_LARGE)
         if true_from(members) > end:
             raise CheckpointFailed("a change of the members is under way")
@@ -156,6 +160,11 @@ class Closing:
             check=None if revision is None else failed.results.before_failure or Check(0, revision, [], []),
         )  # fmt: skip
         return replayed(job, group.engine.files(), copy.step)
+
+
+def _has_tables(group: GroupRuntime) -> bool:
+    """Rows are encoded already, so they are written much faster than objects."""
+    return any(tables_in(serving(each)) for each in group.agreed.typed.machines.values())
 
 
 def _can_be_rebuilt(group: GroupRuntime) -> bool:

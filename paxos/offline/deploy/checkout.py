@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from paxos.errors import ConfigError, error_text
-from paxos.machine.deploy.imported import file_of, is_installed
+from paxos.machine.deploy.imported import file_of, is_installed, own_packages
 from paxos.machine.deploy.nondeterminism import mistakes_in
 from paxos.offline.deploy.extract import Extract
 from paxos.offline.deploy.freezing import proven_files, typed_machines
@@ -72,6 +72,11 @@ def _in_child(name: str, result: str, *folders: str) -> None:
         machines = typed_machines(pkgutil.resolve_name(name))
         for module in [module for each in machines.values() for module in Extract(type(each)).modules]:
             if not Path(module.file.path).resolve().is_relative_to(Path.cwd()):
+                if any(module.name.partition(".")[0] in own_packages(type(each)) for each in machines.values()):
+                    raise ConfigError(
+                        f"it lacks its release of {module.name}. Run `paxos freeze` in that checkout, with its packages "
+                        "installed, and take the folder paxos_frozen from there"
+                    )
                 raise ImportError(f"it has no module {module.name}")
         found = {id_: (proven_files(each), mistakes_in(type(each))) for id_, each in machines.items()}
         Path(result).write_bytes(msgspec.json.encode(found))

@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
-from paxos.machine.codec.classes import type_name
+from paxos.machine.codec.classes import own_classes, type_name
+from paxos.machine.codec.hints import annotated_names
 from paxos.machine.declarations import ClassRules
 from paxos.machine.deploy.conversion import check_conversion, needed_drops
 from paxos.machine.deploy.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
-from paxos.machine.deploy.imported import is_installed, is_standard
+from paxos.machine.deploy.imported import is_installed, is_standard, own_packages
 from paxos.machine.deploy.nondeterminism import checked_constants, refusal_of
 from paxos.machine.deploy.schema import (
     CODE,
@@ -28,6 +29,7 @@ from paxos.machine.deploy.schema import (
     identity,
     schema_of,
 )
+from paxos.machine.deploy.source import outline_of
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
@@ -126,6 +128,24 @@ def _warnings_for_callers(old: ClassRules, new: ClassRules) -> Iterator[str]:
                 f"because it could erase that value by sending the {name} back in a command. Deploy the clients first, "
                 "with a default for each new field"
             )
+
+
+def _warnings_for_packages(rules: ClassRules) -> Iterator[str]:
+    """Yields a warning if the schema depends on installed classes. A copy would import their next release (rule 38)."""
+    owner, fields = rules.owner, rules.logged.fields
+    kinds = {*own_classes(owner)}
+    for kind in *rules.logged.classes, *fields:
+        kinds |= {
+            each for each in own_classes(kind) if each is kind or {*annotated_names(each)} & {*fields.get(kind, ())}
+        }
+    is_own = outline_of(owner).program.is_own
+    outside = [each for each in kinds if not (is_standard(each.__module__) or is_own(each.__module__))]
+    if names := sorted(f"{each.__module__}.{each.__name__}" for each in outside):
+        packages = tuple(sorted({*own_packages(owner), *(name.partition(".")[0] for name in names)}))
+        yield (
+            f"warning: no copy has {listed(names)}, which another package defines. If such a class changes, nodes will not "
+            f"start. Before it changes, write `own_packages = {packages}` into {owner.__name__}, freeze again, and deploy that"
+        )
 
 
 def _way_forward(old: StateSpec, new: StateSpec) -> Iterator[str]:
@@ -234,6 +254,7 @@ class CopySeries:
             if not self._has_present_rules():
                 raise refusal
             yield f"warning: {refusal}"  # only a warning, because this code may be in force already
+        yield from _warnings_for_packages(state_in(self._machine).rules)
         earlier = self._copies[:-1] if self._has_present_rules() else self._copies
         changes = [*self._changes(earlier)] if earlier else []
         if self.is_complete():

@@ -130,3 +130,59 @@ def test_a_kind_that_open_could_not_refuse_gets_no_group(load: Load, tmp_path: P
         pytest.raises(paxos.ConfigError, match=REFUSAL),
     ):
         node.create_group("a", kind="clock", timeout=DEADLINE)
+
+
+ORDERS = """
+import paxos, pydantic, uuid
+class New(pydantic.BaseModel):
+    customer: str
+class Order(New):
+    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
+    @classmethod
+    def of(cls, new: New): return cls.model_validate(new.model_dump())
+    @classmethod
+    def made(cls, **fields): return cls(**fields)
+class Shop(paxos.Replicated):
+    orders: paxos.Table[int, Order]
+    @paxos.command
+    def place(self, new: New, whole: Order, data: dict[str, object], text: str) -> None:
+        %s
+        self.orders[0] = order
+"""
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "order = Order.model_validate(new.model_dump())",
+        "order = Order.model_validate(new, from_attributes=True)",
+        "order = Order.model_validate(data)",
+        "order = Order.model_validate_json(text)",
+        "order = Order.model_construct(customer=text)",
+        "order = Order(**new.model_dump())",
+        "order = Order.of(new)",
+        "order = Order.model_validate(self.orders[1].model_dump(exclude={'id'}))",
+        "own = dict(new); own['customer'] = text; own = own | {'a': 1}; order = Order.model_validate({**own})",
+    ],
+)
+def test_a_factory_counts_if_the_data_lack_its_field(load: Load, line: str) -> None:
+    (mistake,) = mistakes_in(load(ORDERS % line).Shop)
+    assert ":6: `uuid.uuid4` gives each node another id" in mistake
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "order = Order.model_validate(new.model_dump() | {'id': self.paxos.uuid4()})",
+        "order = Order(**new.model_dump(), id=self.paxos.uuid4())",
+        "order = Order.model_validate(whole.model_dump(exclude={'customer'}) | data)",
+        "order = Order.model_validate({**self.orders[0].model_dump(), **data})",
+        "order = Order.made(customer=text, id=whole.id)",
+        "data['id'] = self.paxos.uuid4(); order = Order.model_validate(data)",
+        "data |= {'id': whole.id}; order = Order.model_validate(data)",
+        "own = new.model_dump(); own.update(id=whole.id); order = Order.model_validate(own)",
+        "order = Order.model_validate(data)  # paxos: allow",
+    ],
+)
+def test_a_factory_does_not_count_if_the_data_have_its_field(load: Load, line: str) -> None:
+    assert not mistakes_in(load(ORDERS % line).Shop)

@@ -212,3 +212,26 @@ def test_a_snapshot_that_hangs_does_not_hold_up_the_close(
         thread.join(DEADLINE)
     assert "the time for the checkpoints has ended" in caplog.text
     assert not list(tmp_path.glob("checkpoints/*.manifest"))
+
+
+class Notes(paxos.Replicated):
+    rows: paxos.Table[int, bytes]
+
+    @paxos.command
+    def add(self, size: int) -> None:
+        self.rows[len(self.rows)] = bytes(size)
+
+
+@pytest.mark.parametrize("name", ["", "a"])
+def test_only_the_time_limits_the_rows_of_tables(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(c: Failing) -> None:
+        await c.node(1).create_group("a", kind="shop")
+        for size in small, 1:  # the second close finds a large checkpoint
+            await c.at(1, name).execute(Notes.add(size))
+            before = side(c, 1, name).checkpoints.newest
+            await reopen(c)
+            await c.sleep(1)
+            assert side(c, 1, name).checkpoints.newest > before
+
+    monkeypatch.setattr(last_checkpoints, "SMALL", small := 20_000)
+    play(story, Notes)
