@@ -146,7 +146,17 @@ def _restore(
     kept = {group: n for group, n in acknowledged.items() if group in service.groups and group not in made.lost_groups}
     schedule = [replace(fault, target=min(fault.target, 4)) for fault in old.schedule if fault.kind in AGAIN]
     release = service.deployments.versions[-1].release
-    with ServiceCluster(old.seed, 4, count, old.seconds, schedule, disks, on_disk=old.on_disk, release=release) as sim:
+    with ServiceCluster(
+        old.seed,
+        4,
+        count,
+        old.seconds,
+        schedule,
+        disks,
+        on_disk=old.on_disk,
+        release=release,
+        fee=service.settings.fee or 0,
+    ) as sim:
         sim.connections.follow(old.connections)  # the backup has the results for the ids of the old clients
         for replica in sim.cluster.replicas:
             replica.set_wall_clock(old.cluster.now - sim.cluster.now)
@@ -184,6 +194,7 @@ class _RestoredService(Service):
         await self._judge_all()
 
     async def _grow(self) -> None:
+        await self.settings.follow(self._old.settings)
         hits: Counter[str] = Counter()
         operator = SlowOperator(self._sim, range(1, self._count + 1), hits)
         for node in range(self._count + 1, 5):

@@ -169,6 +169,7 @@ class ServiceCluster(SimCluster):
         *,
         on_disk: bool = False,
         release: int = 1,
+        fee: int = 0,
         links: Links | None = None,
         archive: str | None = None,
     ) -> None:
@@ -189,7 +190,7 @@ class ServiceCluster(SimCluster):
         #: The nodes on which some calls of the diary raise.
         self.odd: set[int] = set()
         #: The argument that the till gets at the next start of each node.
-        self.fees = dict.fromkeys(self.code, 0)
+        self.fees = dict.fromkeys(self.code, fee)
         self.alarms: Counter[str] = Counter()
         self._first_has_thread = dice.random() < 0.25
         #: The operator follows this procedure after the last fault, if the state of the cluster allows it.
@@ -289,6 +290,7 @@ class Service:
         self.subscribers: dict[str, LedgerReader] | None = (
             {} if sim.on_disk or sim.tables or sim.seed % 8 in (4, 5, 6) else None
         )
+        self.settings = TenantWithSettings(sim, sim.fees, self.hits)
         self.state_faults = StateFaults(sim, self.hits, damage_ledger)
         self.deployments = Deployments(sim, partial(self._repeat, FIRST), self.real_time, self.hits, changing=changing)
         self._connected: Client | None = None
@@ -304,7 +306,6 @@ class Service:
             operator.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
         troubled = TroubledTenant(self._sim, self._sim.troubles, self._voters_for_tenant, self.hits)
         stumbling = StumblingTenant(self._sim, self._sim.odd, self.real_time, self.hits)
-        settings = TenantWithSettings(self._sim, self._sim.fees, self.hits)
         await asyncio.gather(
             self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
             self._move_tenants(), self._set_one_clock(), self._close_a_node(), *([troubled.run()] if self._tenants else []),
@@ -313,7 +314,7 @@ class Service:
             *([self.state_faults.run()] if self._sim.on_disk else [self._stumble()]),
             *([stumbling.run(self._changing)] if self._tenants and not self._sim.on_disk else []),
             # A node that refuses its settings would hold up the changes of the members.
-            *([settings.run()] if self._tenants and not (self._sim.on_disk or self._changing) else []),
+            *([self.settings.run()] if self._tenants and not (self._sim.on_disk or self._changing) else []),
         )  # fmt: skip
         if self._changing:
             await asyncio.sleep(ASKED_FOR + 1)  # until then, the last requests may still change the members

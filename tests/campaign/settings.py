@@ -54,6 +54,8 @@ class TenantWithSettings:
         self._sim, self._fees, self._hits = sim, fees, hits
         self._dice = random.Random(f"settings {sim.seed}")
         self._charged: set[int] = set()
+        #: The argument that a restored till needs. None: no call has shown it.
+        self.fee: int | None = 0
 
     async def run(self) -> None:
         """Works in a third of the runs, and drops the group at the end."""
@@ -68,10 +70,17 @@ class TenantWithSettings:
                 made = made or bool(await self._any_node().create_group(TILL, kind=TILL, timeout=1))
                 await self._charge()
             await asyncio.sleep(dice.expovariate(20 / sim.seconds))
-        if self._charged:
-            self._fees.update(dict.fromkeys(self._fees, min(self._charged)))
+        self.fee = min(self._charged, default=None)
+        if self.fee is not None:
+            self._fees.update(dict.fromkeys(self._fees, self.fee))
             await self._surely(self._follow_advice)
         await self._surely(self._drop)
+
+    async def follow(self, old: TenantWithSettings) -> None:
+        """After a restore, drops a till whose argument nobody knows. It would hold up the changes of the members."""
+        if old.fee is None:
+            self._allow_differences()
+            await self._surely(self._drop)
 
     def _allow_differences(self) -> None:
         """A node may apply values before it hears the verdict. Only its answers count."""
