@@ -155,7 +155,7 @@ def _restore(
         disks,
         on_disk=old.on_disk,
         release=release,
-        fee=service.settings.fee or 0,
+        fee=service.settings.fee,
     ) as sim:
         sim.connections.follow(old.connections)  # the backup has the results for the ids of the old clients
         for replica in sim.cluster.replicas:

@@ -53,6 +53,7 @@ from paxos.errors import (
     PartialOutcome,
     PaxosError,
     Refused,
+    SchemaDiffers,
     StateMachineFailed,
     UnknownVersion,
     VersionRefused,
@@ -169,7 +170,7 @@ class ServiceCluster(SimCluster):
         *,
         on_disk: bool = False,
         release: int = 1,
-        fee: int = 0,
+        fee: int | None = 0,
         links: Links | None = None,
         archive: str | None = None,
     ) -> None:
@@ -190,7 +191,8 @@ class ServiceCluster(SimCluster):
         #: The nodes on which some calls of the diary raise.
         self.odd: set[int] = set()
         #: The argument that the till gets at the next start of each node.
-        self.fees = dict.fromkeys(self.code, fee)
+        self.fees = dict.fromkeys(self.code, fee or 0)
+        self._refusals = [SchemaDiffers] if fee is None else []  # a restored till may need another argument
         self.alarms: Counter[str] = Counter()
         self._first_has_thread = dice.random() < 0.25
         #: The operator follows this procedure after the last fault, if the state of the cluster allows it.
@@ -258,7 +260,7 @@ class ServiceCluster(SimCluster):
             kinds[THREAD_TALLY] = partial(ThreadTally, self.troubles, node)
         direct, drifts, below = super()._below(nodes, options)
         below |= {"parts": (600, 300), "first": self._first, "disks": self._disks}
-        return direct, drifts, below | {"may_raise": (Poisoned, StateMachineFailed)}
+        return direct, drifts, below | {"may_raise": (Poisoned, StateMachineFailed, *self._refusals)}
 
 
 class Service:
