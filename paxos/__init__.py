@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
     from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
+    from paxos.machine.deploy.old_state import replace
+    from paxos.machine.deploy.steps import conversion
     from paxos.machine.replicated import Replicated
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.machine.tables.table import Table
@@ -129,8 +131,10 @@ __all__ = [
     "command",
     "connect",
     "connect_sync",
+    "conversion",
     "init",
     "query",
+    "replace",
 ]
 
 #: The modules that define the public names. All other public names are exceptions from paxos.errors.
@@ -147,6 +151,8 @@ _MODULES = {
     "config": ("Access", "Options", "Tuning"),
     "machine.commands": ("Command", "Query", "command", "query"),
     "machine.context": ("Context",),
+    "machine.deploy.old_state": ("replace",),
+    "machine.deploy.steps": ("conversion",),
     "machine.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
     "machine.tables.table": ("Table",),

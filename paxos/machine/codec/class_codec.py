@@ -207,11 +207,15 @@ class ClassCodec(Codec):
         refusals = {each: None if ignores else f"field {kind.__name__}.{each:.80}" for each in unknown}
         setters = [refusals[each] if each in unknown else setter_of(description, each) for each in names]
         resets = resets_of(description)
-        rebuilds = bool(description.transient) and kind is not self._root
+        rebuilds = bool(description.transient) and self._rebuilds(kind)
         adapt = None
         if unknown or missing or changed or issubclass(kind, OrderedSet | FrozenOrderedSet):
             adapt = functools.partial(self._adapt, description, [*unknown], missing, changed)
         return Layout(kind, description.container, text, names, tuple(setters), None, resets, rebuilds, adapt)
+
+    def _rebuilds(self, kind: type) -> bool:
+        """Whether the reader calls ``after_restore`` of a class with transient fields."""
+        return kind is not self._root
 
     def _adapt(
         self, description: Description, unknown: list[str], missing: list[str], changed: list[str], target: object,

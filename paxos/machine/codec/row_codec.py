@@ -13,12 +13,12 @@ import zlib
 from collections import Counter, OrderedDict, deque
 from collections.abc import Mapping
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import msgspec
 from msgspec.structs import replace
 
 from paxos.machine.codec._values import FIELD_TAG, Codec, Layout
-from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import FIELDS_SET, describe, written_defaults
 from paxos.machine.codec.errors import Malformed, Unknown, Unstorable
@@ -56,8 +56,16 @@ def _tag(field: str) -> bytes:
     return FIELD_TAG + _id(field)[:2]
 
 
-@cached
-def _forms_for(classes: ClassCodec, kind: Any) -> dict[str, Form]:
+#: The keys are weak, because the codec of a conversion refers to a whole state.
+_forms: Final = WeakKeyDictionary[ClassCodec, dict[type, dict[str, Form]]]()
+
+
+def _forms_for(classes: ClassCodec, kind: type) -> dict[str, Form]:
+    known = _forms.setdefault(classes, {})
+    return known.get(kind) or known.setdefault(kind, _new_forms(classes, kind))
+
+
+def _new_forms(classes: ClassCodec, kind: Any) -> dict[str, Form]:
     """Returns the form of a class, and those of the classes in its defaults."""
     name = classes.name_of(kind, kind).decode()
     if issubclass(kind, enum.Flag):  # flags are stored as bits, not names
@@ -83,7 +91,7 @@ def _forms_for(classes: ClassCodec, kind: Any) -> dict[str, Form]:
 
 
 class RowCodec(Codec):
-    """The codec of one table. Given an old table's ``forms``, it is read-only. One thread may write while others read."""
+    """The codec of one table. ``forms`` are those of existing rows. One thread may write while others read."""
 
     def __init__(self, classes: ClassCodec, forms: Mapping[str, Form] = {}) -> None:
         self.classes = classes

@@ -50,7 +50,8 @@ def path_text(steps: Iterable[Any]) -> str:
     return "".join(texts if len(texts) <= 20 else [*texts[:12], " ... ", *texts[-6:]])
 
 
-def _parts(value: Any) -> Iterator[tuple[Any, object]]:
+def parts_of(value: Any) -> Iterator[tuple[Any, object]]:
+    """Yields each direct part of a value, after the step that leads to it."""
     if type(value) in _SCALARS or isinstance(value, type) or leaf_of(type(value)) is not None:
         return
     if isinstance(value, dict):
@@ -87,7 +88,7 @@ def _way_to(part: object, root: object) -> list[tuple[object, Any]]:
                 step, way = way
                 steps.append(step)
             return steps[::-1]
-        for step, each in _parts(value):
+        for step, each in parts_of(value):
             if type(each) not in _SCALARS and id(each) not in seen:
                 seen.add(id(each))
                 waiting.append((each, ((value, step), way)))

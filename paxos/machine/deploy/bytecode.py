@@ -8,7 +8,7 @@ import inspect
 import sys
 import types
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import is_foreign, is_immutable, own_classes, written_defaults
@@ -25,17 +25,6 @@ _DETERMINISTIC: Final = (
 )
 
 
-class Uses(NamedTuple):
-    """The uses of one parameter in a function."""
-
-    reads: set[str]
-    writes: set[str]
-    passes_on: bool
-    """Whether the function uses the parameter for anything but attribute access."""
-    others: set[str]
-    """The attributes of other objects, the global names, and the string constants in the function."""
-
-
 def _codes(code: types.CodeType) -> Iterator[types.CodeType]:
     yield code
     for each in code.co_consts:
@@ -43,24 +32,19 @@ def _codes(code: types.CodeType) -> Iterator[types.CodeType]:
             yield from _codes(each)
 
 
-def uses_of(function: Any, position: int | None = None) -> Uses:
-    """Returns what a function does with the parameter at a position."""
-    outer = function.__code__
-    parameter = outer.co_varnames[position] if position is not None and position < outer.co_argcount else None
-    reads, writes, others, loads = list[str](), list[str](), set[str](), 0
+def _assigned_by(method: Any) -> Iterator[str]:
+    """Yields the attributes that a method assigns to its first parameter."""
+    outer = method.__code__
+    parameter = outer.co_varnames[0] if outer.co_argcount else None
     for code in _codes(outer):
         load = "LOAD_DEREF" if parameter in (*code.co_cellvars, *code.co_freevars) else "LOAD_FAST"
         on_top = False
         for step in dis.get_instructions(code):
             names = step.argval if type(step.argval) is tuple else (step.argval,)  # one step may load two variables
-            if on_top and step.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR"):
-                (writes if step.opname == "STORE_ATTR" else reads).append(step.argval)
-            elif step.opcode in dis.hasname or step.opname == "LOAD_CONST":
-                others.update(each for each in names if type(each) is str)
+            if on_top and step.opname == "STORE_ATTR":
+                yield step.argval
             if step.opname != "EXTENDED_ARG":
                 on_top = load in step.opname and names[-1] == parameter
-                loads += names.count(parameter) if load in step.opname else 0
-    return Uses({*reads}, {*writes}, loads > len(reads) + len(writes), others)
 
 
 def _constructors(kind: type) -> list[Any]:
@@ -78,11 +62,11 @@ def _constructors(kind: type) -> list[Any]:
 @cached
 def set_by_constructor(kind: type) -> list[str]:
     """Returns the attributes that the constructor of a class assigns."""
-    names = {name for each in _constructors(kind) for name in uses_of(each, 0).writes}
+    names = {name for each in _constructors(kind) for name in _assigned_by(each)}
     return sorted(name for name in names if not isinstance(inspect.getattr_static(kind, name, None), property))
 
 
-def is_own_function(value: Any) -> bool:
+def _is_own_function(value: Any) -> bool:
     """Whether a value is a user's function. Those of Python and of known libraries are excluded: they may differ by node."""
     package = str(getattr(value, "__module__", "")).partition(".")[0] if inspect.isfunction(value) else "builtins"
     return package not in sys.stdlib_module_names and package not in ("paxos", "pydantic", "msgspec", "attr")
@@ -94,7 +78,7 @@ def _named(value: Any, owner: type) -> list[Any]:
     if isinstance(value, type) and not is_foreign(value):
         factories = [factory for _, _, factory, _ in written_defaults(value, {}) if callable(factory)]
         return _constructors(value) + factories
-    if not is_own_function(value):
+    if not _is_own_function(value):
         return []
     names = sorted({name for code in _codes(value.__code__) for name in code.co_names})
     found = [value.__globals__[name] for name in names if name in value.__globals__]
@@ -122,7 +106,7 @@ def is_deterministic(factory: object) -> bool:
             return not is_foreign(each) or each.__module__ in _DETERMINISTIC or each.__name__ == "timedelta"
         if inspect.isfunction(each):
             steps = {step.opname for step in dis.get_instructions(each)}
-            return is_own_function(each) and not steps & {"IMPORT_NAME", "STORE_GLOBAL", "STORE_DEREF"}
+            return _is_own_function(each) and not steps & {"IMPORT_NAME", "STORE_GLOBAL", "STORE_DEREF"}
         if inspect.ismodule(each):
             return each.__name__ in (*_DETERMINISTIC, "paxos")
         return isinstance(each, functools.partial) or is_immutable(each)

@@ -6,177 +6,34 @@ checkpoint, and the old object stays unchanged.
 
 from __future__ import annotations
 
-import contextlib
 import copy
 import enum
 import inspect
 import io
-import re
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, NamedTuple
+from types import SimpleNamespace
+from typing import Any
 
-import msgspec
-
+from paxos.machine.codec._checksum import ChecksumWalk
 from paxos.machine.codec._objects import attributes
-from paxos.machine.codec.annotations import AnnotationSite
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.class_codec import resets_of
-from paxos.machine.codec.classes import describe, is_foreign, type_name
-from paxos.machine.codec.errors import Malformed, Undeclared
-from paxos.machine.codec.hints import annotations_of, signature_of
-from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
-from paxos.machine.codec.texts import path_to
-from paxos.machine.declarations import rules_of
-from paxos.machine.deploy.bytecode import is_own_function, named_by, uses_of
-from paxos.machine.deploy.old_state import OldReader, OldWriter, can_hold, fill
-from paxos.machine.deploy.old_tables import reversing, stays, take_rows
-from paxos.machine.deploy.schema_changes import ANY, Changes, defaults_of, undeclared
-from paxos.machine.deploy.steps import Steps, next_name
+from paxos.machine.codec.classes import describe, is_immutable, type_name
+from paxos.machine.codec.errors import Malformed, Undeclared, Unstorable
+from paxos.machine.codec.ordered_set import OrderedSet
+from paxos.machine.codec.texts import brief, parts_of, path_to
+from paxos.machine.deploy.comparison import ABSENT, Comparison, Counts
+from paxos.machine.deploy.old_state import OldReader, OldWriter, Unset, can_hold, fill
+from paxos.machine.deploy.old_tables import Drafts, OldTable, stays
+from paxos.machine.deploy.route import refuse
+from paxos.machine.deploy.schema_changes import ANY, Changes, Obstacle, item_shapes, undeclared
+from paxos.machine.deploy.steps import Steps, names_of, written_names
 from paxos.machine.state import StateSpec, next_piece
 from paxos.machine.statemachine import SnapshotReader
-from paxos.machine.tables._transaction import TRANSACTIONS, store_of
-from paxos.machine.tables.stored import Stored, pinned, read_tables, tables_in
-
-
-class _Uses(NamedTuple):
-    """The names used by a conversion or a reverse conversion, and by its helpers."""
-
-    reads: set[str]
-    """The attributes that the method reads from the source object."""
-    others: set[str]
-    assigns: set[str]
-    """The attributes that the method assigns in the receiving object."""
-    changes: set[str]
-    """The attributes of the receiving object that the method may use without assigning them."""
-    on_both_sides: set[str]
-    """The attributes that the method itself uses in both objects, and does not assign."""
-
-
-@cached
-def _uses(owner: type, name: str, source: int) -> _Uses:
-    """``source`` is the position of the parameter that holds the state to convert."""
-    function = inspect.unwrap(getattr(owner, name))
-    old, new = uses_of(function, source), uses_of(function, 1 - source)
-    helpers = {used for each in named_by(function, owner)[1:] if is_own_function(each) for used in uses_of(each).others}
-    others = old.others | helpers
-    reads = old.reads | (others if old.passes_on else set())
-    changes = new.reads | helpers | (new.others if new.passes_on else set())
-    return _Uses(reads, others, new.writes, changes, (old.reads & new.reads) - new.writes)
-
-
-def check_conversion(schema: Mapping[str, str], after: StateSpec, steps: Steps, before: type = object) -> None:
-    """Raises TypeError if a state of the old ``schema`` would lose a value, or lack one. ``before`` defines the reverses."""
-    if not after.rules.on_disk:
-        _check(Changes(schema, after, steps.drop), after.rules.owner, steps, before)
-
-
-def needed_drops(schema: Mapping[str, str], after: StateSpec, steps: Steps, before: type = object) -> tuple[str, ...]:
-    """Returns the ``drop`` that makes :func:`check_conversion` pass. If there is none, raises that check's TypeError."""
-
-    def passes(drop: set[str]) -> bool:
-        with contextlib.suppress(TypeError):
-            check_conversion(schema, after, steps._replace(drop=(*drop,)), before)
-            return True
-        return False
-
-    if not passes(gone := {*Changes(schema, after).gone}):
-        check_conversion(schema, after, steps, before)
-    return tuple(name for name in sorted(gone) if not passes(gone - {name}))
-
-
-def _check(changes: Changes, owner: type, steps: Steps, before: type, *, is_reversed: bool = False) -> None:
-    """``is_reversed``: the reverse conversions have already run, so nothing else will fill an unconverted attribute."""
-    uses = [_uses(owner, name, 1) for name in steps.up] + [_uses(before, name, 0) for name in steps.down]
-    reads, others = {name for each in uses for name in each.reads}, {name for each in uses for name in each.others}
-    if len(steps.up) > 1:
-        _check_together(changes, steps, uses)
-
-    def has(names: set[str], name: str) -> bool:
-        return not names.isdisjoint((name, "vars", "__dict__"))
-
-    lines: dict[str, str] = {}  # each line that the method lacks, with the reason to add it
-    for name, why in changes.left.items():
-        if name not in changes.attributes:
-            if not has(reads, name):
-                lines[f"self.NEW_NAME = old.{name}  # or give it up: _ = old.{name}"] = why
-        elif not (has(reads, name) and has(others, name) and not is_reversed):
-            lines[_line_for(name, changes, owner)] = why
-    if changes.items and hasattr(owner, "upgrade_items") and "upgrade_items" not in reads | others:
-        lines["self.upgrade_items(lambda item: ...)  # return the new form of an item"] = changes.items
-    if (changes.items or changes.held) and not uses and not lines:
-        lines["...  # replace these values in the attributes of self"] = (
-            changes.items or changes.changed[changes.held[0]]
-        )
-    for name in changes.held:
-        for field in changes.old[name].fields if name in changes.new else ():
-            if field not in changes.fields(changes.new[name]) and not has(others, field):
-                lines[f"# Use .{field} of each old {name}, or give it up: _ = each.{field}"] = f"{name}.{field} is gone"
-    if lines:
-        raise TypeError(_refusal(owner, steps, lines))
-    for name in sorted((changes.old_tables & describe(owner).tables) - changes.left.keys()):
-        for step, used in zip(steps.up, uses, strict=False):
-            if name in used.on_both_sides:  # a loop over old.x would see the changes to self.x
-                raise TypeError(
-                    f"{step} uses both old.{name} and self.{name}, which are one table. Use only self.{name}, or assign all "
-                    f"rows at once: `self.{name} = {{key: row for key, row in old.{name}.items()}}`"
-                )
-    for step, used in zip(steps.down, uses[len(steps.up) :], strict=True):
-        for name in sorted(used.on_both_sides & changes.attributes.keys()):
-            raise TypeError(f"{step} reads old.{name}, but `old` begins without data. Assign it: `old.{name} = ...`")
-    # A command may have added an attribute that is in no schema. A method that also reads that attribute may assign it.
-    known = {*changes.attributes, *describe(owner).skipped, *dir(owner), *(reads - changes.gone.keys())}
-    for step, used in zip(steps.up + steps.down, uses, strict=True):
-        _refuse_unknown(step, used.assigns - known - (set() if used is uses[-1] else reads))
-
-
-def _line_for(name: str, changes: Changes, owner: type) -> str:
-    if name not in describe(owner).tables:
-        return f"self.{name} = ...  # make it from old.{name}"
-    if name in changes.old_tables or not re.match(
-        r"Any|[\w.]*([dD]ict|Mapping|Counter)\b", changes.old[""].fields[name]
-    ):
-        return f"self.{name}.update(...)  # make the keys and the rows from old.{name}"
-    return f"self.{name}.update(old.{name})  # warning: a table has the order of its keys, not that of their insertion"
-
-
-def _refuse_unknown(step: str, names: set[str]) -> None:
-    """Refuses assignments to undeclared names: a typo would leave the intended attribute at its default."""
-    if names:
-        raise TypeError(
-            f"{step} assigns {min(names)}, but the class that gets the state does not declare it. Correct the name, or the class"
-        )
-
-
-def _check_together(changes: Changes, steps: Steps, uses: list[_Uses]) -> None:
-    """Checks that the conversions can run in one upgrade. Each one assumes the initial ``self`` of its own release."""
-    carried = changes.old[""].fields.keys() - changes.left.keys()
-    named = {*changes.attributes, *changes.left, *(name for each in uses for name in each.reads)}
-    for name in sorted(named - carried):
-        users = [each for each in uses if name in each.reads | each.assigns | each.changes]
-        is_missing = (
-            users and name in users[0].reads and name in changes.attributes.keys() - changes.old[""].fields.keys()
-        )
-        if (is_missing and users[0] is not uses[0]) or (len(users) > 1 and any(name in each.changes for each in users)):
-            raise TypeError(
-                f"{' and '.join(steps.up)} cannot run in one upgrade, because only the release between them has the right "
-                f"value of {name}. First deploy the release that ends with {steps.up[0]}, and upgrade"
-            )
-
-
-def _refusal(owner: type, steps: Steps, lines: dict[str, str]) -> str:
-    name, method = owner.__name__, steps.up[-1] if steps.up else next_name(owner)
-    advice = f"{name}.{method} does not handle this. Add to it" if steps.up else f"Give {name} this method"
-    if steps.down:
-        return (
-            f"{' and '.join(steps.down)} does not bring the state back to this code of {name}: "
-            f"{'; '.join(dict.fromkeys(lines.values()))}. If that reverse is in force, deploy a further conversion instead"
-        )
-    return (
-        f"the stored state does not convert to this code of {name}: {'; '.join(dict.fromkeys(lines.values()))}. {advice}:\n\n"
-        f"    def {method}(self, old) -> None:" + "".join(f"\n        {line}" for line in lines)
-    )
+from paxos.machine.tables._transaction import TRANSACTIONS
+from paxos.machine.tables.declared import of_recipes
+from paxos.machine.tables.stored import Stored, pinned, read_tables, stores_in, tables_in
+from paxos.machine.tables.table import Table
 
 
 def convert(
@@ -185,170 +42,318 @@ def convert(
     machine: Any,
     after: StateSpec,
     steps: Steps,
-) -> None:
+    *,
+    trial: bool = False,
+) -> Counts:
     """Gives a new object the state from the old object, or from the output of :meth:`StateSpec.write`. ``schema`` is the old one.
+
+    ``steps`` has at most one method. A reverse runs on the old object, which must be a copy. A ``trial`` compares the states,
+    and so does each conversion between classes with tables. Returns the counts of that comparison.
 
     Raises TypeError if a value would be lost or cannot be stored, ValueError if the bytes do not fit, and whatever
     a conversion raises. ``machine`` is then unusable. Otherwise the caller must call its ``after_restore``.
     """
-    owner, before = type(machine), object
-    tables: dict[str, Stored | bytes] = {}
-    if isinstance(old, tuple):
-        before, writer = type(old[0]), OldWriter(old[1], after)
-        for name, stored in pinned(old[0]).items():
-            if name in vars(old[0]):  # a reverse may have removed or replaced the table
-                value = vars(old[0])[name]
-                tables[name] = stored if value is tables_in(old[0])[name] else b"".join(writer.pieces(value))
-        pieces = writer.pieces(old[0])
-        pieces.append(b"")
-        more, schema = partial(pieces.popleft), {**dict(undeclared(writer.undeclared)), **schema}
-    else:
-        more = partial(next_piece, old, owner.__name__)
-    changes, initial, data = Changes(schema, after, steps.drop), attributes(machine), dict[str, Any]()
-
-    def take(target: object, stored: dict[str, Any]) -> None:
-        values = reader.other_defaults(changes.old[""], owner) | stored
-        reader.drop("", values)
-        if target is not machine:  # another instance of the state machine's class, nested in the state
-            fill(target, copy.deepcopy(initial, {id(machine): target}) | values)
-            return
-        take_attributes(reader.defaults(changes.old[""]) | stored, values)
-
-    def take_attributes(found: dict[str, Any], stored: Container[str]) -> None:
-        reader.drop("", found)
-        data.update(found)
-        for name, value in found.items():
-            is_assigned = steps.down and name not in changes.old[""].fields
-            if is_assigned and type(value) is dict and type(initial.get(name)) in (defaultdict, Counter, OrderedDict):
-                # A reverse conversion may have built this plain dict from a table.
-                data[name] = value = _refilled(copy.copy(initial[name]), value)
-            if why := surprise(changes, owner, name, value, initial.get(name)):
-                changes.left.setdefault(name, why)
-        names = [each for each in found if each in initial or (each in stored and not each.startswith("__pydantic_"))]
-        fill(machine, {name: data[name] for name in names if name not in changes.left})
-
-    reader = OldReader(changes, after, take)
-    with _transaction(machine, reader.stand_ins, steps):
-        try:
-            reader.read_state(machine, more)
-            if changes.old_tables and not isinstance(old, tuple):
-                tables |= read_tables(more)
-            take_attributes(
-                {name: _rows_of(name, each, machine, changes, reader) for name, each in tables.items()}, tables
-            )
-        except Malformed as error:
-            raise ValueError(
-                f"the stored state does not fit this code of {owner.__name__}: {error}"
-            ) from error.__cause__
-        if steps.only_defaults and reader.lost:
-            check_conversion(schema, after, steps._replace(drop=(*({*steps.drop} - reader.lost),)), before)
-        _check(changes, owner, steps, before, is_reversed=bool(steps.down and not steps.up))
-        take_rows(machine)
-        for name, table in tables_in(machine).items():
-            if name in changes.left:
-                table.clear()  # __init__ may have added a row that the old state had deleted
-            elif name in data:
-                data[name] = table
-        _run(steps, machine, data, changes, reader)
-        if steps.up or steps.down or reader.stand_ins or changes.changed:
-            _settle(machine, after, reader.stand_ins, steps)
-
-
-def _refilled(mapping: Any, rows: dict[Any, Any]) -> object:
-    mapping.clear()
-    mapping.update(rows)
-    return mapping
-
-
-def _rows_of(name: str, old: Stored | bytes, machine: object, changes: Changes, reader: OldReader) -> object:
-    """Returns the new table if it can reuse the encoded rows. Otherwise returns a dict, or the value that a reverse assigned."""
-    if isinstance(old, bytes):
-        return reader.decode_result(old)
-    if not stays(name, old, machine, changes):
-        return old.decoded(reader)
-    old.give_to(store_of(table := tables_in(machine)[name]))
-    return table
-
-
-@contextlib.contextmanager
-def _transaction(machine: object, stand_ins: dict[type, str], steps: Steps) -> Iterator[None]:
-    """Lets conversions change rows in place, as a command does."""
-    if (transaction := TRANSACTIONS.get(id(machine))) is None:
-        yield
-        return
-    transaction.begin(machine, defers=False)
     try:
-        yield
-        transaction.commit(machine)
-    except TypeError as error:
-        where, found, _ = str(error).partition(" needs the class ")
-        if found and isinstance(cause := error.__context__, Undeclared) and cause.kind in stand_ins:
-            raise _still_old(
-                machine, where.removeprefix(type(machine).__name__), stand_ins[cause.kind], steps
-            ) from None
-        raise
-    finally:
-        transaction.undo(machine)  # does nothing after the commit
+        return _Conversion(old, schema, machine, after, steps, trial).run()
+    except Malformed as error:
+        raise ValueError(
+            f"the stored state does not fit this code of {type(machine).__name__}: {error}"
+        ) from error.__cause__
 
 
-def _run(steps: Steps, machine: Any, data: dict[str, Any], changes: Changes, reader: OldReader) -> None:
-    """Calls the conversions. The first gets the old ``data``, and each later one gets the previous result."""
-    owner, assigned, passed_on = type(machine), set[str](), set[str]()
-    known = {*changes.attributes, *attributes(machine), *dir(owner)}
-    had_rows = [name for name in tables_in(machine) if name in changes.left and data.get(name)]
-    for step in steps.up:
-        record, uses = reader.record("", owner.__name__)(), _uses(owner, step, 1)
-        for name, value in data.items():
-            # Copy a list of old items: a loop that appends their new forms to the same list would never end.
-            is_carried = reader.stand_ins and type(value) is list and name not in changes.left
-            vars(record)[name] = [*value] if is_carried and reader.stand_ins.keys() & map(type, value) else value
+class _Conversion:
+    """One call of :func:`convert`. In a conversion, `old` is the *source* and `self` is the *target*. A reverse swaps them."""
+
+    def __init__(
+        self,
+        old: tuple[object, StateSpec] | SnapshotReader,
+        schema: Mapping[str, str],
+        machine: Any,
+        after: StateSpec,
+        steps: Steps,
+        trial: bool,
+    ) -> None:
+        self._machine, self._after, self._steps, self._initial = machine, after, steps, attributes(machine)
+        self._newer = old if isinstance(old, tuple) and steps.down else None
+        #: The class that has the method, the method's name, and its names for the two states.
+        self._owner, self._step = type(self._newer[0] if self._newer else machine), "".join(steps.up + steps.down)
+        self._source, self._target = ("self", "old") if steps.down else ("old", "self")
+        self._names = names_of(self._owner, self._step) if self._step else None
+        if isinstance(old, tuple):
+            self._pieces, self._tables = (writer := OldWriter(old[1])).pieces(old[0]), pinned(old[0])
+            schema = {**dict(undeclared(writer.undeclared)), **schema}
+        self._schema, self._changes = schema, Changes(schema, after, steps.drop, self._names, by_rows=True)
+        if not isinstance(old, tuple):
+            more = partial(next_piece, old, type(machine).__name__)
+            self._pieces, self._tables = [*iter(more, b"")], read_tables(more) if self._changes.old_tables else {}
+        self._root, self._compares = self._changes.old[""], trial or bool(self._tables and tables_in(machine))
+        self._stand_ins: dict[type, str] = {}
+
+    def run(self) -> Counts:
+        machine, changes, root = self._machine, self._changes, self._root
+        self._refuse(changes.obstacles)
+        reader = OldReader(changes, self._after, lambda *got: self._take(reader, *got), self._newer and self._newer[1])
+        reader.stand_ins = self._stand_ins
+        self._read(reader)
+        self._refuse(changes.obstacles)
+        carried = {name: each for name, each in root.moved(self._tables).items() if name not in root.unset}
+        for name in carried.keys() - tables_in(machine).keys():
+            fill(machine, {name: self._as_dict(name, carried[name].decoded(reader))})
+        drafts, method = Drafts(machine, carried, reader), getattr(self._owner, self._step, None)
+        with drafts.in_use():
+            if method is not None:
+                self._call(method)
+        final = reader.final()
+        drafts.finish(changes, final, self._leftover)
+        self._check_drops(reader)
+        if self._step or self._stand_ins or changes.changed:
+            self._settle(reader, final)
+        if tables_in(machine):
+            TRANSACTIONS[id(machine)].accept_attributes(machine)
+        return self._compare(carried) if method is not None and self._compares else {}
+
+    def _refuse(self, obstacles: list[Obstacle]) -> None:
+        refuse(obstacles, self._changes, self._owner, self._step)
+
+    # -- reading the old state
+
+    def _read(self, reader: OldReader) -> None:
+        reader.read_state(self._machine, partial(next, iter(self._pieces), b""))
+
+    def _take(self, reader: OldReader, target: object, stored: dict[str, Any]) -> None:
+        """Fills in the attributes of the new object, or of another object of its class within the state."""
+        machine, root, kind = self._machine, self._root, type(self._machine)
+        if target is not machine:
+            values = reader.moved("", reader.other_defaults(root, kind) | stored)
+            fill(target, copy.deepcopy(self._initial, {id(machine): target}) | values)
+            return
+        own = {*root.moved(reader.other_defaults(root, kind) | stored), *root.unset}
+        found = reader.moved("", reader.defaults(root) | stored)
+        for name in [each for each in found if each not in root.unset]:
+            if why := surprise(self._changes, kind, name, found[name], self._initial.get(name)):
+                found[name] = Unset(name)
+                if name not in root.named or name not in self._changes.attributes:
+                    self._changes.obstacles.append(Obstacle("", name, why))
+                    del found[name]
+        kept = [each for each in found if each in self._initial or (each in own and not each.startswith("__pydantic_"))]
+        fill(machine, {name: found[name] for name in kept})
+
+    def _as_it_was(self) -> Any:
+        """Returns a new copy of the old state, as a record. Its objects have the new classes if they need no conversion."""
+
+        def take(target: object, stored: dict[str, Any]) -> None:
+            fill(record if target is self._machine else target, reader.defaults(self._root) | stored)
+
+        reader = OldReader(Changes(self._schema, self._after), self._after, take)
+        reader.stand_ins, record = self._stand_ins, reader.record("", self._owner.__name__)()
+        self._read(reader)
+        fill(record, {name: OldTable.of(f"old.{name}", each, reader) for name, each in self._tables.items()})
+        return record
+
+    def _as_dict(self, name: str, rows: Mapping[Any, Any]) -> object:
+        """Returns the rows of a former table, in the sort of dict that the new object begins with."""
+        initial = self._initial.get(name)
+        made: Any = copy.copy(initial) if type(initial) in (defaultdict, Counter, OrderedDict) else {}
+        made.clear()
+        made.update(rows)
+        return made
+
+    # -- the user's method
+
+    def _call(self, method: Callable[[Any, Any], object]) -> None:
+        machine, recipes = self._machine, of_recipes(type(self._machine))
+        if self._changes.items or any(type(each) is Unset for each in _within(map(vars(machine).get, recipes))):
+            # upgrade_items has no way to look up an item in `old`, so it gets the items as they were.
+            fill(machine, {name: value for name, value in vars(self._as_it_was()).items() if name in recipes})
         getattr(machine, "_paxos_before_upgrade", lambda: None)()  # recipes define this hook
-        given = vars(record).copy()
-        getattr(machine, step)(record)
-        take_rows(machine)
-        if wrong := [name for name, value in vars(record).items() if value is not given.get(name)]:
-            raise TypeError(f"{step} assigns old.{wrong[0]}, which has no effect. Assign self.{wrong[0]}")
-        passed_on |= assigned & uses.reads
-        assigned |= uses.assigns | (uses.changes & tables_in(machine).keys())
-        # The defaults of the newest class are already in their final form, so no conversion may get them as old values.
-        real = (data.keys() - changes.left.keys()) | assigned
-        data = data | {
-            name: value for name, value in {**attributes(machine), **tables_in(machine)}.items() if name in real
-        }
-    for name in had_rows:
-        if not vars(machine)[name] and not any(name in _uses(owner, step, 1).assigns for step in steps.up):
-            raise TypeError(
-                f"{' and '.join(steps.up)} would lose all rows of old.{name}: self.{name} begins empty there, and has stayed "
-                f"empty. Fill it from old.{name}. If it may end empty, begin with `self.{name} = {{}}`"
+        source = self._newer_state(*self._newer) if self._newer else self._as_it_was()
+        before = self._values_of(machine)
+        unset = [name for name, value in before.items() if type(value) is Unset]
+        check_source = self._watch(source, {name: before[name] for name in before if name not in unset})
+        if self._newer:
+            classes = {name: each for name, each in self._earlier_classes(self._newer[1]) if not hasattr(machine, name)}
+            vars(machine).update(classes)
+            method(source, machine)
+            for name in classes:
+                del vars(machine)[name]
+        else:
+            method(machine, source)
+        check_source()
+        self._check_attributes(before, unset)
+
+    @staticmethod
+    def _values_of(state: object) -> dict[str, Any]:
+        return attributes(state) | {name: vars(state).get(name) for name in tables_in(state)}
+
+    def _newer_state(self, newer: object, state: StateSpec) -> object:
+        reader = OldReader(Changes(self._schema, state), state, fill)
+        vars(newer).update({name: OldTable.of(f"self.{name}", each, reader) for name, each in self._tables.items()})
+        return newer
+
+    def _earlier_classes(self, newer: StateSpec) -> Iterator[tuple[str, object]]:
+        """Yields the names such as ``old.Order``. They prefer the newer classes, as :class:`OldReader` does."""
+        own: dict[str, Any] = {type_name(kind): kind for kind in newer.stored.classes}
+        for kind in self._after.stored.classes:
+            same = own.get(type_name(kind))
+            if issubclass(kind, enum.Enum) and (members := getattr(same, "__members__", None)):
+                has_all = members.keys() >= kind.__members__.keys()
+                yield kind.__name__, same if has_all else SimpleNamespace(**{**kind.__members__, **members})
+            else:  # validation would refuse the objects of the newer classes
+                yield kind.__name__, getattr(kind, "model_construct", kind)
+
+    def _watch(self, source: object, filled: Mapping[str, object]) -> Callable[[], None]:
+        """Returns a function that raises TypeError if the method has mistaken the source for the target."""
+        given, renamed = self._values_of(source), self._root.renamed
+
+        def refusal(name: str) -> str:
+            return (
+                f"{self._step} changes {self._source}.{name}, which is read-only, so the change has no effect. Change "
+                f"{self._target}.{renamed.get(name, name)}, or a copy from copy.deepcopy()"
             )
-    for name in passed_on - changes.attributes.keys():  # only an intermediate release has this attribute
-        vars(machine).pop(name, None)
-    _refuse_unknown(" or ".join(steps.up), attributes(machine).keys() - known)  # catches assignments made by helpers
+
+        tables = {name: each for name, each in given.items() if isinstance(each, OldTable)}
+        carried = {old: filled[new] for new, old in self._root.moved({each: each for each in given}).items() if new in filled}
+        for name, table in tables.items():
+            table.refusal, table.watches = refusal(name), name in carried
+        others = [each for each in carried if self._compares and each not in tables and not each.startswith("__pyd")]
+        checksums = {name: self._checksum(given[name]) for name in others}
+        twins = [*_twins([(given[name], carried[name]) for name in others])]
+
+        def check() -> None:
+            for table in tables.values():
+                table.check()
+            for name, value in self._values_of(source).items():
+                if value is not given.get(name) or (name in checksums and self._checksum(value) != checksums[name]):
+                    raise TypeError(refusal(name))
+            held = {*map(id, _within([self._machine]))} if twins else ()
+            for old, new in twins:
+                if id(old) in held and id(new) in held and not is_immutable(old):
+                    first, second = (f"{self._target}{path_to(each, self._machine)}" for each in (old, new))
+                    raise TypeError(
+                        f"{first} comes from `{self._source}`, so it is only a copy of {second}, and would miss its later "
+                        f"changes. Take it from `{self._target}`. If you want a copy, use copy.deepcopy()"
+                    )
+
+        return check
+
+    def _checksum(self, value: object) -> int:
+        walk = ChecksumWalk(self._machine, 1 << 62, exact=False)
+        walk.enter(self._machine)
+        return walk.whole(value)
+
+    # -- checks of the result
+
+    def _check_attributes(self, before: Mapping[str, object], unset: list[str]) -> None:
+        machine, kind = self._machine, type(self._machine)
+        for name, value in (now := self._values_of(machine)).items():
+            if name not in before and name not in self._changes.attributes and not hasattr(kind, name):
+                raise TypeError(
+                    f"{self._step} assigns {name}, but the class that gets the state does not declare it. Correct the "
+                    "name, or the class"
+                )
+            was_table = name in self._root.moved(self._tables) and name in unset and type(value) is dict
+            if name not in tables_in(machine) and (isinstance(value, Table) or was_table):
+                fill(machine, {name: self._as_dict(name, value)})
+        for name in unset:
+            if type(value := now.get(name, before[name])) is Unset:
+                raise self._leftover(f"{kind.__name__}.{name}", Undeclared(value, Unset))
+
+    def _leftover(self, where: str, error: Unstorable) -> TypeError:
+        """Returns the error for a value that the new state cannot store."""
+        kind = error.kind if isinstance(error, Undeclared) else object
+        if kind is Unset:
+            return TypeError(
+                f"{self._step} leaves {where} unset. Assign it in `{self._target}`, in each row that has this field. "
+                f"`{self._source}` has the stored values"
+            )
+        if kind not in self._stand_ins:
+            return TypeError(f"after the conversion, {where} {error}")
+        how = f"in {self._step}" if self._step else "with a command, or in a conversion"
+        if hasattr(self._machine, "upgrade_items"):
+            how += f". For the items of a recipe: {self._target}.upgrade_items(lambda item: ...)"
+        return TypeError(
+            f"{where} is still an old value, and {self._stand_ins[kind]}. Replace it, and all values like it, {how}"
+        )
+
+    def _check_drops(self, reader: OldReader) -> None:
+        """With ``only_defaults``, refuses to drop a value that is not a default."""
+        if self._steps.only_defaults:
+            dropped = self._tables.keys() & self._steps.drop
+            reader.moved("", {name: self._tables[name].decoded(reader) for name in dropped})
+            harmless = {*self._steps.drop} - reader.lost
+            changes = Changes(self._schema, self._after, harmless, self._names)
+            lost = [Obstacle(*changes.gone[each], f"{each} is gone") for each in self._steps.drop if each in reader.lost]
+            refuse(lost, changes, self._owner, self._step)
+
+    def _settle(self, reader: OldReader, final: OldReader) -> None:
+        """Writes the new state, and reads it back. This finds leftovers of the old state, and rebuilds transient fields."""
+        machine, after, title = self._machine, self._after, type(self._machine).__name__
+        try:
+            for writer, decoder in [(reader, final)] * bool(self._newer) + [(after.codec, after.codec)]:
+                writer.write_state(machine, (pieces := list[bytes]()).append)
+                after.clear(machine)
+                decoder.read_state(machine, partial(next, iter(pieces), b""))
+        except Unstorable as error:
+            raise self._leftover(f"{title}{path_to(error.value, machine)}", error) from None
+        for name, value in attributes(machine).items():
+            shape = after.rules.attributes.get(name) if name in self._root.unset else None
+            if shape and (misfit := shape.misfit(value)) and len(misfit.path) <= 1:
+                raise TypeError(f"{self._step} puts {brief(misfit.value)} into {title}.{name}, which is `{shape.text}`")
+        if self._changes.items and hasattr(machine, "upgrade_items") and (shapes := item_shapes(after)):
+            machine.upgrade_items(partial(self._check_item, shapes))
+
+    def _check_item(self, shapes: list[Any], item: object) -> object:
+        if all(each.misfit(item) for each in shapes):
+            raise TypeError(
+                f"{self._step} leaves the item {brief(item)}, but {self._changes.items}. Call "
+                f"{self._target}.upgrade_items(lambda item: ...)"
+            )
+        return item
+
+    def _compare(self, carried: Mapping[str, Stored]) -> Counts:
+        machine, comparison = self._machine, Comparison(self._changes, of_recipes(type(self._machine)))
+        for name, old in self._root.moved(vars(self._as_it_was())).items():
+            if name in carried and stays(name, carried[name], machine, self._changes):
+                if stores_in(machine)[name].rows.checksum == carried[name].rows.checksum:
+                    continue
+            if not name.startswith("__pydantic_"):
+                comparison.attribute(name, old, getattr(machine, name, ABSENT))
+        if unnamed := comparison.unnamed:
+            raise TypeError(
+                f"{self._step} changes data that it does not name. {'. '.join(unnamed.values())}. To keep a value, do not build "
+                f"its row again: the rows in `{self._target}` already have all fields that convert by themselves. Assign single "
+                f"fields, or use paxos.replace(row, field=value). If you intend the change, write "
+                f"{written_names(self._owner, self._step).allowing(unnamed)} above {self._step}"
+            )
+        return comparison.counts
 
 
-def reverse(machine: object, schema: Mapping[str, str], after: StateSpec, steps: Steps) -> Mapping[str, str]:
-    """Runs the reverses on a copy of the state, and stores in that copy what they assign to ``old``. Returns the new schema.
+def _within(values: Iterable[object]) -> Iterator[object]:
+    """Yields values and all their parts."""
+    waiting, seen = [*values], set[int]()
+    while waiting:
+        if not isinstance(value := waiting.pop(), str | int | float) and id(value) not in seen:
+            seen.add(id(value))
+            yield value
+            waiting += [each for _, each in parts_of(value)]
 
-    ``old`` begins with the earlier classes but no data, because the newer code would compare that data with its own classes.
-    """
-    classes = {kind.__name__: getattr(kind, "model_construct", kind) for kind in after.stored.classes}
-    known, assigned = {*after.rules.attributes, *after.unannotated}, set[str]()
-    with reversing(machine):
-        for step in steps.down:
-            getattr(machine, step)(old := type("old", (), classes)())
-            fill(machine, vars(old))
-            assigned |= vars(old).keys()
-    _refuse_unknown(step, vars(old).keys() - known)
-    for name in assigned - known:
-        vars(machine).pop(name, None)
-    replaced = {f"attribute {name}" for name in assigned}
-    return {key: text for key, text in schema.items() if key not in replaced}
+
+def _twins(waiting: list[tuple[Any, Any]]) -> Iterator[tuple[object, object]]:
+    """Yields the corresponding parts of pairs of values that were read from the same bytes."""
+    seen = set[int]()
+    while waiting:
+        old, new = waiting.pop()
+        if old is not new and not isinstance(old, str | int | float) and id(old) not in seen:
+            seen.add(id(old))
+            yield old, new
+            if isinstance(old, dict | list | tuple) or type(old) is type(new):
+                waiting += [(a, b) for (_, a), (_, b) in zip(parts_of(old), parts_of(new), strict=False)]
 
 
 def surprise(changes: Changes, owner: type, name: str, value: object, initial: object) -> str:
     """Returns why an attribute does not convert, judging by its value. This covers attributes without a type in the schema."""
-    where, new = f"{owner.__name__}.{name}", changes.attributes.get(name, ANY)
-    if name.startswith("__pydantic_") or name in describe(owner).tables or changes.old[""].fields.get(name, ANY) != ANY:
+    where, old, new = f"{owner.__name__}.{name}", changes.old[""], changes.attributes.get(name, ANY)
+    if name.startswith("__pydantic_") or name in describe(owner).tables or old.moved(old.fields).get(name, ANY) != ANY:
         return ""
     if not can_hold(owner, name) or isinstance(inspect.getattr_static(owner, name, None), property):
         return f"{where} is no longer stored"
@@ -357,106 +362,3 @@ def surprise(changes: Changes, owner: type, name: str, value: object, initial: o
     # An annotation also allows these classes under other names, such as that of a TypedDict.
     is_clear = type(value) in (int, float, str, bytes, list, dict, OrderedSet) and type(value) is not type(initial)
     return changes.why_not(where, type_name(type(value)), new) if is_clear and initial is not None else ""
-
-
-def _settle(machine: object, after: StateSpec, stand_ins: dict[type, str], steps: Steps) -> None:
-    """Writes the new state, and reads it back. This finds leftovers of the old state, and rebuilds transient fields."""
-    written = io.BytesIO()
-    try:
-        after.write(machine, written)
-    except TypeError as error:
-        cause = error.__context__
-        if isinstance(cause, Undeclared) and cause.kind in stand_ins:
-            raise _still_old(machine, path_to(cause.value, machine), stand_ins[cause.kind], steps) from None
-        raise TypeError(f"after the conversion, {error}") from None
-    written.seek(0)
-    after.read(machine, written)
-
-
-def _still_old(machine: object, path: str, why: str, steps: Steps) -> TypeError:
-    line = f"...  # replace self{path}, and all values like it"
-    if hasattr(machine, "upgrade_items"):
-        line += ". For the items of a recipe: self.upgrade_items(lambda item: ...)"
-    return TypeError(
-        _refusal(type(machine), steps, {line: f"{type(machine).__name__}{path} is still an old value, and {why}"})
-    )
-
-
-# -- new objects of a frozen class
-
-
-def new_like(kind: type, live: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object:
-    """Creates an object of a frozen class from a ``live`` object's arguments, leaving out unknown ones. Raises TypeError."""
-    if kind is live:
-        return kind(*args, **kwargs)
-    init, known = inspect.getattr_static(kind, "__init__"), rules_of(kind).known.copy()
-    signature, new = _parameters(kind), _parameters(live).parameters
-    given = [name for name, each in new.items() if each.kind is each.POSITIONAL_OR_KEYWORD][: len(args)]
-    # Match by name, as a new parameter may precede the old ones. But a renamed parameter can only be matched by position.
-    renames = signature.parameters.keys() - new.keys() and {*given} - signature.parameters.keys()
-    if given == [*new][: len(args)] and len(given) == len(args) and not renames:
-        args, kwargs = (), dict(zip(given, args, strict=True)) | kwargs
-    sorts = [each.kind for each in signature.parameters.values()]
-    if inspect.Parameter.VAR_POSITIONAL not in sorts:
-        args = args[: sum(each <= inspect.Parameter.POSITIONAL_OR_KEYWORD for each in sorts)]
-    if inspect.Parameter.VAR_KEYWORD not in sorts:
-        kwargs = {name: value for name, value in kwargs.items() if name in signature.parameters}
-    try:
-        signature.bind(*args, **kwargs)
-    except TypeError as error:
-        raise TypeError(
-            f"the old code of {kind.__name__} cannot start with the arguments of the new object: {error}. Keep this "
-            "parameter until the new code is in force"
-        ) from None
-    with contextlib.suppress(TypeError):  # an annotation may exist only for type checkers
-        for hint in annotations_of(init, kind).values() if args or kwargs else ():
-            with contextlib.suppress(TypeError):  # for example, the annotation of a callback
-                known.shape(hint, AnnotationSite(kind.__name__, False))
-    found = [
-        each for each in (*named_by(init, kind), *known.classes) if isinstance(each, type) and not is_foreign(each)
-    ]
-    args, kwargs = _translated((args, kwargs), {type_name(each): each for each in found}, {})
-    return kind(*args, **kwargs)
-
-
-def _parameters(kind: type) -> inspect.Signature:
-    init = inspect.getattr_static(kind, "__init__")
-    return signature_of(partial(init, None) if inspect.isfunction(init) else lambda: None)
-
-
-def _translated(value: Any, classes: Mapping[str, Any], done: dict[int, Any]) -> Any:
-    """Rebuilds a value with the same-named classes from ``classes``. Returns the value itself if no class needs replacing."""
-    if id(value) in done or callable(value):
-        return done.get(id(value), value)
-    done[id(value)] = made = value
-    kind, inner = classes.get(type_name(type(value)), type(value)), partial(_translated, classes=classes, done=done)
-    if kind in (dict, list, tuple, set, frozenset, OrderedSet, FrozenOrderedSet):
-        if any(inner(each) is not each for each in ([*value, *value.values()] if kind is dict else value)):
-            made = {inner(key): inner(each) for key, each in value.items()} if kind is dict else kind(map(inner, value))
-    elif kind is type(value):
-        return value
-    elif isinstance(value, enum.Enum):
-        if not isinstance(value, enum.Flag) and value.name not in kind.__members__:
-            raise TypeError(
-                f"the old code has no {kind.__name__}.{value.name}. Use it only when the new code is in force"
-            )
-        made = kind(value.value) if isinstance(value, enum.Flag) else kind[value.name]
-    elif issubclass(kind, msgspec.Struct) or hasattr(kind, "_fields"):
-        names = getattr(kind, "_fields", describe(kind).fields)
-        made = kind(**{name: inner(getattr(value, name)) for name in names if hasattr(value, name)})
-    elif describe(kind).container is None:
-        done[id(value)] = made = object.__new__(kind)
-        new = describe(type(value)).fields.keys() - describe(kind).fields.keys()
-        values = {
-            name: inner(each) for name, each in attributes(value).items() if name not in new and can_hold(kind, name)
-        }
-        values |= {name: getattr(value, name) for name in describe(kind).transient if hasattr(value, name)}
-        for name in [each for each in describe(kind).fields if each not in values]:
-            if name not in defaults_of(kind):
-                raise TypeError(
-                    f"the old code needs {kind.__name__}.{name}. Keep this field until the new code is in force"
-                )
-            values[name] = defaults_of(kind)[name]()
-        fill(made, values | dict.fromkeys(resets_of(describe(kind))))
-    done[id(value)] = made
-    return made

@@ -40,7 +40,7 @@ def plan(
     """
     schema = schema_of(before)
     changes, initial = Changes(schema, after), attributes(machine)
-    if not _keeps_types(schema, after) or changes.changed or changes.left or changes.items:
+    if not _keeps_types(schema, after) or changes.changed or changes.obstacles:
         return None
     tables = pinned(old)
     if not all(stays(name, each, machine, changes) for name, each in tables.items()) or (

@@ -1,13 +1,17 @@
-"""Reads the state of old code with the classes of new code. An object whose class does not convert becomes a record."""
+"""Reads the state of old code with the classes of new code. 
+
+A field that the conversion must set holds an :class:`Unset`. An object whose class does not convert becomes a record.
+"""
 
 from __future__ import annotations
 
 import collections
+import copy
 import enum
 import functools
 import operator
 from collections.abc import Callable, Hashable
-from typing import Any, cast
+from typing import Any, NoReturn, TypeVar, cast
 
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec._values import Layout, set_attribute
@@ -17,10 +21,13 @@ from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
+from paxos.machine.deploy.steps import full_name
 from paxos.machine.state import StateSpec, value_checksum
 
+T = TypeVar("T")
+
 _EXTRA, _PRIVATE = "__pydantic_extra__", "__pydantic_private__"
-#: Prefixes the name of a class that belongs to the code that receives the state. A reverse conversion creates such objects.
+#: Prefixes the name of a class whose objects a conversion has written. They must not be converted a second time.
 _READY = "="
 
 
@@ -28,12 +35,38 @@ class NoData:
     """A placeholder for a value that cannot be stored, such as a function or an open file."""
 
 
+class Unset:
+    """Fills a field that a conversion must set. A missing attribute would not do: the default of its class would show."""
+
+    def __init__(self, name: str) -> None:
+        self._paxos_name = name
+
+    def __repr__(self) -> str:
+        return "<unset>"
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise TypeError(
+            f"{self._paxos_name} is unset, because it does not convert by itself. Assign it before you read it. A conversion "
+            "finds the stored value in `old`, and a reverse finds it in `self`"
+        )
+
+    def __getattr__(self, name: str) -> object:
+        if name.startswith(("__", "_paxos")):  # copy and others look for optional methods
+            raise AttributeError(name)
+        self._refuse()
+
+    __hash__ = object.__hash__
+    __bool__ = __str__ = __format__ = __index__ = __round__ = __neg__ = __abs__ = __eq__ = __lt__ = __le__ = _refuse
+    __gt__ = __ge__ = __len__ = __iter__ = __contains__ = __getitem__ = __setitem__ = __delitem__ = _refuse
+    __add__ = __sub__ = __mul__ = __truediv__ = __floordiv__ = __mod__ = __or__ = _refuse
+    __radd__ = __rsub__ = __rmul__ = __rtruediv__ = __rfloordiv__ = __rmod__ = __ror__ = _refuse
+
+
 class OldWriter(ClassCodec):
     """Writes any state, even one that no checkpoint can hold, because only new code can repair that state."""
 
-    def __init__(self, state: StateSpec, after: StateSpec) -> None:
-        super().__init__(state.stored.classes, {**after.stored.fields, **state.stored.fields}, state.rules.owner)
-        self._names = {kind: _READY + type_name(kind) for kind in after.stored.classes} | self._names
+    def __init__(self, state: StateSpec) -> None:
+        super().__init__(state.stored.classes, state.stored.fields, state.rules.owner)
         #: The classes that the state holds, although no annotation names them.
         self.undeclared: list[type] = []
 
@@ -43,9 +76,9 @@ class OldWriter(ClassCodec):
             self.undeclared.append(kind)
         return super().name_of(kind, value)
 
-    def pieces(self, machine: object) -> collections.deque[bytes]:
+    def pieces(self, machine: object) -> list[bytes]:
         """Returns the bytes of a state."""
-        found: collections.deque[bytes] = collections.deque()
+        found: list[bytes] = []
         try:
             self.write_state(machine, found.append)
         except Unstorable:
@@ -112,6 +145,27 @@ def fill(target: Any, values: dict[str, Any]) -> None:
         set_attribute(target, name, _setter(kind, name), value)
 
 
+def replace(row: T, /, **fields: object) -> T:
+    """Returns a shallow copy of an object with other values in some fields. A conversion changes a frozen row with it.
+
+    Unlike ``dataclasses.replace``, it calls no constructor and no validator, so these cannot change the other fields. It takes
+    dataclasses, named tuples, plain classes, and those of attrs, msgspec and pydantic. Any thread may call it.
+
+    :raises TypeError: the class has no such field.
+    """
+    kind: Any = type(row)
+    description, items = describe(kind), getattr(kind, "_fields", ())
+    if unknown := fields.keys() - {*description.fields, *attributes(row), *items}:
+        raise TypeError(f"{kind.__name__} has no field {min(unknown)}")
+    if isinstance(row, tuple):
+        return cast("T", tuple.__new__(kind, map(fields.get, items, row)))
+    fill(made := copy.copy(row), fields | dict.fromkeys(resets_of(description)))
+    getattr(made, FIELDS_SET, set()).update(fields)
+    for name in description.cached:
+        getattr(made, "__dict__", {}).pop(name, None)
+    return made
+
+
 def _is_default(old: OldClass, name: str, value: object) -> bool:
     return value_checksum(value) == old.initial[name] if name in old.initial else exact(value) == old.defaults.get(name)
 
@@ -122,18 +176,52 @@ def _fill_record(record: object, values: dict[str, Any]) -> None:
 
 
 class OldReader(ClassCodec):
-    """Reads one old state. ``take`` is called with the new state machine and the stored attributes of the old one."""
+    """Reads one old state. ``take`` is called with the new state machine and the stored attributes of the old one.
 
-    def __init__(self, changes: Changes, after: StateSpec, take: Callable[[Any, dict[str, Any]], None]) -> None:
-        super().__init__(after.stored.classes, after.stored.fields, after.rules.owner)
+    It also writes the unfinished rows of a conversion, whatever they hold, so that these can share a table with old rows.
+
+    For a reverse, ``newer`` describes the state that is read. Its objects keep their classes where they can, because the reverse
+    compares them with the classes of its own code. The reader from :meth:`final` converts those objects afterwards.
+    """
+
+    def __init__(
+        self,
+        changes: Changes,
+        after: StateSpec,
+        take: Callable[[Any, dict[str, Any]], None],
+        newer: StateSpec | None = None,
+    ) -> None:
+        super().__init__(
+            after.stored.classes, {**(newer or after).stored.fields, **after.stored.fields}, after.rules.owner
+        )
         self._classes |= {_READY + name: kind for name, kind in self._classes.items()}
-        self._changes, self._new, self._take = changes, after.codec, take
+        self._names = {kind: name and _READY + name for kind, name in self._names.items()}
+        self._changes, self._after, self._new, self._take = changes, after, after.codec, take
+        self._newer = newer and newer.codec
+        self._own = {type_name(kind): kind for kind in newer.stored.classes if kind not in self._names} if newer else {}
+        self._names |= {kind: name for name, kind in self._own.items()}
         #: The dropped attributes and fields that held a non-default value.
         self.lost: set[str] = set()
         #: Placeholders for old classes and enum members that do not convert, with the reason. The new state must hold none.
         self.stand_ins: dict[type, str] = {}
         self._records: dict[str, type] = {}
         self._members: dict[tuple[bytes, bytes], enum.Enum] = {}
+
+    def final(self) -> OldReader:
+        """Returns a reader that gives the classes of the receiving code to all that this one has written."""
+        made = OldReader(self._changes, self._after, fill)
+        made._classes, made.stand_ins, made.lost = self._classes, self.stand_ins, self.lost
+        return made
+
+    def name_of(self, kind: type, value: object) -> bytes:
+        if kind not in self._names:
+            name = self._names[kind] = f"{_READY}{len(self._names)}"
+            self._classes[name] = kind
+        return super().name_of(kind, value)
+
+    def _rebuilds(self, kind: type) -> bool:
+        # after_restore cannot work with placeholders, so it runs only after the conversion has replaced them.
+        return self._changes.is_complete(type_name(kind))
 
     def defaults(self, old: OldClass) -> dict[str, object]:
         """Returns the class-level defaults of an old class. An object stores such an attribute only once it is assigned."""
@@ -144,17 +232,17 @@ class OldReader(ClassCodec):
         """Returns the :meth:`defaults` that the body of the new class does not have."""
         found = self.defaults(old)
         same = [name for name, make in describe(kind).defaults.items() if exact(make()) == old.defaults.get(name)]
-        return {name: found[name] for name in found if name not in same or name in describe(kind).slots}
+        return {name: found[name] for name in found if name not in same or name in (*describe(kind).slots, *old.renamed)}
 
-    def drop(self, name: str, values: dict[str, Any]) -> None:
-        """Removes the dropped fields from the values of an object of the old class ``name``."""
+    def moved(self, name: str, values: dict[str, Any]) -> dict[str, Any]:
+        """Renames, drops and unsets the values of an object of the old class ``name``."""
         old = self._changes.old[name]
         for field in old.dropped.intersection(values):
-            value, where = values.pop(field), f"{name}.{field}".lstrip(".")
-            if where not in self.lost and not _is_default(old, field, value):
+            if (where := full_name(name, field)) not in self.lost and not _is_default(old, field, values[field]):
                 self.lost.add(where)
-        if old.dropped and FIELDS_SET in values:
-            values[FIELDS_SET] -= old.dropped
+        if FIELDS_SET in values:
+            values[FIELDS_SET] = {*old.moved(dict.fromkeys(values[FIELDS_SET]))}
+        return old.moved(values) | {each: Unset(full_name(name, each)) for each in sorted(old.unset)}
 
     def record(self, name: str, title: str, fields: tuple[str, ...] = ()) -> type:
         """Returns the class of the records for an old class. ``fields`` are those of a named tuple."""
@@ -185,6 +273,8 @@ class OldReader(ClassCodec):
     def member_named(self, name: bytes, member: bytes) -> enum.Enum:
         if name.startswith(_READY.encode()):
             return super().member_named(name, member)
+        if self._newer and name.decode() in self._own:
+            return self._newer.member_named(name, member)
         if (name, member) not in self._members:
             is_of_library = is_foreign(self._classes.get(name.decode(), NoData))
             self._members[name, member] = (
@@ -233,10 +323,14 @@ class OldReader(ClassCodec):
             return Layout(kind, None, text, names, (None,) * len(names), None, (), False, self._take)
         if kind is not None and is_foreign(kind):
             return self._new.layout_to_read(text)
+        if self._newer and name in self._own and not (old.renamed or old.unset) and not describe(self._own[name]).transient:
+            return self._newer.layout_to_read(text)
         why = self._changes.changed.get(name, "")
         if kind is not None and not why:
-            needed = [each for each in names if each not in old.dropped]
+            needed = old.moved(dict.fromkeys(names))
             why = next((f"{name} cannot store {each}" for each in needed if not can_hold(kind, each)), "")
+            if taken := {*old.renamed.values()}.intersection(names) - old.renamed.keys() - old.dropped:
+                why = f"a rename would overwrite {name}.{min(taken)}"
             if not why:
                 return self._converted(kind, old, text, names, (*theirs,))
         kind = self._stand_in(self.record(name, name, (*theirs,) if old.container is tuple else ()), name, why)
@@ -256,37 +350,41 @@ class OldReader(ClassCodec):
     def _converted(
         self, kind: Any, old: OldClass, text: bytes, names: tuple[str, ...], theirs: tuple[str, ...]
     ) -> Layout:
-        description = describe(kind)
-        # after_restore cannot work with records, so it runs only after upgrade_from has replaced them.
-        rebuilds = bool(description.transient) and not self._changes.changed_in(type_name(kind))
-        setters = tuple(None if each in old.dropped else _setter(kind, each) for each in names)
+        description, name = describe(kind), type_name(kind)
+        rebuilds = bool(description.transient) and self._rebuilds(kind)
+        moves = old.dropped or old.renamed or old.unset
+        setters = tuple(None if moves and old.container is not tuple else _setter(kind, each) for each in names)
         layout = functools.partial(
             Layout, kind, description.container, text, names, setters, None, resets_of(description), rebuilds
         )
         if issubclass(kind, tuple):
-            fields = getattr(kind, "_fields", ())
-
-            def blank(filler: object) -> list[object]:
-                return [filler if each in theirs else defaults_of(kind)[each]() for each in fields]
-
-            return layout() if fields == theirs else layout(None, tuple(map(fields.index, theirs)), blank)
-        lacking = [each for each in description.fields if each not in names]
-        new = {each: defaults_of(kind)[each] for each in lacking if each not in old.fields}
-        kept = (
-            {each: value for each, value in self.other_defaults(old, kind).items() if each in lacking}
-            if lacking
-            else {}
-        )
+            is_same = getattr(kind, "_fields", ()) == theirs and not moves
+            return layout() if is_same else layout(None, *self._items_of(kind, theirs))
+        had = {*old.moved(dict.fromkeys([*old.fields, *names])), *old.unset}
+        new = {each: defaults_of(kind)[each] for each in description.fields if each not in had}
+        kept = {each: value for each, value in self.other_defaults(old, kind).items() if each not in names}
         has_more = FIELDS_SET in names and (kind.__private_attributes__ or kind.model_config.get("extra") == "allow")
-        if not (new or kept or has_more or old.dropped) and theirs == (*description.fields,):
+        if not (new or kept or has_more or moves) and theirs == (*description.fields,):
             return layout()  # fast path: no Python code runs per object
-        present = {*names, *new, *kept} - old.dropped
-        order = [each for each in dict.fromkeys([*description.fields, *names]) if each in present]
+        present = [*old.moved(dict.fromkeys([*names, *kept])), *new, *sorted(old.unset)]
+        order = [each for each in dict.fromkeys([*description.fields, *present]) if each in present]
 
         def adapt(target: object, values: dict[str, Any]) -> None:
-            if old.dropped:
-                self.drop(type_name(kind), values)
-            values |= kept
+            values = self.moved(name, values | kept) if moves else values | kept
             fill(target, {each: new[each]() if each in new else values[each] for each in order})
 
         return layout(adapt)
+
+    def _items_of(self, kind: Any, theirs: tuple[str, ...]) -> tuple[tuple[int, ...], Callable[[object], list[object]]]:
+        """Returns ``positions`` and ``blank`` for the layout of a named tuple."""
+        old = self._changes.old[name := type_name(kind)]
+        kept = {was: now for now, was in old.moved({each: each for each in theirs}).items() if now not in old.unset}
+        self.lost |= {full_name(name, each) for each in old.dropped}  # the reader skips these items unseen
+
+        def item(filler: object, field: str) -> object:
+            if field in old.unset:
+                return Unset(full_name(name, field))
+            return filler if field in kept.values() else defaults_of(kind)[field]()
+
+        positions = tuple(kind._fields.index(kept[each]) if each in kept else -1 for each in theirs)
+        return positions, lambda filler: [item(filler, each) for each in kind._fields]

@@ -1,55 +1,169 @@
-"""Moves tables to the code of another version. A table whose bytes do not fit that code is passed as a dict of its rows."""
+"""Moves tables to the code of another version, row by row.
+
+A conversion works on *drafts*. A draft begins with the bytes of the old table, and converts a row when it is read. It accepts
+unfinished rows. Afterwards, each row is checked, and gets the bytes that the new code would give it.
+"""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from types import SimpleNamespace
+from typing import Any, Final, NoReturn
 
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.row_codec import RowCodec
+from paxos.machine.codec.texts import path_to
+from paxos.machine.declarations import rules_of
+from paxos.machine.deploy.old_state import OldReader, Unset
 from paxos.machine.deploy.schema_changes import Changes
-from paxos.machine.tables._transaction import TRANSACTIONS, store_of
-from paxos.machine.tables.stored import Stored, tables_in
+from paxos.machine.tables._keys import decode_key
+from paxos.machine.tables._rows import Rows
+from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, TableTransaction, store_of
+from paxos.machine.tables.declared import key_hint, text_of
+from paxos.machine.tables.stored import Stored, stores_in, tables_in
 from paxos.machine.tables.table import Table
+
+#: An :class:`OldTable` notices changes to this many of its latest rows. So it sees a loop's changes with little memory.
+_WATCHED: Final = 256
 
 
 def stays(name: str, stored: Stored, machine: object, changes: Changes) -> bool:
     """Whether the new ``machine`` can use an old table unchanged, because converting the rows would give the same bytes."""
-    table = tables_in(machine).get(name)
-    converts = name not in changes.left and changes.changed.keys().isdisjoint(stored.forms)
-    return table is not None and converts and stored.fits(store_of(table))
+    classes = [changes.old[each] for each in stored.forms if each in changes.old]
+    moves = any(each.renamed or each.dropped or each.unset for each in classes)
+    fits = changes.changed.keys().isdisjoint(stored.forms) and changes.unsure.isdisjoint([name, *stored.forms])
+    return fits and not moves and name in tables_in(machine) and stored.fits(stores_in(machine)[name])
 
 
-def take_rows(machine: object) -> None:
-    """Where a conversion replaced a table with a mapping, restores the table with the mapping's rows. Needs a transaction."""
-    own, tables = vars(machine), tables_in(machine)
-    assigned: dict[str, dict[Any, Any]] = {}
-    for name in [each for each in tables if own.get(each) is not tables[each]]:
-        if not isinstance(rows := own.get(name), Mapping):
-            raise TypeError(f"self.{name} is a table, so a conversion must give it a dict, not a {type(rows).__name__}")
-        assigned[name] = dict(rows.items())
-    for name, rows in assigned.items():
-        table = own[name] = tables[name]
-        table.clear()
-        table.update(rows)
-        if len(table) != len(rows):
-            raise TypeError(
-                f"two keys for self.{name} are the same moment, so one row would be lost. Give them other keys"
-            )
+class OldTable(Table[Any, Any]):
+    """A read-only table of the state that is converted."""
+
+    #: The message for an attempt to change the table.
+    refusal = ""
+    #: Whether a change to one of its rows is refused, too. Rows are copies, so the change would silently have no effect.
+    watches = False
+    _given: deque[tuple[object, bytes]]
+
+    @classmethod
+    def of(cls, name: str, stored: Stored, reader: OldReader) -> OldTable:
+        codec = RowCodec(reader, stored.forms)
+        store = RowStore(TableTransaction(codec, frozenset()), name, stored.key_type, "as they were stored", codec)
+        store.load(stored.rows)
+        (table := cls(store))._given = deque()
+        return table
+
+    def check(self, keep: int = 0) -> None:
+        """Raises TypeError if a row was changed. Leaves the latest ``keep`` rows for a later check."""
+        while len(self._given) > keep:
+            row, data = self._given.popleft()
+            if store_of(self).codec.encode_row(row) != data:
+                self._refuse()
+
+    def _watch(self, row: Any) -> Any:
+        if self.watches:
+            self._given.append((row, store_of(self).codec.encode_row(row)))
+            self.check(_WATCHED)
+        return row
+
+    def _scan(self, *bounds: Any) -> Iterator[Any]:  # type: ignore[override]
+        return map(self._watch, super()._scan(*bounds))
+
+    def __getitem__(self, key: Any) -> Any:
+        return self._watch(super().__getitem__(key))
+
+    def get(self, key: Any, default: Any = None) -> Any:  # type: ignore[override]
+        return Mapping.get(self, key, default)
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise TypeError(self.refusal)
+
+    __setitem__ = __delitem__ = setdefault = _refuse
 
 
-@contextlib.contextmanager
-def reversing(machine: object) -> Iterator[None]:
-    """Lets reverse conversions change rows in place. Each table used becomes a dict, as its rows may now have older classes."""
-    if (transaction := TRANSACTIONS.get(id(machine))) is None:
-        yield
-        return
-    transaction.begin(machine, defers=False)
-    try:
-        yield
-        result = vars(machine).copy()
-        for name, value in result.items():
-            if isinstance(value, Table) and (store_of(value).is_used() or value is not transaction.tables.get(name)):
-                result[name] = dict(value.items())
-    finally:
-        transaction.undo(machine)
-    object.__setattr__(machine, "__dict__", result)
+class Drafts:
+    """The tables of a new ``machine`` during its conversion. ``old`` has the tables that fill them, by their new names."""
+
+    def __init__(self, machine: object, old: Mapping[str, Stored], reader: OldReader) -> None:
+        self._machine, self._old, self._real = machine, old, stores_in(machine)
+        self._transaction = TableTransaction(RowCodec(reader), frozenset())
+        self._tables, hints = self._transaction.tables, rules_of(type(machine)).hints
+        for name, real in self._real.items():
+            codec = RowCodec(reader, old[name].forms if name in old else {})
+            store = RowStore(self._transaction, real.name, real.key_type, text_of(key_hint(hints[name])), codec)
+            self._tables[name] = Table(store)
+            if name in old:
+                store.load(_with_keys_of(store, old[name]))
+                vars(machine)[name] = self._tables[name]
+
+    @contextlib.contextmanager
+    def in_use(self) -> Iterator[None]:
+        """Lets code change the rows in place, as in a command. The machine gets its real tables back at the end."""
+        if not self._tables:
+            yield
+            return
+        key, holder = id(self._machine), SimpleNamespace(**self._tables)  # other attributes are checked at the end
+        real, TRANSACTIONS[key] = TRANSACTIONS[key], self._transaction
+        self._transaction.begin(holder, defers=False)
+        try:
+            self._take_rows()
+            yield
+            self._take_rows()
+            self._transaction.commit(holder)
+        finally:
+            self._transaction.undo(holder)  # does nothing after the commit
+            self._transaction.close()
+            TRANSACTIONS[key] = real
+            vars(self._machine).update(real.tables)
+
+    def _take_rows(self) -> None:
+        """Where an attribute holds a mapping in place of its draft, fills the draft with the mapping's rows."""
+        own, assigned = vars(self._machine), dict[str, dict[Any, Any]]()
+        for name, table in self._tables.items():
+            if (rows := own.get(name)) is table or type(rows) is Unset:
+                continue
+            if not isinstance(rows, Mapping):
+                raise TypeError(f"{name} is a table, so a conversion must give it a dict, not a {type(rows).__name__}")
+            assigned[name] = dict(rows.items())
+        for name, rows in assigned.items():
+            table = own[name] = self._tables[name]
+            table.clear()
+            table.update(rows)
+            _check_count(store_of(table).name, len(rows), len(table))
+
+    def finish(self, changes: Changes, final: OldReader, refusal: Callable[[str, Unstorable], TypeError]) -> None:
+        """Moves the rows into the real tables. Raises TypeError if one does not fit."""
+        for name, real in self._real.items():
+            draft, old, unchanged = store_of(self._tables[name]), self._old.get(name), Rows()
+            rows, decode = draft.rows, RowCodec(final, draft.codec.forms).decode_row
+            if old is not None and stays(name, old, self._machine, changes):
+                old.give_to(real)
+                if rows.checksum == (unchanged := old.rows).checksum:
+                    continue
+            for key, data in Stored(real.key_type, {}, rows).encoded():
+                if data == unchanged.get(key):
+                    continue
+                try:
+                    rows.swap(key, real.codec.encode_row(row := decode(data)))
+                except Unstorable as error:
+                    where = f"{real.name}[{decode_key(real.key_type, key)!r:.100}]{path_to(error.value, row)}"
+                    raise refusal(where, error) from None
+                if why := real.misfit(key, row):
+                    raise TypeError(why)
+            real.load(rows)
+
+
+def _with_keys_of(table: RowStore, old: Stored) -> Rows:
+    if table.key_type == old.key_type:
+        return old.rows.copy()
+    rows = Rows()
+    for key, row in old.encoded():
+        rows.swap(table.bound(decode_key(old.key_type, key), False), row)
+    _check_count(table.name, old.rows.count, rows.count)
+    return rows
+
+
+def _check_count(table: str, given: int, stored: int) -> None:
+    if given != stored:
+        raise TypeError(f"two keys for {table} are the same moment or number, so one row would be lost. Use other keys")

@@ -12,10 +12,11 @@ import re
 from collections import abc
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final, TypeVar, get_args
+from typing import Any, Final, NamedTuple, TypeVar, get_args
 
 from typing_extensions import is_typeddict
 
+from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.annotations import AnnotationSite
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import (
@@ -33,13 +34,17 @@ from paxos.machine.codec.hints import parsed
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.bytecode import is_deterministic, set_by_constructor
+from paxos.machine.deploy.steps import RECIPES, Names, full_name
 from paxos.machine.state import StateSpec
+
+T = TypeVar("T")
 
 ANY: Final = "Any"
 MODEL: Final = "a pydantic model"
 _NOTE: Final = "note"
 _QUOTED: Final = re.compile(r"""'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|<[^<>]*>""")
 _LIMITS: Final = re.compile(r" with \w+=[^ ,\]]+(, \w+=[^ ,\]]+)*")
+_MAPPING: Final = re.compile(r"^[\w.]*([dD]ict|Mapping|Table)\[(?!Any,)")
 _STANDARD: Final[dict[str, type]] = {
     type_name(kind): kind
     for kind in (
@@ -72,10 +77,14 @@ def notes(state: StateSpec) -> Iterator[tuple[str, str]]:
 
 
 def _items(state: StateSpec) -> str:
+    return " | ".join(each.text for each in item_shapes(state))
+
+
+def item_shapes(state: StateSpec) -> list[Shape]:
     """Returns the type arguments of the base classes, such as ``Mail`` in ``Queue[Mail]``."""
     bases = [each for base in state.rules.owner.__mro__ for each in vars(base).get("__orig_bases__", ())]
     hints = [hint for base in bases for hint in get_args(base) if not isinstance(hint, TypeVar)]
-    return " | ".join(state.stored.copy().shape(hint, AnnotationSite("", True)).text for hint in hints)
+    return [state.stored.copy().shape(hint, AnnotationSite("", True)) for hint in hints]
 
 
 def _class_notes(classes: Iterable[type]) -> Iterator[tuple[str, str]]:
@@ -168,6 +177,14 @@ class OldClass:
         self.initial: dict[str, str] = {}
         #: The fields whose values the conversion leaves out.
         self.dropped: set[str] = set()
+        #: The new name of each renamed field.
+        self.renamed: dict[str, str] = {}
+        #: By their new names: the fields that the conversion may change, and those that it must set.
+        self.named, self.unset = set[str](), set[str]()
+
+    def moved(self, values: Mapping[str, T]) -> dict[str, T]:
+        """Returns the values under their new names, without the dropped ones."""
+        return {self.renamed.get(name, name): each for name, each in values.items() if name not in self.dropped}
 
     def add(self, name: str, text: str) -> None:
         self.fields[name], *default = _split(ANY if text == "not annotated" else text, " = ")
@@ -195,11 +212,31 @@ def defaults_of(kind: Any) -> dict[str, Callable[[], object]]:
     return found
 
 
-class Changes:
-    """The differences between the state of a stored schema and that of new code. For ``drop``, see :class:`Steps`."""
+class Obstacle(NamedTuple):
+    """A field of the class ``kind`` that needs a conversion, or a name in the conversion."""
 
-    def __init__(self, schema: Mapping[str, str], after: StateSpec, drop: Container[str] = ()) -> None:
-        self._after = after
+    kind: str
+    field: str
+    why: str
+
+
+class Changes:
+    """The differences between the state of a stored schema and that of new code. Raises TypeError if a rename is impossible.
+
+    For ``drop``, see :class:`Steps`. ``names`` are those of the conversion, if one runs. With ``by_rows``, a narrower type within
+    a table is no obstacle, because each row is checked.
+    """
+
+    def __init__(
+        self,
+        schema: Mapping[str, str],
+        after: StateSpec,
+        drop: Container[str] = (),
+        names: Names | None = None,
+        *,
+        by_rows: bool = False,
+    ) -> None:
+        self._after, self._names = after, names
         #: The classes by name. The old state machine has the empty name.
         self.old: dict[str, OldClass] = collections.defaultdict(OldClass)
         self.new = _STANDARD | {type_name(kind): kind for kind in (*after.stored.classes, *after.stored.fields)}
@@ -211,29 +248,34 @@ class Changes:
         self.attributes = dict.fromkeys(after.unannotated, ANY) | {
             name: each.text for name, each in after.rules.attributes.items()
         }
-        #: The attributes and fields that the new code lacks, and that a conversion can drop.
-        self.gone = {f"{name}.{field}".lstrip("."): (name, field) for name, field in self._gone()}
+        if names is not None:
+            self._take(names)
+        #: The attributes and fields that the new code lacks, and that the conversion does not name.
+        self.gone = {full_name(name, field): (name, field) for name, field in self._gone()}
         for name, field in [self.gone[each] for each in self.gone if each in drop]:
-            del self.old[name].fields[field]
             self.old[name].dropped.add(field)
-        #: The classes that do not convert automatically, each with a reason.
-        self.changed = {name: why for name in [*self.old] if name and (why := self._why_changed(name))}
-        items = schema.get(f"{_NOTE}/items", ANY)
-        #: The changed classes that the state is known to hold.
-        self.held = self.changed_in(
-            " | ".join([items, schema.get(f"{_NOTE}/shown", ANY), *self.old[""].fields.values()])
-        )
-        #: Why the items of a recipe do not convert automatically, or "" if they do.
-        self.items = self._why_left("each item", items, _items(after) or ANY)
-        #: The old attributes that do not convert automatically, each with a reason.
-        self.left: dict[str, str] = {}
-        owner = after.rules.owner.__name__
-        for name, text in self.old[""].fields.items():
-            why = self._why_left(f"{owner}.{name}", text, self.attributes.get(name))
-            if name in describe(after.rules.owner).tables and name not in self.old_tables:
-                why = why or f"{owner}.{name} is a table now"
-            if why and not name.startswith("__pydantic_"):
-                self.left[name] = why
+        #: The classes whose objects a conversion must build again, each with a reason.
+        self._rebuilt = {name: why for name in [*self.old] if name and (why := self._why_rebuilt(name))}
+        #: The classes and the enums that have lost their name or a member, each with a reason.
+        self._shrunk = {name: why for name in [*self.old] if name and (why := self._why_shrunk(name))}
+        #: The classes and the attributes whose values may or may not fit their new types.
+        self.unsure: set[str] = set()
+
+        items, attributes = schema.get(f"{_NOTE}/items", ANY), self.old[""].moved(self.old[""].fields)
+        tables = {name for name in describe(after.rules.owner).tables if attributes.get(name, "").startswith(TABLE)}
+        others = [items, schema.get(f"{_NOTE}/shown", ANY), *(attributes[each] for each in attributes.keys() - tables)]
+        outside = self.classes_in(" | ".join(others))
+        inside = self.classes_in(" | ".join(attributes[each] for each in tables))
+        self._checked = tables | (inside - outside) if by_rows else set()
+        #: The classes whose objects do not convert, each with a reason.
+        self.changed = self._shrunk | self._rebuilt
+        found = [each for name in [*self.old] if self._has_fields(name) for each in self._obstacles(name)]
+        #: The obstacles in the attributes, and in the classes that the state is known to hold.
+        self.obstacles = [each for each in found if not each.kind or each.kind in inside | outside]
+        #: Why the items of a recipe do not convert, or "" if they do.
+        self.items = self._why_unset("each item", items, _items(after) or ANY) or self._reason(items, self._shrunk)
+        if self.items and RECIPES not in self.old[""].named:
+            self.obstacles.append(Obstacle("", RECIPES, self.items))
 
     def _read(self, key: str, text: str) -> None:
         whole, _, part = key.partition("/")
@@ -261,13 +303,52 @@ class Changes:
                 name, _, field = inner.rpartition(".")
                 self.old[name].encoded[field] = bytes.fromhex(text)
 
-    def _gone(self) -> Iterator[tuple[str, str]]:
+    def _has_fields(self, name: str) -> bool:
+        """Whether the objects of an old class can be read field by field. Those of a TypedDict do not show their class."""
+        kind = self.new.get(name, dict)
+        is_whole = is_foreign(kind) or is_typeddict(kind) or issubclass(kind, enum.Enum)
+        return not name or not (is_whole or self._why_rebuilt(name))
+
+    def new_fields(self, name: str) -> dict[str, str]:
+        """Like :meth:`fields`, but by the name of the class."""
+        return self.fields(self.new[name]) if name in self.new else {} if name else self.attributes
+
+    def _take(self, names: Names) -> None:
+        """Notes the names of a conversion in their classes, and in the subclasses."""
+
+        def places(full: str) -> list[tuple[OldClass, str]]:
+            kind, _, field = full.rpartition(".")
+            return [(old, field) for name, old in self.old.items() if kind == name or kind in old.bases]
+
+        for full, new in names.renames.items():
+            kind, _, field = full.rpartition(".")
+            if kind not in self.old or field not in self.old[kind].fields:
+                raise TypeError(f"renames= has {full}, but the stored state has no such field or attribute")
+            if not self._has_fields(kind):
+                raise TypeError(f"renames= cannot move {full}. Remove it there, and build each {kind} again")
+            if new not in self.new_fields(kind):
+                raise TypeError(f"renames= moves {full} to {full_name(kind, new)}, but the code does not declare that")
+            for old, _ in places(full):
+                old.renamed[field] = new
+        for old, field in [each for full in names.drops for each in places(full)]:
+            old.dropped.add(field)
+        for old, field in [each for full in names.changes for each in places(full)]:
+            old.named.add(field if field in old.renamed.values() else old.renamed.get(field, field))
+        for old, field in [each for full in names.restores for each in places(full)]:
+            old.named.add(field)
+            old.unset.add(field)
         for name, old in self.old.items():
-            kind = self.new.get(name)
-            # The items of a tuple or a dict are not attributes, so a reader cannot leave them out.
-            if not name or (kind is not None and old.fields and not issubclass(kind, tuple | dict)):
-                new = self.attributes if kind is None else self.fields(kind)
-                yield from ((name, field) for field in old.fields if field not in new)
+            old.unset &= self.new_fields(name).keys()
+            if names.is_reverse:  # the conversion has made these fields from others, and the reverse undoes that
+                old.dropped |= old.named - self.new_fields(name).keys()
+            if old.dropped & old.renamed.keys() or len({*old.renamed.values()}) < len(old.renamed):
+                raise TypeError(f"renames= would lose a value of {name or 'the state'}: use each name only once")
+
+    def _gone(self) -> Iterator[tuple[str, str]]:
+        for name in filter(self._has_fields, [*self.old]):
+            old = self.old[name]
+            known = {*self.new_fields(name)}.difference(old.renamed.values()).union(old.renamed, old.dropped)
+            yield from ((name, each) for each in old.fields if each not in known and not each.startswith("__pydantic_"))
 
     def fields(self, kind: type) -> dict[str, str]:
         """Returns the type of each field of a new class."""
@@ -284,14 +365,59 @@ class Changes:
             return f"{where} is gone"
         return "" if self._fits(old, new, ()) else f"{where} was `{old}`, and is `{new}` now"
 
-    def _why_left(self, where: str, old: str, new: str | None) -> str:
-        return self.why_not(where, old, new) or next((self.changed[each] for each in self.changed_in(old)), "")
+    def _reason(self, text: str, reasons: Mapping[str, str]) -> str:
+        """Returns the reason for the first class that a type names directly."""
+        found = self.classes_in(text, deep=False) & reasons.keys() if reasons else ()
+        return reasons[min(found)] if found else ""
 
-    def _why_changed(self, name: str) -> str:
-        old, kind = self.old[name], self.new.get(name)
-        if kind is None:
+    def _why_unset(self, where: str, old: str, new: str) -> str:
+        """Returns why the library cannot fill in a field, or "" if it can."""
+        if old.startswith(TABLE) != new.startswith(TABLE):
+            (was, is_mapping), (now, stays_mapping) = (_MAPPING.subn("dict[", each) for each in (old, new))
+            if not (is_mapping and stays_mapping and self._fits(was, now, ())):
+                return f"{where} was `{old}`, and is `{new}` now"
+            return self._reason(old, self._rebuilt)
+        return self.why_not(where, old, new) or self._reason(old, self._rebuilt)
+
+    def _obstacles(self, name: str) -> list[Obstacle]:
+        """Compares the fields of a class, and notes which of them the conversion must set."""
+        old, new, title = self.old[name], self.new_fields(name), name or self._after.rules.owner.__name__
+        gone = [field for kind, field in self.gone.values() if kind == name and field not in old.dropped]
+        kept = old.moved({field: text for field, text in old.fields.items() if field not in gone})
+        misfits, others = {field: f"{title}.{field} is gone" for field in gone}, dict[str, str]()
+        for field in [each for each in kept if each in new]:
+            where, was, now = f"{title}.{field}", kept[field], new[field]
+            why = self._why_unset(where, was, now)
+            if why or (was != now and (ANY in was or was.count("[") < now.count("["))):
+                self.unsure.add(name or field)
+            if field in old.named:
+                old.unset |= {field} if why else set()
+            elif (name or field) in self._checked:
+                continue
+            elif why:
+                misfits[field] = why
+            elif was.startswith(TABLE) != now.startswith(TABLE):
+                others[field] = f"{where} was `{was}`, and is `{now}` now. A table has the order of its keys"
+            elif why := self._reason(was, self._shrunk):
+                others[field] = why
+        for field in [each for each in new if name and each not in kept and not _has_default(self.new[name], each)]:
+            if self._names is None:
+                misfits[field] = f"{name}.{field} is new, and has no default that is surely the same on all nodes"
+            else:
+                old.unset.add(field)
+        if name and misfits:
+            self.changed[name] = next(iter(misfits.values()))
+        return [Obstacle(name, *each) for each in (misfits | others).items()]
+
+    def _why_shrunk(self, name: str) -> str:
+        if (kind := self.new.get(name)) is None:
             return f"the class {name} is gone"
-        if is_foreign(kind):
+        members = getattr(kind, "__members__", ())
+        return next((f"{name}.{each} is gone" for each in self.old[name].members if each not in members), "")
+
+    def _why_rebuilt(self, name: str) -> str:
+        old, kind = self.old[name], self.new.get(name)
+        if kind is None or is_foreign(kind):
             return ""
         is_enum, is_dict = issubclass(kind, enum.Enum), is_typeddict(kind)
         container = None if is_enum or is_dict else describe(kind).container
@@ -305,28 +431,39 @@ class Changes:
             old.style.startswith(each) != sorts[each] for each in sorts
         ):
             return f"{name} was {old.style}, and is another sort of class now"
-        if issubclass(kind, enum.Enum):
-            return next((f"{name}.{each} is gone" for each in old.members if each not in kind.__members__), "")
+        if not is_dict:
+            return ""
         fields = self.fields(kind)
         for field, text in old.fields.items():
             if why := self.why_not(f"{name}.{field}", text, fields.get(field)):
                 return why
         for field in [each for each in fields if each not in old.fields]:
-            if not (fields[field].startswith("NotRequired[") if is_dict else _has_default(kind, field)):
-                return f"{name}.{field} is new, and has no default that is surely the same on all nodes"
+            if not fields[field].startswith("NotRequired["):
+                return f"{name}.{field} is new"
         return ""
 
-    def changed_in(self, text: str) -> list[str]:
-        """Returns the changed classes that a value of an old type may contain."""
-        texts, found = [text], list[str]()
-        for each in texts if self.changed else ():
+    def classes_in(self, text: str, *, deep: bool = True) -> set[str]:
+        """Returns the classes that a value of an old type may contain. Only with ``deep``, also those in their fields."""
+        texts, found = [text], set[str]()
+        for each in texts:
             masked = _masked(each)
-            for name in (*self.old, *self._aliases):
-                if name and name not in found and re.search(rf"(?<![\w.]){re.escape(name)}(?![\w.])", masked):
-                    found.append(name)
-                    texts += [self._aliases[name]] if name in self._aliases else self.old[name].fields.values()
+            for name in [name for name in (*self.old, *self._aliases) if name and name in masked and name not in found]:
+                if re.search(rf"(?<![\w.]){re.escape(name)}(?![\w.])", masked):
+                    found.add(name)
+                    if name in self._aliases:
+                        texts.append(self._aliases[name])
+                    elif deep or not self._has_fields(name):
+                        texts += self.old[name].moved(self.old[name].fields).values()
                     texts += [derived for derived, old in self.old.items() if name in old.bases]
-        return [name for name in found if name in self.changed]
+        return found - self._aliases.keys()
+
+    def is_named(self, name: str) -> bool:
+        """Whether ``changes=`` has a name. That may be the field of a class that the old code lacks."""
+        return self._names is not None and name in self._names.changes
+
+    def is_complete(self, text: str) -> bool:
+        """Whether each value of an old type converts without the help of a conversion."""
+        return not any(each in self.changed or self.old[each].unset for each in self.classes_in(text))
 
     def _fits(self, old: str, new: str, assumed: tuple[tuple[str, str], ...]) -> bool:
         if (old, new) in assumed:  # an alias may contain itself

@@ -26,7 +26,7 @@ from paxos.machine.codec.hints import is_type
 from paxos.machine.declarations import rules_of, subclasses
 from paxos.machine.deploy.imported import defining_file, files_at, is_standard
 from paxos.machine.deploy.program import Module, NameTarget, Program, Trail, functions_in, parts_of
-from paxos.machine.deploy.steps import CONVERT, is_step, methods_of, next_name
+from paxos.machine.deploy.steps import CONVERT, implied_reverses, is_step, methods_of, next_name, written_names
 from paxos.machine.deploy.syntax import (
     DEFINITIONS,
     FUNCTIONS,
@@ -414,7 +414,7 @@ def checksum_of(tokens: Iterable[str]) -> str:
 
 
 def _conversion(owner: type, name: str, reach: Reach) -> str:
-    """Returns the checksum of a conversion's body. The name is ignored, so numbering a conversion keeps its checksum."""
+    """Returns the checksum of a conversion's body and names. Its number is ignored, so that a renumbering shows."""
     kind = next(each for each in owner.__mro__ if name in vars(each))
     pieces = [each for each in reach.outline.members if each.holder is kind and name in _names(each.node)]
     if len(pieces) > 1:
@@ -437,7 +437,8 @@ def _conversion(owner: type, name: str, reach: Reach) -> str:
         first, *rest = reach.program.resolve(pieces[-1].module, use, set())[0].path or ("",)
         return ".".join(["" if first == kind.__name__ else first, *rest])
 
-    return checksum_of(each if isinstance(each, str) else token(each) for each in text_of(function).tokens)
+    body = [each if isinstance(each, str) else token(each) for each in text_of(function).tokens]
+    return checksum_of([str(written_names(owner, name)), *body])
 
 
 @cached
@@ -455,6 +456,7 @@ def source_of(owner: type) -> ClassSource:
         parts.setdefault(name, []).append(checksum)
     short = {name: checksum_of(each)[:8] for name, each in parts.items()}
     conversions = " ".join(f"{name}={_conversion(owner, name, reach)}" for name in methods_of(owner))
+    conversions += "".join(f" {name}=" for name in implied_reverses(owner))
     # Prefer a frozen copy's recorded checksum: the search depends on variable values, and a copy borrows some from live code.
     stated = defining_file(owner).names.get(STATED, {}).get(owner.__name__)
     return ClassSource(stated or checksum_of(whole), short, conversions)

@@ -7,16 +7,20 @@ the highest number in the class that holds it. So the old and the new schema are
 from __future__ import annotations
 
 import inspect
+import json
 import re
-from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple, TypeVar
 
 from paxos.machine.codec.hints import signature_of
 
-#: Without a number, the method is the first conversion.
+F = TypeVar("F", bound=Callable[..., None])
+
 CONVERT: Final = "upgrade_from"
 REVERSE: Final = "downgrade_to"
-_NAME: Final = re.compile(rf"{CONVERT}|({CONVERT}|{REVERSE})_\d+")
+#: In ``changes``, this name stands for the private attributes of all recipes that a class derives from.
+RECIPES: Final = "recipes"
+_NAME: Final = re.compile(rf"({CONVERT}|{REVERSE})_\d+")
 _MISSPELLED: Final = re.compile(r"(up|down)grade_?(from|to)_?v?\d*")
 
 
@@ -33,13 +37,93 @@ class Steps(NamedTuple):
     """Whether the conversion must fail if a value in ``drop`` differs from its default."""
 
 
+class Names(NamedTuple):
+    """The attributes and fields that one conversion or reverse may touch; see :func:`conversion`."""
+
+    renames: Mapping[str, str] = {}
+    changes: tuple[str, ...] = ()
+    drops: tuple[str, ...] = ()
+    restores: tuple[str, ...] = ()
+    """Only for a reverse: the names that its conversion has dropped."""
+    is_reverse: bool = False
+
+    def __str__(self) -> str:
+        given = {"renames": self.renames, "changes": self.changes, "drops": self.drops}
+        parts = [f"{key}={json.dumps(each, ensure_ascii=False)}" for key, each in given.items() if each]
+        return f"@paxos.conversion({', '.join(parts)})"
+
+    def allowing(self, more: Iterable[str]) -> Names:
+        """Returns a copy with more names in ``changes``."""
+        return self._replace(changes=(*dict.fromkeys([*self.changes, *more]),))
+
+
+def full_name(kind: str, field: str) -> str:
+    """Returns a name such as ``Order.price``. The state machine's own class has the empty name."""
+    return f"{kind}.{field}" if kind else field
+
+
+def conversion(
+    *, renames: Mapping[str, str] | None = None, changes: Iterable[str] = (), drops: Iterable[str] = ()
+) -> Callable[[F], F]:
+    """Names all existing data that a method such as ``upgrade_from_2`` touches. An upgrade refuses any other change.
+
+    A name is an attribute of the state machine, such as ``"orders"``, or a field of a class and its subclasses, such as
+    ``"Order.price"``. New attributes and fields need no name. The reverse ``downgrade_to_2`` inherits the names, and may add its
+    own ``changes`` and ``drops``. See docs/how-to/change-your-code.md.
+
+    :param renames: old and new names, as in ``{"Order.customer": "buyer"}``. The library moves the values, also in a rollback.
+    :param changes: the names that may get another value or type. The name of a table, a dict or a list allows added and
+        removed rows, but the fields of its rows need their own names. ``"recipes"`` names the content of the inherited recipes.
+    :param drops: the names whose values the new state does not get. The method can still read them from ``old``.
+    :raises TypeError: an argument has another form, or the method is not a conversion.
+    """
+    names = Names(dict(renames or {}), tuple(changes), tuple(drops))
+    given = [*names.renames, *names.renames.values(), *names.changes, *names.drops]
+    if isinstance(changes, str) or isinstance(drops, str) or not all(isinstance(each, str) for each in given):
+        raise TypeError('paxos.conversion takes lists of names, as in changes=["Order.price"]')
+    moved = {old: new.removeprefix(f"{old.rpartition('.')[0]}.") for old, new in names.renames.items()}
+
+    def mark(method: F) -> F:
+        if not is_step(method.__name__) or (moved and method.__name__.startswith(REVERSE)):
+            raise TypeError(f"{names} belongs on a method such as {CONVERT}_1, and not on {method.__name__}")
+        vars(method)["_paxos_names"] = Names(moved, (*sorted(names.changes),), (*sorted(names.drops),))
+        return method
+
+    return mark
+
+
+def written_names(owner: type, step: str) -> Names:
+    """Returns the names in the decorator of a method."""
+    return getattr(getattr(owner, step, None), "_paxos_names", Names())
+
+
+def names_of(owner: type, step: str) -> Names:
+    """Returns the names of a method. A reverse also has those of its conversion, in the other direction."""
+    own = written_names(owner, step)
+    if step.startswith(CONVERT):
+        return own
+    forward = written_names(owner, step.replace(REVERSE, CONVERT))
+    earlier = {full_name(old.rpartition(".")[0], new): old for old, new in forward.renames.items()}
+    renames = {new: old.rpartition(".")[2] for new, old in earlier.items()}
+    changes = (*(earlier.get(each, each) for each in forward.changes), *own.changes)
+    return Names(renames, changes, own.drops, forward.drops, is_reverse=True)
+
+
+def implied_reverses(owner: type) -> Iterator[str]:
+    """Yields the reverses that a class need not define, because their conversions only rename."""
+    for step in methods_of(owner):
+        names, reverse = written_names(owner, step), step.replace(CONVERT, REVERSE)
+        if names.renames and not (names.changes or names.drops or getattr(owner, reverse, None)):
+            yield reverse
+
+
 def is_step(name: str) -> bool:
     """Whether a name is that of a conversion, or of a reverse."""
     return _NAME.fullmatch(name) is not None
 
 
 def _number(name: str) -> int:
-    return 1 if name == CONVERT else int(name.rpartition("_")[2])
+    return int(name.rpartition("_")[2])
 
 
 def methods_of(owner: type) -> dict[str, Any]:
@@ -58,7 +142,9 @@ def check_methods(owner: type, *, on_disk: bool) -> None:
     methods = methods_of(owner)
     for name in filter(_MISSPELLED.fullmatch, dir(owner)):
         method = inspect.getattr_static(owner, name)
-        if not is_step(name) and _has_form(method) and (name[-1].isdigit() or "old" in signature_of(method).parameters):
+        if is_step(name) or not _has_form(method):
+            continue
+        if name == CONVERT or name[-1].isdigit() or "old" in signature_of(method).parameters:
             raise TypeError(f"{owner.__name__}.{name} would never run. Use a name such as {CONVERT}_1 or {REVERSE}_1")
     numbers = [_number(name) for name in methods if name.startswith(CONVERT)]
     for name, method in methods.items():
@@ -69,7 +155,7 @@ def check_methods(owner: type, *, on_disk: bool) -> None:
             raise TypeError(f"{what} must be a plain method: `def {name}(self, old: Any) -> None`")
         if not number or numbers.count(number) != 1:
             raise TypeError(
-                f"{what}: each number from 1 on belongs to exactly one conversion, and `{CONVERT}` has the number 1. "
+                f"{what}: each number from 1 on belongs to exactly one conversion. "
                 f"The reverse of {CONVERT}_2 is {REVERSE}_2"
             )
         if number - 1 not in numbers and number > (1 if on_disk else min(numbers)):
@@ -113,6 +199,10 @@ class Conversions:
         """Returns the reverse methods that are missing for a rollback to the state after ``count`` conversions."""
         return [f"{REVERSE}_{number}" for number in range(count + 1, self.count + 1) if number not in self._down]
 
+    def ends_within(self, later: Conversions) -> bool:
+        """Whether ``later`` code still has the last of these conversions, unedited."""
+        return self._checksums.get(self.count) == later._checksums.get(self.count)
+
     def check_count(self, new: Conversions) -> None:
         """Raises TypeError if ``new`` has fewer conversions: it could be older code, or newer code that deleted the methods."""
         if new.count < self.count:
@@ -132,11 +222,6 @@ class Conversions:
                 raise TypeError(
                     f"{later[checksum]} has run already, as conversion {number}. Give it that number again, and give higher "
                     "numbers only to conversions that have not run"
-                )
-            if new._up.get(number) == CONVERT:
-                raise TypeError(
-                    f"{CONVERT} has changed, but the state has had it already. If it is still the same conversion, name it "
-                    f"{CONVERT}_1: it does not run again. If it is a new one, name it {CONVERT}_{self.count + 1}"
                 )
             if number in new._up:
                 yield (

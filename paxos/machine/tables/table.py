@@ -63,6 +63,9 @@ class Table(BaseTable, MutableMapping[K, V]):
     def __reversed__(self) -> Iterator[K]:
         return store_of(self).scan(b"", None, True, True, False)
 
+    def _scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
+        return store_of(self).scan(low, high, reverse, keys, rows)
+
     def __repr__(self) -> str:
         rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _SHOWN)]
         return f"Table({{{', '.join(rows + ['...'] * (len(self) > _SHOWN))}}})"
@@ -130,10 +133,10 @@ class _Range(Generic[T]):
                 self._high = end if self._high is None else min(self._high, end)
 
     def __iter__(self) -> Iterator[T]:
-        return self._store.scan(self._low, self._high, self._reverse, *self._yields)
+        return self._mapping._scan(self._low, self._high, self._reverse, *self._yields)
 
     def __reversed__(self) -> Iterator[T]:
-        return self._store.scan(self._low, self._high, not self._reverse, *self._yields)
+        return self._mapping._scan(self._low, self._high, not self._reverse, *self._yields)
 
     def __len__(self) -> int:
         return sum(1 for _ in self._keys()) if self._low or self._high is not None else len(self._mapping)

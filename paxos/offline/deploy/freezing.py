@@ -14,7 +14,7 @@ from typing import Final
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
 from paxos.machine.codec.classes import type_name
 from paxos.machine.declarations import ClassRules
-from paxos.machine.deploy.conversion import check_conversion, needed_drops
+from paxos.machine.deploy.route import check_conversion
 from paxos.machine.deploy.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
 from paxos.machine.deploy.imported import is_installed, is_standard
 from paxos.machine.deploy.nondeterminism import checked_constants, refusal_of
@@ -134,23 +134,29 @@ def _way_forward(old: StateSpec, new: StateSpec) -> Iterator[str]:
     had.check_count(has)
     yield from (f"warning: {each}" for each in had.edits_in(has))
     steps = had.steps_to(has)
-    if schema_of(old)[STORAGE] == IN_ATTRIBUTES:
-        check_conversion(schema_of(old), new, steps)
+    check_conversion(schema_of(old), new, steps)
     yield from (f"{name} runs at the upgrade" for name in steps.up)
     if lacking := has.lacking_reverses(had.count):
         yield f"a rollback of this release would need {listed(lacking)}"
     elif steps.up:
         try:
-            list(_way_back(new, old))
+            if drop := _drops_back(new, old):
+                yield f"a rollback of this release would need `--drop {' --drop '.join(drop)}`"
         except TypeError as error:
+            if any(getattr(new.rules.owner, each, None) for each in has.steps_to(had).down):
+                raise TypeError(f"the upgrade tries the reverse, and would be refused: {error}") from None
             yield f"warning: a rollback of this release would be refused: {error}"
+
+
+def _drops_back(new: StateSpec, old: StateSpec) -> tuple[str, ...]:
+    """Returns the names that a rollback must drop. Raises TypeError if there can be no rollback."""
+    steps = conversions_in(schema_of(new)).steps_to(conversions_in(schema_of(old)))
+    return check_conversion(schema_of(new), old, steps, new.rules.owner, may_drop=True)
 
 
 def _way_back(new: StateSpec, old: StateSpec) -> Iterator[str]:
     """Yields a warning if only a rollback can return to earlier code. Raises TypeError if even a rollback cannot."""
-    steps = conversions_in(schema_of(new)).steps_to(conversions_in(schema_of(old)))
-    drop = schema_of(new)[STORAGE] == IN_ATTRIBUTES and needed_drops(schema_of(new), old, steps, new.rules.owner)
-    if drop or steps.down:
+    if conversions_in(schema_of(new)).steps_to(conversions_in(schema_of(old))).down or _drops_back(new, old):
         yield "warning: this earlier code lacks a field or a conversion, so it starts only after `paxos admin rollback`"
 
 

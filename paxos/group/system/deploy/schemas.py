@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from paxos.errors import ConfigError, SchemaDiffers, kind_title, listed
 from paxos.group.system.records import GroupSchema
 from paxos.logger import logger
-from paxos.machine.deploy.conversion import check_conversion, needed_drops
+from paxos.machine.deploy.route import check_conversion
 from paxos.machine.deploy.frozen import copies_of
 from paxos.machine.deploy.imported import file_of, is_standard
 from paxos.machine.deploy.schema import (
@@ -328,12 +328,8 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
                 continue
             for warning in had.edits_in(has) if code is live else ():
                 logger.warning("%s.%s", code.states[id_].rules.owner.__name__, warning)
-            steps = had.steps_to(has)
-            before = live.states[id_].rules.owner
-            if stored[STORAGE] == IN_ATTRIBUTES and may_drop:
-                drop += needed_drops(stored, code.states[id_], steps, before)
-            elif stored[STORAGE] == IN_ATTRIBUTES:
-                check_conversion(stored, code.states[id_], steps, before)
+            owner = live.states[id_].rules.owner
+            drop += check_conversion(stored, code.states[id_], had.steps_to(has), owner, may_drop=may_drop)
         return drop
 
     def _check_unfrozen(self, kind: str, id_: int, code: LiveCode) -> None:
