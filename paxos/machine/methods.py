@@ -24,7 +24,7 @@ from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import is_immutable
 from paxos.machine.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.machine.codec.hints import annotations_of, is_unpacked, signature_of
-from paxos.machine.codec.texts import brief, path_text, path_to
+from paxos.machine.codec.texts import brief, path_text, path_to, with_class
 from paxos.machine.tables._transaction import TRANSACTIONS
 
 _NO_DEFAULT: Final = inspect.Parameter.empty
@@ -255,10 +255,7 @@ def _shown(value: object) -> str:
 
 def _misfit_text(names: Sequence[str], misfit: Misfit) -> str:
     index, *steps = misfit.path
-    kind = type(misfit.value).__name__
-    shown = brief(misfit.value)
-    found = shown if shown == "None" else f"a {kind}" if shown.startswith("<") else f"the {kind} {shown}"
-    return f"the argument {names[index]}{path_text(steps)} must be {misfit.expected}, but is {found}"
+    return f"the argument {names[index]}{path_text(steps)} must be {misfit.expected}, but is {with_class(misfit.value)}"
 
 
 def parsed_head(head: bytes) -> tuple[str, list[str]]:

@@ -1,15 +1,20 @@
 from collections.abc import Callable, Iterable
-from typing import Any, final
+from typing import Any, Final, final
+
+#: The value of a misfit that is a missing field or key.
+ABSENT: Final[object]
 
 @final
 class Misfit:
     """The part of a value that does not fit its annotation."""
 
-    def __init__(self, value: object, expected: str) -> None: ...
+    def __init__(self, value: object, expected: str | None) -> None: ...
     @property
     def value(self) -> object: ...
     @property
-    def expected(self) -> str: ...
+    def expected(self) -> str | None:
+        """None: the path ends with an attribute that the object ``value`` must not have."""
+
     @property
     def path(self) -> list[Any]:
         """The steps to the part: the name of an attribute, or a list with one index or key."""
@@ -24,8 +29,8 @@ class Shape:
     def __init__(self, text: str) -> None: ...
     @property
     def text(self) -> str: ...
-    def instance(self, classes: tuple[type, ...], fields: dict[type, dict[str, Shape]]) -> Shape:
-        """Objects of these classes. ``fields`` has the shapes of the attributes, by the class of the object."""
+    def instance(self, classes: tuple[type, ...], fields: dict[type, Shape]) -> Shape:
+        """Objects of these classes. ``fields`` describes the attributes with :meth:`keys`, by the class of the object."""
 
     def union(self, choices: tuple[Shape, ...]) -> Shape: ...
     def literal(self, values: tuple[object, ...]) -> Shape: ...
@@ -34,8 +39,8 @@ class Shape:
         """Tuples of a fixed length."""
 
     def mapping(self, classes: tuple[type, ...], key: Shape, item: Shape) -> Shape: ...
-    def keys(self, items: dict[str, Shape], required: tuple[str, ...]) -> Shape:
-        """A TypedDict."""
+    def keys(self, items: dict[str, Shape], required: tuple[str, ...], is_open: bool) -> Shape:
+        """A TypedDict, or the attributes of an object. An open one may have further names."""
 
     def limited(self, inner: Shape, allows: Callable[[Any], bool]) -> Shape: ...
     def misfit(self, value: object) -> Misfit | None: ...

@@ -1,19 +1,28 @@
 # cython: language_level=3
 """Checks values against annotations. See the stub _shapes.pyi."""
 cimport cython
+from cpython.object cimport PyObject
 from paxos.machine.codec._objects cimport access_of
 
 cdef enum Sort:
     ANY, INSTANCE, UNION, LITERAL, ITEMS, POSITIONS, MAPPING, KEYS, LIMITED
 
+cdef struct Walk:
+    Py_ssize_t left     # steps
+    PyObject *seen      # NULL, or a dict of the parts that fit or are being checked
+
 #: The step budget of a check. Unions of recursive types backtrack at each level, so checking a wrong value could take forever.
 cdef Py_ssize_t STEPS = 1 << 27
+#: A row that needs more steps may have cycles. So its check begins again, and remembers the parts.
+cdef Py_ssize_t QUICK_STEPS = 1 << 12
 #: Ranges need their own limit, because a few bytes can encode a range of any length.
 cdef Py_ssize_t LONGEST_RANGE = 1 << 22
 #: Limits the recursion, because a shape can contain itself. Each of an argument's 100 levels may pass a few nested shapes.
 cdef int DEEPEST = 1000
 #: The only item of "a" is "a", without end. So the check goes only this much deeper inside a string.
 cdef int DEEPEST_IN_STRING = 12
+
+ABSENT = object()
 
 
 @cython.final
@@ -38,6 +47,7 @@ cdef class Shape:
     cdef Sort sort
     cdef readonly str text
     cdef object classes, parts, more, first_class
+    cdef bint is_open
 
     def __init__(self, str text not None):
         self.text = text
@@ -65,56 +75,73 @@ cdef class Shape:
     def mapping(self, tuple classes not None, Shape key not None, Shape item not None):
         return self.become(MAPPING, classes, key, item)
 
-    def keys(self, dict items not None, tuple required not None):
+    def keys(self, dict items not None, tuple required not None, bint is_open):
+        self.is_open = is_open
         return self.become(KEYS, (dict,), items, required)
 
     def limited(self, Shape inner not None, allows):
         return self.become(LIMITED, None, inner, allows)
 
     def misfit(self, value):
-        cdef Py_ssize_t left = STEPS
-        return self.check(value, 0, &left)
+        cdef Walk walk = Walk(STEPS, NULL)
+        return self.check(value, 0, &walk)
 
-    cdef Misfit check(self, object value, int depth, Py_ssize_t *left):
+    cdef inline Misfit check(self, object value, int depth, Walk *walk):
+        kind = type(value)
+        if kind is self.first_class and (kind is str or kind is int or kind is float or kind is bool):
+            walk.left -= 1
+            return None
+        if walk.seen == NULL:
+            return self.check_anew(value, depth, walk)
+        pair = self, <size_t><PyObject *>value
+        if pair in <dict>walk.seen:
+            return None
+        (<dict>walk.seen)[pair] = value     # so that no other object gets its address
+        cdef Misfit found = self.check_anew(value, depth, walk)
+        if found is not None:
+            del (<dict>walk.seen)[pair]
+        return found
+
+    cdef Misfit check_anew(self, object value, int depth, Walk *walk):
         cdef Misfit found
-        left[0] -= 1
-        if left[0] < 0:
+        walk.left -= 1
+        if walk.left < 0:
             return Misfit(value, "a value that takes less time to check")
         depth += 1
         if depth > DEEPEST:
-            return Misfit(value, self.text)
+            return Misfit(value, self.text if isinstance(value, str) else "nested less deeply")
         if self.sort == ANY:
             return None
         if self.sort == UNION:
-            return self.check_choices(value, depth, left)
+            return self.check_choices(value, depth, walk)
         if self.sort == LITERAL:
             for each in <tuple>self.parts:
                 if type(each) is type(value) and each == value:
                     return None
             return Misfit(value, self.text)
         if self.sort == LIMITED:
-            found = (<Shape>self.parts).check(value, depth, left)
+            found = (<Shape>self.parts).check(value, depth, walk)
             return found if found is not None or self.more(value) else Misfit(value, self.text)
         if not isinstance(value, self.classes):
             return Misfit(value, self.text)
         if self.sort == INSTANCE:
             fields = (<dict>self.more).get(type(value))
-            return None if fields is None else _check_fields(<dict?>fields, value, depth, left)
+            return None if fields is None else (<Shape?>fields).check_fields(value, depth, walk)
         if self.sort == ITEMS or self.sort == POSITIONS:
-            return self.check_items(value, depth, left)
-        return self.check_entries(value, depth, left)
+            return self.check_items(value, depth, walk)
+        return self.check_entries(value, depth, walk)
 
-    cdef Misfit check_choices(self, object value, int depth, Py_ssize_t *left):
+    cdef Misfit check_choices(self, object value, int depth, Walk *walk):
         cdef Misfit found, deepest = None
         for choice in <tuple>self.parts:
-            found = (<Shape?>choice).check(value, depth, left)
+            found = (<Shape?>choice).check(value, depth, walk)
             if found is None:
                 return None
             if found.path and (deepest is None or len(found.path) > len(deepest.path)):
                 deepest = found
         return deepest if deepest is not None else Misfit(value, self.text)
 
-    cdef Misfit check_items(self, object value, int depth, Py_ssize_t *left):
+    cdef Misfit check_items(self, object value, int depth, Walk *walk):
         cdef Misfit found
         cdef Py_ssize_t index = 0
         if self.sort == POSITIONS and tuple.__len__(value) != len(<tuple>self.parts):
@@ -124,21 +151,23 @@ cdef class Shape:
         if isinstance(value, str):
             depth = max(depth, DEEPEST - DEEPEST_IN_STRING)
         for item in tuple.__iter__(value) if self.sort == POSITIONS else value:
-            found = (<Shape?>(self.parts if self.sort == ITEMS else (<tuple>self.parts)[index])).check(item, depth, left)
+            found = (<Shape?>(self.parts if self.sort == ITEMS else (<tuple>self.parts)[index])).check(item, depth, walk)
             if found is not None:
                 return found if item is value else found.within([index])
             index += 1
         return None
 
-    cdef Misfit check_entries(self, object value, int depth, Py_ssize_t *left):
+    cdef Misfit check_entries(self, object value, int depth, Walk *walk):
         cdef Misfit found
         for key, item in type(value).items(value):      # the object may have an attribute `items`
             if self.sort == MAPPING:
-                if (<Shape>self.parts).check(key, depth, left) is not None:
+                if (<Shape>self.parts).check(key, depth, walk) is not None:
                     return Misfit(key, (<Shape>self.parts).text).within("keys()")
-                found = (<Shape>self.more).check(item, depth, left)
+                found = (<Shape>self.more).check(item, depth, walk)
             elif key in <dict>self.parts:
-                found = (<Shape?>(<dict>self.parts)[key]).check(item, depth, left)
+                found = (<Shape?>(<dict>self.parts)[key]).check(item, depth, walk)
+            elif self.is_open:
+                continue
             else:
                 return Misfit(key, f"one of the keys of {self.text}").within("keys()")
             if found is not None:
@@ -146,25 +175,43 @@ cdef class Shape:
         if self.sort == KEYS:
             for key in <tuple>self.more:
                 if key not in value:
-                    return Misfit(value, f"{self.text} with the key {key!r}")
+                    return Misfit(ABSENT, self.parts[key].text).within([key])
+        return None
+
+    cdef Misfit check_fields(self, object value, int depth, Walk *walk):
+        cdef list values = []
+        cdef tuple names = access_of(value).gather(value, values)
+        cdef Py_ssize_t index, known = 0
+        for index in range(len(names)):
+            shape = (<dict>self.parts).get(names[index])
+            if shape is not None:
+                known += 1
+                found = (<Shape?>shape).check(values[index], depth, walk)
+                if found is not None:
+                    return found.within(names[index])
+            elif not self.is_open:
+                return Misfit(value, None).within(names[index])
+        if known < len(<dict>self.parts):
+            for name in <tuple>self.more:
+                if name not in names:
+                    return Misfit(ABSENT, self.parts[name].text).within(name)
         return None
 
 
-cdef Misfit _check_fields(dict fields, object value, int depth, Py_ssize_t *left):
-    cdef Misfit found
-    cdef list values = []
-    for name, each in zip(access_of(value).gather(value, values), values):
-        shape = fields.get(name)
-        if shape is not None:
-            found = (<Shape?>shape).check(each, depth, left)
-            if found is not None:
-                return found.within(name)
-    return None
+cdef misfit_in_row(shape, row):
+    """Like Shape.misfit, but the value may contain itself."""
+    cdef Walk walk = Walk(QUICK_STEPS, NULL)
+    if (<Shape?>shape).check(row, 0, &walk) is None:
+        return None
+    seen = {}
+    walk = Walk(STEPS, <PyObject *>seen)
+    return (<Shape>shape).check(row, 0, &walk)
 
 
 @cython.boundscheck(True)
 cpdef first_misfit(tuple shapes, values):
-    cdef Py_ssize_t index = 0, left = STEPS
+    cdef Py_ssize_t index = 0
+    cdef Walk walk = Walk(STEPS, NULL)
     cdef Misfit found
     cdef Shape shape
     for value in values:
@@ -173,7 +220,7 @@ cpdef first_misfit(tuple shapes, values):
         if type(value) is shape.first_class and not <dict>shape.more:       # the usual case: a class without fields
             continue
         try:
-            found = shape.check(value, 0, &left)
+            found = shape.check(value, 0, &walk)
         except (MemoryError, RecursionError):
             raise                       # other nodes may have other limits
         except Exception as error:      # a check runs methods such as __iter__, which may fail on an incomplete object

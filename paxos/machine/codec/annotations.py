@@ -99,6 +99,8 @@ def _allows(limits: list[tuple[str, Any]]) -> Callable[[Any], bool]:
 class Annotations:
     """The annotations of a state machine, and all types that they reach. The methods raise TypeError for invalid ones."""
 
+    _allows_extras = False  # whether a TypedDict may have further keys
+
     def __init__(self) -> None:
         #: The classes of the objects and of the enums, in the order in which they were found.
         self.classes: dict[type, None] = {}
@@ -112,7 +114,7 @@ class Annotations:
         self.abstract: list[tuple[type, AnnotationSite]] = []
         #: The classes that the arguments of commands may contain, each with the first such site.
         self.in_commands: dict[type, AnnotationSite] = {}
-        self._checked: dict[type, dict[str, Shape]] = {}  # the fields that are checked in arguments
+        self._checked: dict[type, Shape] = {}  # the fields that are checked in arguments
         self._named: dict[tuple[object, bool, bool], Shape] = {}  # memoized: a named annotation may be recursive
 
     def copy(self) -> Annotations:
@@ -237,7 +239,7 @@ class Annotations:
             qualifiers = {key: _need(hint) for key, hint in hints.items()}
             required = [key for key in hints if qualifiers[key] is typing.Required or key in kind.__required_keys__]
             required = [key for key in required if qualifiers[key] is not typing.NotRequired]
-            shape.keys(items, tuple(required))
+            shape.keys(items, tuple(required), self._allows_extras)
             self.fields[kind] = {
                 key: item if key in required else Shape(f"NotRequired[{item.text}]") for key, item in items.items()
             }
@@ -269,10 +271,13 @@ class Annotations:
                 self.shape(each, site)
         for hint in description.private:
             self.shape(hint, site)
-        shapes = {name: self._field(description, name, site) for name in description.fields}
-        self.fields[kind] = shapes
-        if not description.validates and not issubclass(kind, tuple):
-            self._checked[kind] = shapes
+        self.fields[kind] = {name: self._field(description, name, site) for name in description.fields}
+        if not issubclass(kind, tuple):
+            self._check_attributes(description)
+
+    def _check_attributes(self, description: Description) -> None:
+        if not description.validates:
+            self._checked[description.kind] = Shape("").keys(self.fields[description.kind], (), True)
 
     def _field(self, description: Description, name: str, site: AnnotationSite) -> Shape:
         shape = self.shape(description.fields[name], site.within(f"{description.kind.__name__}.{name}"))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
+import functools
 import inspect
 import zlib
 from collections import Counter, OrderedDict, deque
@@ -80,6 +81,17 @@ def _forms_for(classes: ClassCodec, kind: Any) -> dict[str, Form]:
         with contextlib.suppress(Unstorable):  # an unstorable default is code, and never a part of a row
             fields[field] = scratch.encode_row(defaults[field]())
     return scratch.forms | {name: Form(fields, classes.types_of(kind), (*traits,))}
+
+
+@functools.lru_cache(maxsize=1024)
+def comes_back_alike(kind: type, names: tuple[str, ...]) -> bool:
+    """Whether a decoded copy of an object with these names in its ``__dict__`` has all its attributes, in the same order."""
+    description = describe(kind)
+    if description.transient or description.cached & {*description.slots} or description.skipped.intersection(names):
+        return False
+    fields = () if issubclass(kind, tuple) else [each for each in description.fields if each not in description.slots]
+    first = tuple(each for each in fields if each in names or each in description.defaults)
+    return names[: len(first)] == first
 
 
 class RowCodec(Codec):

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from paxos.machine.codec._checksum import Checksum
 from paxos.machine.codec._objects import attributes
+from paxos.machine.codec._shapes import ABSENT
 from paxos.machine.codec.classes import name_of_member, type_name
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.leaves import leaf_of
@@ -42,6 +43,14 @@ def brief(value: Any) -> str:
     if _is_short(value) or isinstance(value, enum.Enum):
         return exact(value)
     return f"<{type(value).__name__}>"
+
+
+def with_class(value: object) -> str:
+    """Returns a text such as ``the int 3``, for the value of a misfit."""
+    if value is ABSENT:
+        return "missing"
+    kind, shown = type(value).__name__, brief(value)
+    return shown if shown == "None" else f"a {kind}" if shown.startswith("<") else f"the {kind} {shown}"
 
 
 def path_text(steps: Iterable[Any]) -> str:

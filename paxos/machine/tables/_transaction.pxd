@@ -6,6 +6,7 @@ from paxos.machine.codec._values cimport Codec
 @cython.final
 cdef class TableTransaction:
     cdef readonly dict tables
+    cdef public Py_ssize_t least_room
     cdef bint has_node
     cdef uint64_t written
     cdef Codec codec
@@ -15,12 +16,11 @@ cdef class TableTransaction:
 
     # Of the open transaction:
     cdef unsigned long thread   # 0: none is open
-    cdef list held              # all rows that the transaction has used
-    cdef list recent            # the mutable rows used since the last nested command began
-    cdef dict reachable         # used as a set: the mutable rows that the command may still reference
-    cdef dict asked             # the mutable rows that a nested query has used, with their bytes at that time; or None
+    cdef list used              # the stores whose rows the transaction has used
+    cdef list watches           # one for each nested call that is running
+    cdef Py_ssize_t room        # the weight of the rows that may still be held before the next release
     cdef list deferred          # actions to run after the commit; None: actions run at once
-    cdef Py_ssize_t changes
+    cdef Py_ssize_t changes     # counts the assigned rows and the deferred actions
     cdef uint64_t checksum_before
     cdef object half_done       # the name and the exception of a nested command that has raised after a change
 
@@ -30,7 +30,8 @@ cdef class TableTransaction:
     cpdef int commit(self, machine) except -1
     cpdef int undo(self, machine) except -1
     cdef int end(self) except -1
-    cdef int note_changes(self, list rows) except -1
+    cdef int release(self) except -1
+    cdef bytes encoded_arguments(self, tuple args, dict kwargs)
     cdef object nested(self, function, machine, tuple args, dict kwargs)
     cdef object nested_query(self, function, machine, tuple args, dict kwargs)
     cdef dict attributes_of(self, machine)

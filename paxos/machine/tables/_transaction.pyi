@@ -3,6 +3,7 @@ from typing import Any, Final, Self, TypeVar, final
 
 from typing_extensions import disjoint_base
 
+from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.row_codec import RowCodec
 from paxos.machine.tables._rows import Rows
 
@@ -13,16 +14,22 @@ TRANSACTIONS: Final[dict[int, TableTransaction]]
 
 @final
 class RowStore:
-    """The storage behind a table. ``name`` looks like ``Shop.products``."""
+    """The storage behind a table. ``name`` looks like ``Shop.products``. Without a ``shape``, all rows fit."""
 
     rows: Final[Rows]
     codec: Final[RowCodec]
     name: Final[str]
     key_type: Final[Any]
     def __init__(
-        self, transaction: TableTransaction, name: str, key_type: Any, key_text: str, codec: RowCodec
-    ) -> None: ...
-    def load(self, rows: Rows) -> None: ...
+        self, transaction: TableTransaction, name: str, key_type: Any, key_text: str, codec: RowCodec,
+        shape: Shape | None = None,
+    ) -> None: ...  # fmt: skip
+    def load(self, rows: Rows, codec: RowCodec | None = None) -> None:
+        """Replaces the content, which no undo brings back. An open transaction must not have used a row of the table."""
+
+    def misfit(self, key: bytes, row: object) -> str:
+        """Returns where and why a row does not fit the annotation of the table, or an empty text."""
+
     def bound(self, key: object, is_prefix: bool) -> bytes: ...
     def scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
         """Yields keys, rows, or pairs of both, from ``low`` on and before ``high``."""
@@ -50,6 +57,8 @@ class TableTransaction:
     It keeps no reference to the state machine, because that would keep the state machine alive for ever.
     """
 
+    least_room: int
+    """About how many bytes of rows are held between two releases. Only tests change it. Below 0, each use of a row releases."""
     def __init__(self, codec: RowCodec, exempt: frozenset[str]) -> None: ...
     @property
     def tables(self) -> dict[str, Any]: ...

@@ -4,32 +4,41 @@
 A transaction holds each row that its command uses, as an object and with its earlier bytes. Inserts and deletes take effect
 immediately, so that ranges and lengths are right. A mutable row is encoded at the commit. The other attributes are immutable, so
 a copy of their dict is enough to restore them. Sums wrap around on purpose.
+
+From time to time, a long transaction *releases* the rows that its code can no longer reach: it stores them, and forgets their
+objects. Reference counts decide this, and they differ between Pythons. So no outcome may depend on what was released.
 """
 cimport cython
 from cpython.dict cimport PyDict_GetItemWithError
 from cpython.list cimport PyList_SetSlice
 from cpython.object cimport PyObject
 from libc.stdint cimport uint64_t
+from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
+from paxos.machine.codec._shapes cimport misfit_in_row
 from paxos.machine.codec._values cimport Codec, is_scalar
-from paxos.machine._checksums cimport joined_checksum
+from paxos.machine._checksums cimport checksum_of_bytes, joined_checksum
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.machine.tables._keys cimport decode_key, encode_key
 from paxos.machine.tables._rows cimport Rows
 
 import zlib
 from functools import partial
+from weakref import getweakrefcount
 
 from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.texts import brief, path_to
+from paxos.machine.codec.row_codec import comes_back_alike
+from paxos.machine.codec.texts import brief, path_text, path_to, with_class
 from paxos.machine.tables._keys import check_zones, encode_bound, has_datetimes
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
+    Py_ssize_t references "Py_REFCNT"(PyObject *value)
     unsigned long PyThread_get_thread_ident()
 
 cdef enum:
-    FEW = 256       # up to this many rows, a nested command first checks all rows for changes
-    EDGE = 32       # above FEW rows, it checks only the first and last EDGE rows, and the recently used ones
+    ROOM = 0x80000  # the weight of the rows between two releases
+    WEIGHT = 512    # of a held row, in addition to its bytes
+    CONSTANT = 64   # an immutable object with more references is a constant, such as a default, and holds no row
     LARGE = 100_000 # bytes; a slow-call warning names the table of a row this large
 
 cdef object MISSING = object()
@@ -44,19 +53,16 @@ TRANSACTIONS = {}
 @cython.no_gc
 @cython.freelist(16)
 cdef class HeldRow:
-    """A row that the open transaction has used. In `before`, `stored` and `seen`, None means that the row is absent."""
+    """A row that the open transaction uses. In `before` and `stored`, None means that the row is absent."""
 
     cdef RowStore store
     cdef bytes key
     cdef object row             # or MISSING
-    cdef bytes before, stored   # the row's bytes in the table before the transaction, and now
-    cdef bytes seen             # the row's bytes at the last call of note_changes
-    cdef Py_ssize_t added       # for a new key: the value of `additions` when the key was added
-    cdef bint is_mutable, is_recent
+    cdef bytes before, stored   # the row's bytes in the table before it was held, and now
+    cdef bint is_mutable
 
     cdef str location(self, part):
-        key = decode_key(self.store.key_type, self.key)
-        return f"{self.store.name}[{key if isinstance(key, tuple) else brief(key)!s:.100}]{path_to(part, self.row)}"
+        return self.store.location(self.key) + path_to(part, self.row)
 
     cdef note_size(self):
         cdef Py_ssize_t size = len(self.stored or self.before or b"")
@@ -70,6 +76,113 @@ cdef class HeldRow:
         except Unstorable as error:
             raise TypeError(f"{self.location(error.value)} {error}") from None
 
+    cdef bytes checked(self, list shared):
+        """Returns the bytes to store. Raises TypeError if the transaction has changed the row, and it does not fit."""
+        cdef bytes data = self.encoded(shared) if self.is_mutable else self.stored
+        if data is not None and data != self.before and (why := self.store.misfit(self.key, self.row)):
+            if self.store.original is None or data != self.store.original.get(self.key):
+                raise TypeError(why)
+        return data
+
+    cdef int write(self, bytes data) except -1:
+        if data != self.stored:
+            self.store.rows.swap(self.key, data)
+            self.stored = data
+        return 0
+
+    cdef bint release(self) except -1:
+        """Stores and forgets the row, if no code can tell. Returns whether it did."""
+        try:
+            if self.is_mutable and _is_in_reach(self):
+                return False
+            data = self.checked(None)
+        except Exception:       # the code may still correct the row, or else the commit raises this again
+            return False
+        if data != self.before:
+            self.store.keep_original()
+        self.write(data)
+        for watch in self.store.transaction.watches:
+            (<Watch>watch).remove(self, data)
+        del self.store.held[self.key]
+        self.note_size()
+        return True
+
+
+cdef bint _is_in_reach(HeldRow held) except -1:
+    """Whether something outside a row refers to a part of it, or whether a decoded copy would differ from it."""
+    cdef ContentAccess access
+    cdef list waiting = [held.row]
+    cdef dict parts = {}        # by address
+    cdef Py_ssize_t outside = 0
+    while waiting:
+        part = waiting.pop()
+        if is_scalar(part) or isinstance(part, type):
+            continue
+        access = access_of(part)
+        if access.leaf >= 0 or access.is_enum:
+            continue
+        if <size_t><PyObject *>part not in parts:
+            if access.is_value and references(<PyObject *>part) > CONSTANT and not held.store.codec.mutable_parts(part):
+                continue
+            own = PyObject_GenericGetDict(part, NULL) if access.has_dict else ()
+            if getweakrefcount(part) or not comes_back_alike(type(part), tuple(own)):
+                return True
+            if access.has_dict and references(<PyObject *>own) > 2:     # somebody has kept vars(part)
+                return True
+            parts[<size_t><PyObject *>part] = part
+            access.gather(part, waiting)
+            if access.container is not None:
+                waiting.extend(access.container.items(part))
+        outside -= 1
+    for part in parts.values():
+        outside += references(<PyObject *>part) - 2     # 2 = the dict and the variable
+    return outside != 0
+
+
+@cython.final
+@cython.internal
+cdef class Watch:
+    """Finds out whether a nested call changes the attributes, or the rows that it fetches or assigns.
+
+    It sums up how the checksums of the rows change. The sum is the same, no matter how often a row is released in between.
+    """
+
+    cdef TableTransaction transaction
+    cdef Py_ssize_t changes
+    cdef dict attributes
+    cdef set rows
+    cdef uint64_t total
+    cdef bint is_unsure
+
+    def __cinit__(self, TableTransaction transaction, machine):
+        self.transaction, self.changes, self.rows = transaction, transaction.changes, set()
+        self.attributes = transaction.attributes_of(machine)
+
+    cdef uint64_t checksum(self, HeldRow held, bytes data) except? 0:
+        try:
+            data = held.key + (data or held.encoded(None))
+        except TypeError:       # the code may still correct the row
+            self.is_unsure = True
+            return 0
+        return joined_checksum(checksum_of_bytes(<char *>data, len(data)), held.store.weight)
+
+    cdef add(self, HeldRow held, bytes data):
+        if held.is_mutable and held not in self.rows:
+            self.total -= self.checksum(held, data)
+            self.rows.add(held)
+
+    cdef remove(self, HeldRow held, bytes data):
+        if held in self.rows:
+            self.total += self.checksum(held, data) if held.is_mutable else 0
+            self.rows.remove(held)
+
+    cdef bint sees_change(self, machine) except -1:
+        if self.transaction.changes != self.changes or self.transaction.differs(machine, self.attributes):
+            return True
+        for held in [*self.rows]:
+            self.remove(held, None)
+        return self.total != 0 or self.is_unsure
+
 
 @cython.final
 cdef class RowStore:
@@ -82,46 +195,70 @@ cdef class RowStore:
     cdef str key_text
     cdef uint64_t weight        # makes the checksums of two tables with the same rows differ
     cdef bint has_datetimes
-    cdef dict held              # by the encoded key
-    cdef Py_ssize_t additions
+    cdef object shape
+    cdef Py_ssize_t additions, loops
 
-    def __init__(self, TableTransaction transaction not None, name, key_type, str key_text, Codec codec not None):
+    # Of the open transaction:
+    cdef bint used
+    cdef dict held              # by the encoded key
+    cdef Rows original          # the rows as they were at the beginning; None until a changed row is released
+    cdef Rows added             # for each key that was added during a loop: the value of `additions` then; or None
+
+    def __init__(self, TableTransaction transaction not None, name, key_type, str key_text, Codec codec not None, shape=None):
         self.transaction, self.name, self.key_type, self.key_text, self.codec = transaction, name, key_type, key_text, codec
-        self.rows, self.held, self.has_datetimes = Rows(), {}, has_datetimes(key_type)
+        self.rows, self.held, self.has_datetimes, self.shape = Rows(), {}, has_datetimes(key_type), shape
         self.weight = zlib.crc32(name.rpartition(".")[2].encode()) | 1
 
-    def load(self, Rows rows not None):
-        self.rows = rows
+    def load(self, Rows rows not None, Codec codec=None):
+        self.rows, self.codec = rows, codec or self.codec
 
     def is_used(self):
-        return bool(self.held)
+        return self.used
+
+    cpdef str misfit(self, bytes key, row):
+        if self.shape is None or (found := misfit_in_row(self.shape, row)) is None:
+            return ""
+        where = self.location(key) + path_text(found.path)
+        if found.expected is None:
+            return f"{where} is not a field of {type(found.value).__name__}. Correct the name, or annotate it in that class"
+        return f"{where} is {with_class(found.value)}, but must be {found.expected}. Store such a value, or change the annotation"
+
+    cdef str location(self, bytes encoded):
+        key = decode_key(self.key_type, encoded)
+        return f"{self.name}[{key if isinstance(key, tuple) else brief(key)!s:.100}]"
 
     def bound(self, key, bint is_prefix):
         return self.encoded(key, True, is_prefix)
 
     def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows):
         cdef Py_ssize_t additions = self.additions
-        cdef HeldRow held
         cdef bytes key, data
-        cdef tuple found = self.rows.before(high) if reverse else self.rows.after(low, True)
-        while found is not None:
-            key, data = found
-            if (key < low) if reverse else (high is not None and key >= high):
-                return
-            # Skip the keys that were added during the loop, or the loop might never end.
-            if self.transaction.is_open():
-                held = self.held.get(key)
-                is_new = held is not None and held.added > additions
-            elif self.additions != additions:
-                raise RuntimeError(f"{self.name} got a new key during a loop outside of a command. Loop over a list")
-            else:
-                is_new = data == PENDING
-            if not is_new:
-                if keys and rows:
-                    yield decode_key(self.key_type, key), self.fetch(key, data)
+        cdef tuple found = self.visible().before(high) if reverse else self.visible().after(low, True)
+        self.loops += 1
+        try:
+            while found is not None:
+                key, data = found
+                if (key < low) if reverse else (high is not None and key >= high):
+                    return
+                # Skip the keys that were added during the loop, or the loop might never end.
+                if self.transaction.is_open():
+                    is_new = self.added is not None and int.from_bytes(self.added.get(key) or b"", "little") > additions
+                elif self.additions != additions:
+                    raise RuntimeError(f"{self.name} got a new key during a loop outside of a command. Loop over a list")
                 else:
-                    yield self.fetch(key, data) if rows else decode_key(self.key_type, key)
-            found = self.rows.before(key) if reverse else self.rows.after(key, False)
+                    is_new = data == PENDING
+                if not is_new:
+                    if keys and rows:
+                        yield decode_key(self.key_type, key), self.fetch(key, data)
+                    else:
+                        yield self.fetch(key, data) if rows else decode_key(self.key_type, key)
+                found = self.visible().before(key) if reverse else self.visible().after(key, False)
+        finally:
+            self.loops -= 1
+
+    cdef inline Rows visible(self):
+        """Other threads do not see the released rows, which may still be undone."""
+        return self.rows if self.original is None or self.transaction.is_open() else self.original
 
     cdef bytes encoded(self, key, bint is_bound=False, bint is_prefix=False):
         try:
@@ -138,7 +275,7 @@ cdef class RowStore:
         cdef HeldRow held = self.held.get(key) if is_open else None
         if held is None:
             if data is None:
-                data = self.rows.get(key)
+                data = self.visible().get(key)
             if not data:
                 return MISSING
             row = self.codec.read_row(data)
@@ -146,10 +283,13 @@ cdef class RowStore:
                 return row
             held = self.hold(key, data)
             held.row, held.is_mutable = row, not is_scalar(row)
-        if self.transaction.asked is not None and held.is_mutable and held not in self.transaction.asked:
-            self.transaction.asked[held] = held.encoded(None)
-        self.note_use(held)
-        return held.row
+        else:
+            row, data = held.row, None
+        for watch in self.transaction.watches:
+            (<Watch>watch).add(held, data)
+        if self.transaction.room < 0:
+            self.transaction.release()
+        return row
 
     cdef int assign(self, bytes key, row) except -1:
         cdef bint is_mutable = row is not MISSING and not is_scalar(row)
@@ -170,34 +310,44 @@ cdef class RowStore:
             held = self.hold(key, old)
         if old is None:
             self.additions += 1
-            held.added = self.additions
+            if self.loops:
+                self.added = self.added or Rows()
+                self.added.swap(key, int_bytes(self.additions))
         held.row, held.stored, held.is_mutable = row, data, is_mutable
         self.transaction.changes += 1
-        return self.note_use(held)
+        return self.transaction.release() if self.transaction.room < 0 else 0
 
     cdef int assign_alone(self, bytes key, row) except -1:
         """Stores or deletes a row outside a transaction, as a unit test does."""
         if self.transaction.has_node or self.transaction.queries or self.transaction.thread:
             raise TypeError(f"{self.name} must be equal on all nodes, so only a command, wake() or a conversion may change it")
         cdef HeldRow held = HeldRow.__new__(HeldRow)
-        held.store, held.key, held.row = self, key, row
-        if self.rows.swap(key, None if row is MISSING else held.encoded([])) is None:
+        held.store, held.key, held.row, held.is_mutable = self, key, row, row is not MISSING
+        if self.rows.swap(key, held.checked(None)) is None:
             self.additions += 1
         return 0
 
     cdef HeldRow hold(self, bytes key, bytes data):
         cdef HeldRow held = HeldRow.__new__(HeldRow)
         held.store, held.key = self, key
-        held.before = held.stored = held.seen = data
-        self.transaction.held.append(held)
+        held.before = held.stored = data
+        if not self.used:
+            self.transaction.used.append(self)
+            self.used = True
         self.held[key] = held
+        self.transaction.room -= WEIGHT + len(data or b"")
         return held
 
-    cdef int note_use(self, HeldRow held) except -1:
-        if held.is_mutable and not held.is_recent:
-            held.is_recent = True
-            self.transaction.recent.append(held)
-        return 0
+    cdef Rows undone(self, Rows rows):
+        cdef HeldRow held
+        for held in self.held.values():
+            if held.stored is not held.before:
+                rows.swap(held.key, held.before)
+        return rows
+
+    cdef keep_original(self):
+        if self.original is None:
+            self.original = self.undone(self.rows.copy())
 
 
 cdef class BaseTable:
@@ -211,10 +361,10 @@ cdef class BaseTable:
         self.store = store
 
     def __len__(self):
-        return self.store.rows.count
+        return self.store.visible().count
 
     def __contains__(self, key):
-        data = self.store.rows.get(self.store.encoded(key))
+        data = self.store.visible().get(self.store.encoded(key))
         return data is not None and (data != PENDING or self.store.transaction.is_open())
 
     def __getitem__(self, key):
@@ -253,20 +403,32 @@ cdef int _store_rows(list rows) except -1:
     cdef HeldRow held, other
     cdef dict holders = None    # by address: a mutable object with several references, and its row
     for held in rows:
-        if not held.is_mutable:
-            continue
         shared = []
-        data = held.encoded(shared)
+        data = held.checked(shared)
         for part in shared:
             holders = holders or {}
             _, other = holders.setdefault(<size_t><PyObject *>part, (part, held))
             if other is not held:
                 raise TypeError(f"{other.location(part)} and {held.location(part)} are one {type(part).__name__} object, but "
                                 "rows are stored apart. Store the key of the other row, or a copy from copy.deepcopy()")
-        if data != held.stored:
-            held.store.rows.swap(held.key, data)
-            held.stored = data
+        held.write(data)
     return 0
+
+
+cdef int _store_all(list rows) except -1:
+    try:
+        return _store_rows(rows)
+    except Exception:       # raised again below: the order of the rows depends on the releases, but the error must not
+        rows.sort(key=_place)
+    return _store_rows(rows)
+
+
+cdef list _held_in(list stores):
+    return [held for store in stores for held in (<RowStore>store).held.values()]
+
+
+cdef tuple _place(HeldRow held):
+    return held.store.name, held.key
 
 
 @cython.final
@@ -275,7 +437,7 @@ cdef class TableTransaction:
 
     def __init__(self, Codec codec not None, frozenset exempt not None):
         self.codec, self.exempt, self.tables, self.attributes = codec, exempt, {}, {}
-        self.held, self.recent, self.reachable = [], [], {}
+        self.used, self.watches, self.least_room = [], [], ROOM
 
     def join_node(self):
         self.has_node, self.written = True, 0
@@ -301,7 +463,7 @@ cdef class TableTransaction:
         if self.thread:
             raise RuntimeError(f"two commands of one {type(machine).__name__} object run at once. Use it on one thread")
         self.accept_attributes(machine)
-        self.deferred = [] if defers else None
+        self.deferred, self.room = [] if defers else None, self.least_room
         self.checksum_before, self.thread = self.checksum(), PyThread_get_thread_ident()
         return 0
 
@@ -310,10 +472,10 @@ cdef class TableTransaction:
             name, error = self.half_done
             raise RuntimeError(
                 f"{name} has raised {type(error).__name__} after a change, and its caller went on. A nested command is not "
-                f"undone by itself: check before any change, or let the exception pass" + (len(self.held) > FEW) *
-                ". The change may also be the caller's, to a row that it got long before. Take that row from its table again"
+                "undone by itself: check before any change, or let the exception pass. A change of an argument counts, too, "
+                "and so does an argument or a row that cannot be stored"
             ) from error
-        _store_rows(self.held)
+        _store_all(_held_in(self.used))
         self.accept_attributes(machine)
         cdef list actions = self.deferred
         cdef uint64_t change = self.checksum() - self.checksum_before
@@ -326,23 +488,32 @@ cdef class TableTransaction:
         return 0
 
     cpdef int undo(self, machine) except -1:
-        cdef HeldRow held
+        cdef RowStore store
         if not self.is_open():
             return 0
-        for held in self.held:
-            if held.stored is not held.before:
-                held.store.rows.swap(held.key, held.before)
+        for store in self.used:
+            store.rows = store.undone(store.rows) if store.original is None else store.original
         self.reset_attributes(machine)
         return self.end()
 
     cdef int end(self) except -1:
+        cdef RowStore store
         self.thread, self.deferred, self.half_done = 0, None, None
-        for held in self.held:
-            (<HeldRow>held).store.held.clear()
-            (<HeldRow>held).note_size()
-        self.reachable.clear()
-        PyList_SetSlice(self.recent, 0, len(self.recent), ())       # `del` would make a slice object
-        PyList_SetSlice(self.held, 0, len(self.held), ())
+        for store in self.used:
+            store.used, store.original, store.added = False, None, None
+            for held in store.held.values():
+                (<HeldRow>held).note_size()
+            store.held.clear()
+        PyList_SetSlice(self.used, 0, len(self.used), ())       # `del` would make a slice object
+        return 0
+
+    cdef int release(self) except -1:
+        """Releases what it can. The more rows stay, the later it tries again, so that the time stays linear."""
+        cdef HeldRow held
+        self.room = self.least_room
+        for held in _held_in(self.used):
+            if not held.release() and self.least_room >= 0:
+                self.room += WEIGHT + len(held.stored)
         return 0
 
     def run(self, machine, call):
@@ -377,7 +548,7 @@ cdef class TableTransaction:
         return self.run(machine, partial(function, machine, *args, **kwargs))
 
     def ask(self, function, machine, tuple args, dict kwargs):
-        if self.is_open() and self.asked is None and self.deferred is not None:
+        if self.is_open() and self.deferred is not None:
             return self.nested_query(function, machine, args, kwargs)
         if self.thread or self.has_node or self.queries:
             return function(machine, *args, **kwargs)
@@ -405,59 +576,37 @@ cdef class TableTransaction:
 
     cdef object nested(self, function, machine, tuple args, dict kwargs):
         """Runs a nested command, and notes if it raises after a change. No savepoint: the caller may hold the same rows."""
-        if len(self.held) <= FEW:
-            self.note_changes([*self.reachable])
-        else:       # check only both ends, to avoid quadratic time when the caller holds many rows
-            edges = self.held[:EDGE] + self.held[len(self.held) - EDGE:]
-            self.note_changes([each for each in edges if each in self.reachable])
-        cdef Py_ssize_t changes = self.changes
-        cdef dict attributes = self.attributes_of(machine)
+        cdef Watch watch = Watch(self, machine)
+        cdef bytes arguments = self.encoded_arguments(args, kwargs)
+        self.watches.append(watch)
         try:
             return function(machine, *args, **kwargs)
         except BaseException as error:
-            self.note_changes([*self.reachable])
-            if self.half_done is None and (self.changes != changes or self.differs(machine, attributes)):
-                self.half_done = function.__qualname__, error
+            if arguments is None or arguments != self.encoded_arguments(args, kwargs) or watch.sees_change(machine):
+                self.half_done = self.half_done or (function.__qualname__, error)
             raise
+        finally:
+            self.watches.pop()
+
+    cdef bytes encoded_arguments(self, tuple args, dict kwargs):
+        try:
+            return self.codec.encode_result([each for each in (*args, *kwargs.values()) if not is_scalar(each)], False)
+        except Unstorable:
+            return None
 
     cdef object nested_query(self, function, machine, tuple args, dict kwargs):
         """Runs a query inside a command, and rejects any change. Outside a command, rows are copies, so changes are harmless."""
-        cdef Py_ssize_t changes = self.changes
-        cdef dict attributes = self.attributes_of(machine), asked = {}
-        self.asked = asked
+        cdef Watch watch = Watch(self, machine)
+        self.watches.append(watch)
         try:
             return function(machine, *args, **kwargs)
         finally:
-            self.asked = None
-            rows_differ = any([
-                (<HeldRow>held).encoded(None) != data for held, data in asked.items() if (<HeldRow>held).is_mutable
-            ])
-            if rows_differ or self.changes != changes or self.differs(machine, attributes):
-                error = TypeError(f"the query {function.__qualname__} changes the state within a command. Let it change a copy")
+            self.watches.pop()
+            if watch.sees_change(machine):
+                error = TypeError(f"the query {function.__qualname__} changes the state within a command. Let it change a copy"
+                                  + watch.is_unsure * ". A row that cannot be stored counts as changed")
                 self.half_done = function.__qualname__, error
                 raise error
-
-    cdef int note_changes(self, list rows) except -1:
-        """Counts the in-place changes to these rows and to the recently used rows."""
-        cdef HeldRow held
-        rows, self.recent = rows + self.recent, []
-        for held in rows:
-            held.is_recent = False
-            if not held.is_mutable:
-                continue
-            shared = []
-            try:
-                data = held.encoded(shared)
-            except TypeError:       # unstorable now, but the command may fix the row before the commit
-                data, shared = None, [held.row]
-            if data is None or data != held.seen:
-                held.seen = data
-                self.changes += 1
-            if shared:
-                self.reachable[held] = None
-            else:
-                self.reachable.pop(held, None)
-        return 0
 
     # -- the other attributes
 

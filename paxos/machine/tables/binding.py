@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import weakref
 
+from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import describe, is_table, object_annotations
 from paxos.machine.codec.row_codec import RowCodec
@@ -12,7 +13,8 @@ from paxos.machine.declarations import rules_of
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import in_transaction
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, TableTransaction
-from paxos.machine.tables.declared import key_hint, key_type, of_recipes, text_of
+from paxos.machine.tables.declared import key_hint, key_type, of_recipes, row_hint, text_of
+from paxos.machine.tables.row_shapes import RowShapes
 from paxos.machine.tables.table import Table
 
 
@@ -26,15 +28,21 @@ def _has_tables(owner: type) -> bool:
         return False
 
 
+@cached
+def _row_shapes(owner: type) -> dict[str, Shape]:
+    shapes = RowShapes((rules := rules_of(owner)).stored)
+    return {name: shapes.shape(row_hint(rules.hints[name])) for name in sorted(describe(owner).tables)}
+
+
 def give_tables(machine: object) -> None:
     """Sets the empty tables of a new object, if its class has any. Raises TypeError if the class has a mistake."""
     if not _has_tables(owner := type(machine)):
         return
     rules, description = rules_of(owner), describe(owner)
     transaction = TableTransaction(RowCodec(rules.rows), description.transient | of_recipes(owner))
-    for name in sorted(description.tables):
-        keys = key_hint(rules.hints[name])
-        store = RowStore(transaction, f"{owner.__name__}.{name}", key_type(keys), text_of(keys), RowCodec(rules.rows))
+    for name, shape in _row_shapes(owner).items():
+        keys, codec = key_hint(rules.hints[name]), RowCodec(rules.rows)
+        store = RowStore(transaction, f"{owner.__name__}.{name}", key_type(keys), text_of(keys), codec, shape)
         vars(machine)[name] = transaction.tables[name] = Table(store)
     TRANSACTIONS[id(machine)] = transaction
     weakref.finalize(machine, _forget, id(machine)).atexit = False

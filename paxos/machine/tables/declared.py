@@ -49,6 +49,11 @@ def key_hint(table: Any) -> Any:
     return parts[0] if len(parts) == 2 else Any
 
 
+def row_hint(table: Any) -> Any:
+    """Returns the ``V`` of an annotation ``Table[K, V]``."""
+    return get_args(_bare(table))[1]
+
+
 def key_type(hint: Any) -> Any:
     """Returns the key type for an annotation, or None if a table cannot have such keys."""
     hint = _bare(hint)

@@ -14,6 +14,7 @@ import paxos
 from marks import proofs
 from paxos.machine.replicated import begin_snapshot, emit_into
 from paxos.machine.tables._rows import Rows
+from paxos.machine.tables._transaction import TRANSACTIONS
 from paxos.machine.tables.stored import checksums_in
 
 
@@ -120,11 +121,11 @@ class Model:
         return seen
 
     def inner(self, *arguments: Any) -> None:
-        before = self.saved(), self.rows.writes
+        before = self.saved(), self.rows.writes, copy.deepcopy(arguments)
         try:
             interpret(self, *arguments)
         except No:
-            self.half_done |= before != (self.saved(), self.rows.writes)
+            self.half_done |= before != (self.saved(), self.rows.writes, arguments)
             raise
 
 
@@ -158,6 +159,7 @@ def outcome(call: Any, argument: Any) -> object:
 def test_tables_follow_their_model(seeds: range) -> None:
     for seed in seeds:
         rng, model, alone, applied, events = random.Random(seed), Model(), Real(), Real(), []
+        TRANSACTIONS[id(alone)].least_room = -1  # this object releases each row as soon as it can
         for instance in range(50):
             emit_into(applied, lambda topic, data, events=events: events.append(data))
             call = Real.outer(steps := program(rng))

@@ -473,7 +473,8 @@ def test_the_definition_refuses_other_storage() -> None:
 
 
 def test_init_is_a_transaction() -> None:
-    assert defined({}, __init__=lambda self: self.rows.setdefault("a", []).append(1))().rows == {"a": [1]}
+    lists = {"rows": paxos.Table[str, list[int]]}
+    assert defined(lists, __init__=lambda self: self.rows.setdefault("a", []).append(1))().rows == {"a": [1]}
     with pytest.raises(TypeError, match=r"Mine\.log is a list"):
         defined({}, __init__=lambda self: setattr(self, "log", []))()
 

@@ -1,0 +1,100 @@
+"""Which rows fit the annotation of their table (rule 77).
+
+An argument comes from a constructor, but a row changes in place. So this check also finds missing and misspelt attributes, and
+looks into pydantic models. It runs no validator, so it must allow whatever a validator may have made.
+"""
+
+from __future__ import annotations
+
+import enum
+import inspect
+from typing import Annotated, Any, Final, Literal, get_args, get_origin
+
+from paxos.machine.codec._shapes import Shape
+from paxos.machine.codec.annotations import Annotations, AnnotationSite
+from paxos.machine.codec.classes import Description, type_name
+
+_SITE: Final = AnnotationSite("a row", False)
+_ANY: Final = Shape("Any")
+#: How the names of the classes end that take part in pydantic's validation, but are known to keep the annotated type.
+_KEEP_THE_TYPE: Final = (
+    "BeforeValidator", "Serializer", "Discriminator", "Tag", "UuidVersion", "OrderedSet", "Url", "Dsn", "SecretStr",
+)  # fmt: skip
+
+
+class RowShapes(Annotations):
+    """The shapes of rows with the classes of ``stored``.
+
+    The settings of a pydantic class also hold for the plain classes within it. So each set of settings has its own object.
+    """
+
+    def __init__(
+        self, stored: Annotations, settings: tuple[bool, bool] | None = None, family: dict[object, RowShapes] | None = None
+    ) -> None:  # fmt: skip
+        super().__init__()
+        self._stored, self._family, self._in_pydantic = stored, family or {}, settings is not None
+        self._enums_as_values, self._allows_extras = settings or (False, False)
+        self._family[settings] = self
+        for kind in stored.classes:
+            self.declare(kind, _SITE)
+
+    def _within(self, kind: type) -> RowShapes:
+        config = getattr(kind, "model_config", getattr(kind, "__pydantic_config__", None))
+        if not isinstance(config, dict):
+            return self
+        settings = bool(config.get("use_enum_values")), config.get("extra") == "allow"
+        return self._family.get(settings) or RowShapes(self._stored, settings, self._family)
+
+    def shape(self, hint: Any, site: AnnotationSite = _SITE) -> Shape:
+        if get_origin(hint) is Annotated:  # limits such as ge=0 are left to validators
+            hint, *extras = get_args(hint)
+            return _ANY if any(map(_may_replace, extras)) else self.shape(hint, site)
+        shape = super().shape(hint, site)
+        if self._enums_as_values and (isinstance(hint, enum.EnumType) or get_origin(hint) is Literal):
+            members = [each for each in get_args(hint) or hint if isinstance(each, enum.Enum)]
+            is_flag = any(isinstance(each, enum.Flag) for each in members)
+            values = self.shape(int) if is_flag else Shape("").literal(tuple(each.value for each in members))
+            return Shape(shape.text).union((shape, values))
+        return shape
+
+    def _of_class(self, kind: type, arguments: tuple[Any, ...], site: AnnotationSite) -> Shape:
+        return _ANY if self._in_pydantic and _may_replace(kind) else super()._of_class(kind, arguments, site)
+
+    def _typed_dict(self, kind: Any, site: AnnotationSite) -> Shape:
+        return Annotations._typed_dict(self._within(kind), kind, site)
+
+    def _field(self, description: Description, name: str, site: AnnotationSite) -> Shape:
+        if _has_validator(description.kind, name):
+            return _ANY
+        shape = self._within(description.kind).shape(description.fields[name], site)
+        if name in description.defaults and shape.misfit(default := description.defaults[name]()) is not None:
+            return Shape(shape.text).union((shape, Shape("").literal((default,))))  # `price: Decimal = 0`
+        return shape
+
+    def _check_attributes(self, description: Description) -> None:
+        kind, slots = description.kind, description.slots
+        unannotated = [*slots, *(each.name for each in getattr(kind, "__attrs_attrs__", ()))]
+        # A default or a property in the class stands in for an attribute of the object.
+        required = tuple(name for name in description.fields if name in slots or name not in dir(kind))
+        is_open = description.style.startswith("a class") or self._within(kind)._allows_extras
+        self._checked[kind] = Shape("").keys(dict.fromkeys(unannotated, _ANY) | self.fields[kind], required, is_open)
+
+
+def _may_replace(part: Any) -> bool:
+    """Whether pydantic may store any type for a class, or for an extra of ``Annotated``."""
+    kind = part if isinstance(part, type) else type(part)
+    if (name := type_name(kind)) == "pydantic.FieldInfo":
+        return any(map(_may_replace, part.metadata))
+    is_known = name.startswith(("pydantic.", "paxos.")) and name.endswith(_KEEP_THE_TYPE)
+    return hasattr(part, "__get_pydantic_core_schema__") and not is_known and not hasattr(kind, "model_config")
+
+
+def _has_validator(kind: Any, name: str) -> bool:
+    """Whether a validator gets a field after pydantic has checked its type. That of a whole model gets each field."""
+    # In a class that is not of pydantic, the decorated methods are still wrapped.
+    found = [getattr(each, "decorator_info", None) for _, each in inspect.getmembers_static(kind)]
+    for group in "field_validators", "model_validators", "validators", "root_validators":
+        found += [each.info for each in getattr(getattr(kind, "__pydantic_decorators__", None), group, {}).values()]
+    late = [each for each in found if "Validator" in type(each).__name__ and getattr(each, "mode", "") != "before"]
+    fields = getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})
+    return _may_replace(fields.get(name)) or any({name, "*"} & {*getattr(each, "fields", "*")} for each in late)
