@@ -14,7 +14,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
-from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused
+from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused, error_text
 from paxos.logger import logger, replay_filter
 from paxos.machine import outcomes
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
@@ -28,12 +28,15 @@ from paxos.machine.codec.texts import brief
 from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach
 from paxos.machine.declarations import ClassRules, rules_of
-from paxos.machine.deploy.conversion import convert, new_like, reverse
+from paxos.machine.deploy.arguments import new_like
+from paxos.machine.deploy.comparison import Counts, add_counts
+from paxos.machine.deploy.conversion import convert
 from paxos.machine.deploy.imported import note_files
 from paxos.machine.deploy.in_place import plan
 from paxos.machine.deploy.old_state import fill
-from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
-from paxos.machine.deploy.steps import CONVERT, Steps
+from paxos.machine.deploy.route import check_conversion, route
+from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, conversions_in, schema_of
+from paxos.machine.deploy.steps import CONVERT, REVERSE, Steps
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.inspection import of_library
@@ -91,12 +94,12 @@ class Replicated(StateMachine):
 
     **State on disk.** With :meth:`open_files`, the attributes are not state, and may hold anything, such as a connection. The
     class then writes its own snapshots. The live class always opens, commits and restores the files, and a frozen copy shares its
-    attributes. ``open_files`` creates the initial tables. ``upgrade_from`` migrates them, in the upgrade's transaction.
+    attributes. ``open_files`` creates the initial tables. A conversion migrates them, in the upgrade's transaction.
 
     **New code.** The cluster records a checksum of the code, and only the code in force applies values. For a rolling deployment,
     ``paxos freeze`` keeps a copy of that code. The upgrade converts the state by names and defaults. Only a rename, a removal or
-    a new type needs a numbered method such as ``upgrade_from_1(self, old)``, which runs once. A rollback across that step needs
-    its reverse, ``downgrade_to_1(self, old)``. See docs/how-to/change-your-code.md.
+    a new type needs a numbered method such as ``upgrade_from_1(self, old)``, which runs once, and names its changes with
+    :func:`conversion`. A rollback runs its reverse, ``downgrade_to_1(self, old)``. See docs/how-to/change-your-code.md.
     """
 
     emits: ClassVar[Any] = ()
@@ -137,7 +140,7 @@ class Replicated(StateMachine):
 
     def emit(self, topic: str, event: object) -> None:
         """Tells the subscribers of a topic about a change; see :meth:`Group.events`. Call it in a command, in ``wake``, or in
-        ``upgrade_from``.
+        a conversion.
 
         The subscribers get a copy of ``event``, after the instance has been applied. Without a node, the event goes to
         ``self.paxos.emitted``. In a class with a table, a command that raises emits nothing, and a bad event raises TypeError.
@@ -147,7 +150,7 @@ class Replicated(StateMachine):
 
         :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers select topics by prefix.
         :param event: an object of a class in :attr:`emits`, of up to 256 KiB.
-        :raises TypeError: the call is outside a command, ``wake`` and ``upgrade_from``.
+        :raises TypeError: the call is outside a command, ``wake`` and a conversion.
         :raises EventRefused: the event is bad, and this object has no node.
         """
         running = _running.get(id(self))
@@ -478,7 +481,7 @@ def _not_in_command(machine: Replicated, event: object) -> TypeError:
     who = f"code outside the commands of {type(machine).__name__}" if query is None else f"the query {query.what}"
     return TypeError(
         f"{who} emits {brief(event)}. All nodes must have the same events, so only a command or wake() "
-        f"or {CONVERT}() may call emit()"
+        "or a conversion may call emit()"
     )
 
 
@@ -494,6 +497,8 @@ def _emit_without_node(machine: Replicated, topic: str, event: object) -> None:
 
 
 # -- the code in force
+
+Actions = list[Callable[[], object]]
 
 
 class _Unread(StateMachine):
@@ -602,32 +607,75 @@ def _rebuilding(machine: StateMachine) -> set[str]:
     return {text for key, text in schema_of(state_in(machine)).items() if key.endswith(".after_restore")}
 
 
-def convert_state(root: StateMachine, kind: type, schema: Schema, steps: Steps, *, trial: bool = False) -> None:
+def convert_state(
+    root: StateMachine, kind: type, schema: Schema, steps: Steps, *, trial: bool = False, later: Actions | None = None
+) -> Counts:
     """Moves an in-memory state into a new object of ``kind``. ``schema`` describes the current state.
 
-    A ``trial`` changes nothing, and emits no event.
+    A ``trial`` changes nothing, and emits no event. It also runs the reverses, and returns the counts of the changes.
+    With ``later``, the old object keeps the state, until the caller runs the action that this function appends.
     """
     assert isinstance(root, Replicated)
     old: StateMachine = serving(root)
-    machine = _successor(root, kind, trial)
-    if steps.down:
-        _fill(copy := _successor(root, type(old), trial), old, schema, Steps())  # a reverse may change `self`
-        old = copy
-        if schema[STORAGE] == IN_ATTRIBUTES:
-            schema = _call_without_caller(copy, steps.down[0], partial(reverse, copy, schema, state_in(machine), steps))
-        else:
-            call_steps(copy, steps.down)
-    if not (steps.up or steps.down or trial) and (move := _plan(root, machine)):
+    machine, counts = _successor(root, kind, trial), Counts()
+    may_fail_late = later is not None and _rebuilding(machine)  # after a move in place, there is no way back
+    move = None if steps.up or steps.down or trial or may_fail_late else _plan(root, machine)
+    if move is None:
+        for each, step in route(schema, type(root), kind, steps):
+            new = machine if each is kind else _successor(root, each, trial)
+            add_counts(counts, _fill(root, new, old, schema, step, trial))
+            if trial and step.up and schema[STORAGE] == IN_ATTRIBUTES and not isinstance(old, _Unread):
+                _try_reverse(root, new, type(old))
+            old, schema = new, schema_of(state_in(new))
+    if later is not None:
+        later.append(partial(_adopt, root, machine, move))
+    elif not trial:
+        _adopt(root, machine, move)
+    return counts
+
+
+def _try_reverse(root: Replicated, new: Replicated, kind: type) -> None:
+    """Takes the result of a trial back to ``kind``, so that a reverse does not first fail in an emergency."""
+    own = schema_of(state_in(new))
+    steps = Steps(down=(name := f"{REVERSE}_{conversions_in(own).count}",))
+    if getattr(type(new), name, None) and own[STORAGE] == IN_ATTRIBUTES:
+        earlier = _successor(root, kind, True)
+        try:
+            drop = check_conversion(own, state_in(earlier), steps, type(new), may_drop=True)
+            _fill(root, earlier, new, own, steps._replace(drop=drop), True)
+        except Exception as error:
+            raise TypeError(
+                f"a rollback would fail in {name}, with {type(error).__name__}: {error_text(error)}"
+            ) from error
+
+
+def _adopt(root: Replicated, machine: Replicated, move: Callable[[], None] | None) -> None:
+    if move is not None:
         move()
-        if old is root:  # the program still holds `root`, so give `root` fresh attributes
+        if serving(root) is root:  # the program still holds `root`, so give `root` fresh attributes
             fill(root, attributes(new_object(root, type(root))))
         machine.after_restore()
-    else:
-        _fill(machine, old, schema, steps)
-    if not trial:
-        for table in stores_in(serving(root)).values():  # free the rows: the program may hold the old object for ever
-            table.load(Rows())
-        _running_of(root).server = None if machine is root else machine
+    free_rows(serving(root))
+    _running_of(root).server = None if machine is root else machine
+
+
+def free_rows(machine: StateMachine) -> None:
+    """Empties the tables of an object that does not hold the state. The program may keep that object for ever."""
+    for table in stores_in(machine).values():
+        table.load(Rows())
+
+
+def prepare_state(root: StateMachine, kind: type, schema: Schema, steps: Steps) -> Actions:
+    """Converts a state, but changes nothing. Returns the actions that emit the events, and let the new object take over."""
+    running = _running_of(cast("Replicated", root))
+    record, actions = running.record, Actions()
+    assert record is not None
+    running.record = lambda topic, data: actions.append(partial(record, topic, data))  # the new objects inherit it
+    try:
+        convert_state(root, kind, schema, steps, later=actions)
+    finally:
+        running.record = record
+    return [*actions, partial(emit_into, root, record)]
 
 
 def _successor(root: Replicated, kind: type, trial: bool) -> Replicated:
@@ -641,16 +689,27 @@ def _successor(root: Replicated, kind: type, trial: bool) -> Replicated:
     return machine
 
 
-def _fill(machine: Replicated, old: StateMachine, schema: Schema, steps: Steps) -> None:
+def _fill(
+    root: Replicated, machine: Replicated, old: StateMachine, schema: Schema, steps: Steps, trial: bool
+) -> Counts:
+    counts, caller = Counts(), machine
+    if steps.down:
+        _fill(root, caller := _successor(root, type(old), trial), old, schema, Steps(), trial)  # a reverse gets a copy
+        old = caller
     if schema[STORAGE] == IN_ATTRIBUTES:
         source = _after_head(io.BytesIO(old.data), type(machine)) if isinstance(old, _Unread) else (old, state_in(old))
-        _call_without_caller(machine, CONVERT, partial(convert, source, schema, machine, state_in(machine), steps))
+        call = partial(convert, source, schema, machine, state_in(machine), steps, trial=trial)
+        if caller is not machine:  # a reverse may emit, and may call the commands of `old`
+            call = partial(_call_without_caller, caller, REVERSE, call)
+        counts = _call_without_caller(machine, CONVERT, call)
     else:
+        call_steps(old, steps.down)
         if callable(write := old.snapshot(written := io.BytesIO())):
             write()
         machine.restore(io.BytesIO(written.getvalue()))
         call_steps(machine, steps.up)
     machine.after_restore()
+    return counts
 
 
 def _not_in_force(root: StateMachine, error: Exception, outcome: str) -> str:

@@ -44,9 +44,10 @@ class Recipe(Replicated):
         """Sets the attributes of one recipe in a new object."""
 
     def upgrade_items(self, convert: Callable[[Any], object]) -> None:
-        """Replaces each stored value, job and effect with ``convert(item)``. Call it in ``upgrade_from``.
+        """Replaces each stored value, job and effect with ``convert(item)``. Call it in a conversion.
 
-        You need this only after a rename, a removal or a change of type in the class of the items. Watches are not notified.
+        The items come filled in, like rows. But if a field does not convert by itself, ``convert`` gets the items as ``old`` has
+        them, and must build new ones. Watches are not notified.
         """
         for recipe in _recipes(type(self), "_upgrade_items"):
             recipe._upgrade_items(self, convert)
@@ -55,7 +56,7 @@ class Recipe(Replicated):
         """Converts the items of one recipe."""
 
     def _paxos_before_upgrade(self) -> None:
-        """Builds the indexes, because ``upgrade_from`` may call commands."""
+        """Builds the indexes, because a conversion may call commands."""
         for recipe in _recipes(type(self), "after_restore"):
             recipe.after_restore(self)
 

@@ -119,7 +119,7 @@ class NewDiskLedger(DiskLedger, AnyNewLedger):
 
     RELEASE = 2
 
-    def upgrade_from(self, old: object) -> None:
+    def upgrade_from_1(self, old: object) -> None:
         self.db.execute("create table later (place)")
 
     def downgrade_to_1(self, old: object) -> None:

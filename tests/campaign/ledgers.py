@@ -11,6 +11,7 @@ from typing_extensions import override
 
 from campaign.poisoned_values import Poisoned
 from campaign.stumbling_calls import Stumble
+from paxos import conversion
 from paxos.machine.codec.classes import Transient
 from paxos.machine.commands import command, query
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
@@ -156,12 +157,13 @@ class NewLedger(AnyNewLedger):
         self.last_page, self.due = [], deque()
         self.pages = [self.last_page]
 
-    def upgrade_from(self, old: Any) -> None:
+    @conversion(changes=["due", "pages", "last_page"], drops=["listed"])
+    def upgrade_from_1(self, old: Any) -> None:
         self.pages.insert(0, old.listed)
         self.due = deque(old.due)
 
     def downgrade_to_1(self, old: Any) -> None:
-        old.listed, old.due, _ = self.entries(), list(self.due), (self.pages, self.last_page)
+        old.listed, old.due = self.entries(), list(self.due)
 
     @override
     def after_restore(self) -> None:
@@ -184,7 +186,7 @@ class NewLedger(AnyNewLedger):
 
 
 class CorrectedLedger(NewLedger):
-    """Release 3 has the layout of release 2, and its ``upgrade_from``. That method fails if it runs twice."""
+    """Release 3 has the layout of release 2, and its ``upgrade_from_1``. That method fails if it runs twice."""
 
     RELEASE = 3
 

@@ -14,7 +14,7 @@ from zlib import crc32
 
 from campaign.ledgers import TIMER, AnyLedger, AnyNewLedger, Entry, releases
 from campaign.stumbling_calls import Stumble
-from paxos import Table, command
+from paxos import Table, command, conversion
 from paxos.recipes import Outbox
 from paxos.testing.cluster import Violation
 
@@ -117,15 +117,12 @@ class TableLedger(AnyTableLedger, AnyNewLedger):
     recent: Table[tuple[str, int], None]
     due: Table[float, None]
 
-    def upgrade_from(self, old: Any) -> None:
-        self.listed.update(old.listed)
-        self.accounts.update(old.accounts)
-        self.recent.update(old.recent)
-        self.due.update(old.due)
+    @conversion(changes=["listed", "accounts", "recent", "due"])
+    def upgrade_from_1(self, old: Any) -> None:
+        self.accounts = old.accounts  # the other tables stay as the library has filled them
 
     def downgrade_to_1(self, old: Any) -> None:
-        old.listed, old.accounts = dict(self.listed), dict(self.accounts)
-        old.recent, old.due = dict(self.recent), dict(self.due)
+        old.listed = dict(self.listed)
 
 
 @dataclass

@@ -20,6 +20,7 @@ from process_cluster import wait_until
 from projects import Project, project_in
 
 Tool = Callable[..., str]
+NAMES = "@paxos.conversion(changes=['total'])\n    "
 FILES = {
     "node.toml": """
         cluster = { 1 = "127.0.0.1:1" }
@@ -42,8 +43,14 @@ FILES = {
     """,
 }
 UPGRADES = [
-    ("# more", "def upgrade_from(self, old) -> None:\n        self.total = old.total * 100"),
-    ("* 100", "* 100\n    def upgrade_from_2(self, old) -> None:\n        self.total = old.total + 1"),
+    (
+        "# more",
+        NAMES + "def upgrade_from_1(self, old) -> None:\n        self.total = old.total * 100",
+    ),
+    (
+        "* 100",
+        "* 100\n    " + NAMES + "def upgrade_from_2(self, old) -> None:\n        self.total = old.total + 1",
+    ),
 ]
 
 
@@ -243,7 +250,9 @@ def test_advice_about_code_assumes_no_option_app(
 def test_a_group_comes_back_without_the_release_that_was_taken_back(
     tmp_path_factory: pytest.TempPathFactory, tool: Tool
 ) -> None:
-    lossy = "def upgrade_from_1(self, old): self.total //= 100\n    def downgrade_to_1(self, old): self.total *= 100"
+    lossy = (
+        NAMES + "def upgrade_from_1(self, old): self.total //= 100\n    def downgrade_to_1(self, old): old.total *= 100"
+    )
     with project_in(tmp_path_factory.mktemp("till"), FILES) as project:
         tool("freeze till:Till")
         with opened(till := project.load("till:Till"), kinds={"old": till}) as node:

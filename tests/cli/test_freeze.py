@@ -26,7 +26,8 @@ from projects import MART, Project, project_in
 
 Freeze = Callable[..., str]
 COPIES = Path("mart/paxos_frozen")
-HOOK = "    def upgrade_from(self, old) -> None:\n        self.spent = old.paid\n\n    def _shown"
+NAMES = "    @paxos.conversion(drops=['paid'])\n"
+HOOK = NAMES + "    def upgrade_from_1(self, old) -> None:\n        self.spent = old.paid\n\n    def _shown"
 
 
 @pytest.fixture
@@ -159,7 +160,7 @@ def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) 
     assert "\n    def upgrade_from_1(self, old) -> None:\n" in freeze(status=1)
     assert written() == ["shop_0001"]
     project.edit("    def _shown", HOOK)
-    assert "upgrade_from runs at the upgrade" in freeze()
+    assert "upgrade_from_1 runs at the upgrade" in freeze()
     project.edit("101", "201")
     told = freeze()
     assert "FEE" in told
@@ -336,10 +337,8 @@ def test_freeze_says_what_becomes_of_an_edited_conversion(project: Project, free
     project.edit("    def _shown", HOOK.replace("spent", "paid"))
     assert "a rollback of this release would need downgrade_to_1" in freeze()
     project.edit("old.paid", "{**old.paid}")
-    assert "name it upgrade_from_1" in freeze(status=1)
-    project.edit("upgrade_from", "upgrade_from_1")
     assert "upgrade_from_1 has changed, but does not run again" in freeze()
-    project.edit("upgrade_from_1", "unused")
+    project.edit("@paxos.conversion(drops=['paid'])\n    def upgrade_from_1", "def unused")
     assert "`upgrade_from_1 = None`" in freeze(status=1)
 
 

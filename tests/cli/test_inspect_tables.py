@@ -68,14 +68,16 @@ class Shop(paxos.Replicated):
 
 @follows(Shop)
 class Doubled(Shop):
-    def upgrade_from(self, old: Any) -> None:
+    @paxos.conversion(changes=["Product.stock"])
+    def upgrade_from_1(self, old: Any) -> None:
         for product in self.products.values():
             product.stock *= 2
 
 
 @follows(Shop)
 class ByChance(Shop):
-    def upgrade_from(self, old: Any) -> None:
+    @paxos.conversion(changes=["Product.stock"])
+    def upgrade_from_1(self, old: Any) -> None:
         for product in self.products.values():
             product.stock = uuid4().int  # paxos: allow
 

@@ -59,28 +59,28 @@ class OldBank(paxos.Replicated):
 class Bank(OldBank):
     cents: int = 0
 
-    def upgrade_from(self, old: Any) -> None:
+    def upgrade_from_1(self, old: Any) -> None:
         print("this line must not reach the report")
         self.cents = 100 * old.total
 
 
 @follows(OldBank)
 class FailsOnRealState(Bank):
-    def upgrade_from(self, old: Any) -> None:
+    def upgrade_from_1(self, old: Any) -> None:
         if old.total:
             raise ValueError("too \x1b rich")
 
 
 @follows(OldBank)
 class Exits(Bank):
-    def upgrade_from(self, old: Any) -> None:
+    def upgrade_from_1(self, old: Any) -> None:
         if old.total:
             sys.exit(0)
 
 
 @follows(OldBank)
 class ByChance(Bank):
-    def upgrade_from(self, old: Any) -> None:
+    def upgrade_from_1(self, old: Any) -> None:
         self.cents = uuid.uuid4().int  # paxos: allow
 
 
@@ -119,7 +119,7 @@ class OldNotes(OnDisk, paxos.Replicated):
 
 @follows(OldNotes)
 class Notes(OldNotes):
-    def upgrade_from(self, old: Any) -> None:
+    def upgrade_from_1(self, old: Any) -> None:
         logging.getLogger(__name__).warning("converts %s", self.select())
 
 

@@ -64,11 +64,8 @@ redis.password_file = "password"
 redis.timeout = 1.5
 """
 CONVERSION = """\
-    def upgrade_from_1(self, old) -> None:
-        self.renamed = dict(old.lists)
-
-    def downgrade_to_1(self, old) -> None:
-        old.lists = dict(self.renamed)
+    @paxos.conversion(renames={"lists": "renamed"})
+    def upgrade_from_1(self, old) -> None: ...
 
     @paxos.query"""
 

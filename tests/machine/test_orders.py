@@ -47,14 +47,14 @@ class OldTrail(paxos.Replicated):
 class NextTrail(OldTrail):
     conversions: int = 0
 
-    def upgrade_from(self, old: Any) -> None:
+    def upgrade_from_1(self, old: Any) -> None:
         self.conversions += 1
         self.note(str(self.conversions))
 
 
 class Trail(NextTrail):
-    def upgrade_from(self, old: Any) -> None:
-        super().upgrade_from(old)
+    def upgrade_from_1(self, old: Any) -> None:
+        super().upgrade_from_1(old)
 
 
 RELEASES = OldTrail, NextTrail, Trail
@@ -90,7 +90,7 @@ class Replica:
                 self.machine,
                 RELEASES[self.version],
                 schema_of(state_in(serving(self.machine))),
-                Steps(("upgrade_from",)),
+                Steps(("upgrade_from_1",)),
             )
             self.steps += str(self.version)
 

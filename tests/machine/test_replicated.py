@@ -159,7 +159,7 @@ def test_the_digest_follows_the_state() -> None:
     assert banks[0].digest() == banks[1].digest() != banks[2].digest()
 
 
-@pytest.mark.parametrize("name", ["snapshot", "validate", "digest", "after_restore", "upgrade_from"])
+@pytest.mark.parametrize("name", ["snapshot", "validate", "digest", "after_restore", "upgrade_from_1"])
 def test_a_command_cannot_replace_a_method_of_every_state_machine(name: str) -> None:
     with pytest.raises(TypeError, match=f"every paxos.Replicated has a method {name}"):
         type("Wrong", (paxos.Replicated,), {name: Bank.__dict__["deposit"]})

@@ -300,7 +300,7 @@ def test_a_sample_follows_the_class_in_force() -> None:
             super().__init__()
             self.more = 0
 
-        def upgrade_from(self, old: Any) -> None:
+        def upgrade_from_1(self, old: Any) -> None:
             self.more = len(old.data or ())
 
     old, one, other = holding({Key(Color.RED, number): number for number in range(2000)}), Next(), Next()
@@ -311,7 +311,7 @@ def test_a_sample_follows_the_class_in_force() -> None:
     assert agree(old, one)
     chosen = choose(old, 0) or b""
     for machine in (one, other):
-        convert_state(machine, Next, schema_of(state_in(old)), Steps(("upgrade_from",)))
+        convert_state(machine, Next, schema_of(state_in(old)), Steps(("upgrade_from_1",)))
     assert take(one, chosen) == take(other, chosen) is not None
     serving(other).more += 1
     assert not agree(one, other)

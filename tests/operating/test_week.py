@@ -68,7 +68,8 @@ SECOND_RELEASE = """
         def __init__(self) -> None:
             self.guests = []
 
-        def upgrade_from(self, old) -> None:
+        @paxos.conversion(drops=["euros"])
+        def upgrade_from_1(self, old) -> None:
             self.cents = old.euros * 100
 
         @paxos.command

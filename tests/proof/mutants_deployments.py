@@ -18,7 +18,7 @@ DEPLOYMENTS = (
     ),
     Mutant(
         "hook-runs-in-each-version",
-        "38: an upgrade_from that stays in the code converts the state again",
+        "38: an upgrade_from_1 that stays in the code converts the state again",
         "machine/deploy/steps.py:steps_to",
         "range(self.count + 1, count + 1)",
         "[*new._up]",
@@ -26,7 +26,7 @@ DEPLOYMENTS = (
     ),
     Mutant(
         "accepted-code-loses-hook",
-        "38: accepted code replays an upgrade without its upgrade_from",
+        "38: accepted code replays an upgrade without its upgrade_from_1",
         "machine/deploy/steps.py:steps_to",
         "range(self.count + 1, count + 1)",
         "[each for each in new._up if each > self.count]",

@@ -14,6 +14,7 @@ _AT_CHECKPOINT: Final = (
     "test machine/test_state.py::test_a_checkpoint_fails_with_the_path_to_the_value_and_the_advice_works"
 )
 _BY_NAMES: Final = "test machine/deploy/test_by_names.py::"
+_NAMES: Final = "test machine/deploy/test_names.py::"
 
 STATE: Final = (
     Mutant(
@@ -83,25 +84,25 @@ STATE: Final = (
     Mutant(
         "converted-state-not-checked",
         "46: the conversion leaves a value that no checkpoint can contain",
-        "machine/deploy/conversion.py:convert",
-        "_settle(machine, after, reader.stand_ins, steps)",
+        "machine/deploy/conversion.py:run",
+        "self._settle(reader, final)",
         "pass",
         hunt=_BY_NAMES + "test_a_loss_that_only_the_state_shows_fails_the_conversion",
     ),
     Mutant(
         "conversion-drops-an-attribute",
         "46: new code opens although it has no place for an old attribute",
-        "machine/deploy/conversion.py:_check",
-        "if not has(reads, name):",
-        "if False:",
+        "machine/deploy/route.py:refuse",
+        "if not obstacles:",
+        "if True:",
         hunt=_BY_NAMES + "test_a_loss_is_refused_without_the_state",
     ),
     Mutant(
         "conversion-changes-a-default",
         "46: an attribute that no command has set takes the default of the new code",
-        "machine/deploy/conversion.py:convert",
-        'reader.other_defaults(changes.old[""], owner) | stored',
-        "stored",
+        "machine/deploy/conversion.py:_take",
+        "root.moved(reader.other_defaults(root, kind) | stored)",
+        "root.moved(stored)",
         hunt=_BY_NAMES + "test_an_object_and_its_checkpoint_give_the_same_new_state",
     ),
     Mutant(
@@ -111,6 +112,30 @@ STATE: Final = (
         " and is_deterministic(factory)",
         "",
         hunt=_BY_NAMES + "test_a_loss_is_refused_without_the_state",
+    ),
+    Mutant(
+        "unnamed-change-accepted",
+        "46: a conversion resets a field that it does not name",
+        "machine/deploy/conversion.py:_compare",
+        ":= comparison.unnamed",
+        ":= {}",
+        hunt=_NAMES + "test_an_unnamed_change_is_refused_with_the_names_that_allow_it",
+    ),
+    Mutant(
+        "converted-row-not-checked",
+        "46: a conversion leaves a row that does not fit",
+        "machine/deploy/old_tables.py:finish",
+        "real.misfit(key, row)",
+        "None",
+        hunt=_NAMES + "test_a_slip_fails_the_trial",
+    ),
+    Mutant(
+        "reverse-not-tried",
+        "46: a reverse first fails in the rollback",
+        "machine/replicated.py:convert_state",
+        "_try_reverse(root, new, type(old))",
+        "pass",
+        hunt=_NAMES + "test_a_slip_fails_the_trial",
     ),
     Mutant(
         "cache-stays-in-place",

@@ -121,7 +121,8 @@ class OldShop(Dict[OldSale]):
 
 
 class Shop(Outbox[str], Dict[Sale]):
-    def upgrade_from(self, old: Any) -> None:
+    @paxos.conversion(changes=["recipes"], drops=["OldSale.percent", "unsent"])
+    def upgrade_from_1(self, old: Any) -> None:
         self.upgrade_items(lambda sale: Sale(sale.percent / 100))
         self.set("default", Sale(0))
         for name in old.unsent:

@@ -67,8 +67,9 @@ class Mail:
 
 
 class Seats(Outbox[Mail]):
-    def upgrade_from(self, old: Any) -> None:
-        _ = old.hold
+    @paxos.conversion(drops=["hold"])
+    def upgrade_from_1(self, old: Any) -> None:
+        pass
 
     @paxos.command
     def book(self, to: str) -> None:

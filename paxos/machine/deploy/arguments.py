@@ -3,37 +3,24 @@
 from __future__ import annotations
 
 import contextlib
-import copy
 import enum
 import inspect
-import io
-import re
-from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Mapping
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.annotations import AnnotationSite
-from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import resets_of
 from paxos.machine.codec.classes import describe, is_foreign, type_name
-from paxos.machine.codec.errors import Malformed, Undeclared
 from paxos.machine.codec.hints import annotations_of, signature_of
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
-from paxos.machine.codec.texts import path_to
 from paxos.machine.declarations import rules_of
-from paxos.machine.deploy.bytecode import is_own_function, named_by, uses_of
-from paxos.machine.deploy.old_state import OldReader, OldWriter, can_hold, fill
-from paxos.machine.deploy.old_tables import reversing, stays, take_rows
-from paxos.machine.deploy.schema_changes import ANY, Changes, defaults_of, undeclared
-from paxos.machine.deploy.steps import Steps, next_name
-from paxos.machine.state import StateSpec, next_piece
-from paxos.machine.statemachine import SnapshotReader
-from paxos.machine.tables._transaction import TRANSACTIONS, store_of
-from paxos.machine.tables.stored import Stored, pinned, read_tables, tables_in
+from paxos.machine.deploy.bytecode import named_by
+from paxos.machine.deploy.old_state import can_hold, fill
+from paxos.machine.deploy.schema_changes import defaults_of
 
 
 def new_like(kind: type, live: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object:

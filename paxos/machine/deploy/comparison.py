@@ -1,7 +1,7 @@
 """Compares a state before and after a conversion, and finds the changes that the conversion has not named (rule 46).
 
-A table, a dict or a list is compared row by row. Its name covers added and removed rows, but not the fields of its rows. Any other
-name covers its whole value.
+A table, a dict or a list is compared row by row. Its name covers added and removed rows, but not the fields of its rows. Any
+other name covers its whole value.
 """
 
 from __future__ import annotations
@@ -107,7 +107,9 @@ class Comparison:
         place = _Place(title, is_named, is_named and not has_rows and title != RECIPES)
         if not has_rows:
             self._row(place, name, old, new)
-        elif all(isinstance(each, Table) or (isinstance(each, dict) and all(map(_is_key, each))) for each in (old, new)):
+        elif all(
+            isinstance(each, Table) or (isinstance(each, dict) and all(map(_is_key, each))) for each in (old, new)
+        ):
             self._by_keys(place, name, old, new)
         elif is_named or len(old) != len(new) or isinstance(old, Mapping) or type(old) is not type(new):
             has_rows = False
@@ -205,15 +207,31 @@ class Comparison:
         """Compares rows that have new keys or positions. A field has changed if it has both lost and gained values."""
         values: dict[str, Counter[str]] = {}
         for sign, rows in (1, old), (-1, new):
-            for row in (each for row in rows for each in (row if type(row) is tuple else (row,)) if not _is_atom(each)):
+            for row in _objects(rows):
                 was = self._changes.old[name := type_name(type(row))]
                 for field, before in was.moved({each: each for each in was.fields}).items():
                     value = getattr(row, before if sign > 0 else field, ABSENT)
-                    if field not in was.named and not of_library(type(row)):
+                    if field not in was.named:
                         values.setdefault(full_name(name, field), Counter())[_outline(value)] += sign
         for name, counts in values.items():
             if (lost := +counts) and (gained := -counts):
-                yield _Place(name, False, False), min(lost.total(), gained.total()), _Text(min(lost)), _Text(min(gained))
+                yield (
+                    _Place(name, False, False),
+                    min(lost.total(), gained.total()),
+                    _Text(min(lost)),
+                    _Text(min(gained)),
+                )
+
+
+def _objects(values: Iterable[object], depth: int = 4) -> Iterator[object]:
+    """Yields the user's objects among some values, and those within them that no such object holds."""
+    for value in values:
+        if _is_atom(value):
+            continue
+        if not (is_foreign(type(value)) or of_library(type(value))):
+            yield value
+        elif depth:
+            yield from _objects([*_items(value), *attributes(value).values()], depth - 1)
 
 
 class _Text(str):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import copy
 import enum
 import inspect
-import io
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
@@ -24,7 +23,7 @@ from paxos.machine.codec.ordered_set import OrderedSet
 from paxos.machine.codec.texts import brief, parts_of, path_to
 from paxos.machine.deploy.comparison import ABSENT, Comparison, Counts
 from paxos.machine.deploy.old_state import OldReader, OldWriter, Unset, can_hold, fill
-from paxos.machine.deploy.old_tables import Drafts, OldTable, stays
+from paxos.machine.deploy.old_tables import Drafts, OldTable
 from paxos.machine.deploy.route import refuse
 from paxos.machine.deploy.schema_changes import ANY, Changes, Obstacle, item_shapes, undeclared
 from paxos.machine.deploy.steps import Steps, names_of, written_names
@@ -32,7 +31,7 @@ from paxos.machine.state import StateSpec, next_piece
 from paxos.machine.statemachine import SnapshotReader
 from paxos.machine.tables._transaction import TRANSACTIONS
 from paxos.machine.tables.declared import of_recipes
-from paxos.machine.tables.stored import Stored, pinned, read_tables, stores_in, tables_in
+from paxos.machine.tables.stored import pinned, read_tables, tables_in
 from paxos.machine.tables.table import Table
 
 
@@ -82,7 +81,7 @@ class _Conversion:
         if isinstance(old, tuple):
             self._pieces, self._tables = (writer := OldWriter(old[1])).pieces(old[0]), pinned(old[0])
             schema = {**dict(undeclared(writer.undeclared)), **schema}
-        self._schema, self._changes = schema, Changes(schema, after, steps.drop, self._names, by_rows=True)
+        self._schema, self._changes = schema, Changes(schema, after, steps.drop, self._names, by_rows=not steps.up)
         if not isinstance(old, tuple):
             more = partial(next_piece, old, type(machine).__name__)
             self._pieces, self._tables = [*iter(more, b"")], read_tables(more) if self._changes.old_tables else {}
@@ -104,13 +103,13 @@ class _Conversion:
             if method is not None:
                 self._call(method)
         final = reader.final()
-        drafts.finish(changes, final, self._leftover)
+        untouched = drafts.finish(changes, final, self._leftover)
         self._check_drops(reader)
         if self._step or self._stand_ins or changes.changed:
             self._settle(reader, final)
         if tables_in(machine):
             TRANSACTIONS[id(machine)].accept_attributes(machine)
-        return self._compare(carried) if method is not None and self._compares else {}
+        return self._compare(untouched) if method is not None and self._compares else {}
 
     def _refuse(self, obstacles: list[Obstacle]) -> None:
         refuse(obstacles, self._changes, self._owner, self._step)
@@ -212,7 +211,9 @@ class _Conversion:
             )
 
         tables = {name: each for name, each in given.items() if isinstance(each, OldTable)}
-        carried = {old: filled[new] for new, old in self._root.moved({each: each for each in given}).items() if new in filled}
+        carried = {
+            old: filled[new] for new, old in self._root.moved({each: each for each in given}).items() if new in filled
+        }
         for name, table in tables.items():
             table.refusal, table.watches = refusal(name), name in carried
         others = [each for each in carried if self._compares and each not in tables and not each.startswith("__pyd")]
@@ -251,7 +252,7 @@ class _Conversion:
                     f"{self._step} assigns {name}, but the class that gets the state does not declare it. Correct the "
                     "name, or the class"
                 )
-            was_table = name in self._root.moved(self._tables) and name in unset and type(value) is dict
+            was_table = name in self._root.moved(self._tables) and type(value) is dict and value is not before.get(name)
             if name not in tables_in(machine) and (isinstance(value, Table) or was_table):
                 fill(machine, {name: self._as_dict(name, value)})
         for name in unset:
@@ -266,6 +267,8 @@ class _Conversion:
                 f"{self._step} leaves {where} unset. Assign it in `{self._target}`, in each row that has this field. "
                 f"`{self._source}` has the stored values"
             )
+        if self._newer and kind not in self._stand_ins and type_name(kind) in self._changes.new:
+            return TypeError(f"{where} has a class of the newer code. In {self._step}, write old.{kind.__name__}")
         if kind not in self._stand_ins:
             return TypeError(f"after the conversion, {where} {error}")
         how = f"in {self._step}" if self._step else "with a command, or in a conversion"
@@ -282,7 +285,9 @@ class _Conversion:
             reader.moved("", {name: self._tables[name].decoded(reader) for name in dropped})
             harmless = {*self._steps.drop} - reader.lost
             changes = Changes(self._schema, self._after, harmless, self._names)
-            lost = [Obstacle(*changes.gone[each], f"{each} is gone") for each in self._steps.drop if each in reader.lost]
+            lost = [
+                Obstacle(*changes.gone[each], f"{each} is gone") for each in self._steps.drop if each in reader.lost
+            ]
             refuse(lost, changes, self._owner, self._step)
 
     def _settle(self, reader: OldReader, final: OldReader) -> None:
@@ -296,8 +301,9 @@ class _Conversion:
         except Unstorable as error:
             raise self._leftover(f"{title}{path_to(error.value, machine)}", error) from None
         for name, value in attributes(machine).items():
-            shape = after.rules.attributes.get(name) if name in self._root.unset else None
-            if shape and (misfit := shape.misfit(value)) and len(misfit.path) <= 1:
+            # Look at the value, and at the items of a retyped one. Commands may have left other types further down.
+            shape = after.rules.attributes.get(name) if name in self._root.named else None
+            if shape and (misfit := shape.misfit(value)) and len(misfit.path) <= (name in self._root.unset):
                 raise TypeError(f"{self._step} puts {brief(misfit.value)} into {title}.{name}, which is `{shape.text}`")
         if self._changes.items and hasattr(machine, "upgrade_items") and (shapes := item_shapes(after)):
             machine.upgrade_items(partial(self._check_item, shapes))
@@ -310,13 +316,10 @@ class _Conversion:
             )
         return item
 
-    def _compare(self, carried: Mapping[str, Stored]) -> Counts:
+    def _compare(self, untouched: list[str]) -> Counts:
         machine, comparison = self._machine, Comparison(self._changes, of_recipes(type(self._machine)))
         for name, old in self._root.moved(vars(self._as_it_was())).items():
-            if name in carried and stays(name, carried[name], machine, self._changes):
-                if stores_in(machine)[name].rows.checksum == carried[name].rows.checksum:
-                    continue
-            if not name.startswith("__pydantic_"):
+            if name not in untouched and not name.startswith("__pydantic_"):
                 comparison.attribute(name, old, getattr(machine, name, ABSENT))
         if unnamed := comparison.unnamed:
             raise TypeError(

@@ -1,4 +1,4 @@
-"""Reads the state of old code with the classes of new code. 
+"""Reads the state of old code with the classes of new code.
 
 A field that the conversion must set holds an :class:`Unset`. An object whose class does not convert becomes a record.
 """
@@ -232,7 +232,9 @@ class OldReader(ClassCodec):
         """Returns the :meth:`defaults` that the body of the new class does not have."""
         found = self.defaults(old)
         same = [name for name, make in describe(kind).defaults.items() if exact(make()) == old.defaults.get(name)]
-        return {name: found[name] for name in found if name not in same or name in (*describe(kind).slots, *old.renamed)}
+        return {
+            name: found[name] for name in found if name not in same or name in (*describe(kind).slots, *old.renamed)
+        }
 
     def moved(self, name: str, values: dict[str, Any]) -> dict[str, Any]:
         """Renames, drops and unsets the values of an object of the old class ``name``."""
@@ -323,7 +325,12 @@ class OldReader(ClassCodec):
             return Layout(kind, None, text, names, (None,) * len(names), None, (), False, self._take)
         if kind is not None and is_foreign(kind):
             return self._new.layout_to_read(text)
-        if self._newer and name in self._own and not (old.renamed or old.unset) and not describe(self._own[name]).transient:
+        if (
+            self._newer
+            and name in self._own
+            and not (old.renamed or old.unset)
+            and not describe(self._own[name]).transient
+        ):
             return self._newer.layout_to_read(text)
         why = self._changes.changed.get(name, "")
         if kind is not None and not why:

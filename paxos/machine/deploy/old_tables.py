@@ -132,14 +132,16 @@ class Drafts:
             table.update(rows)
             _check_count(store_of(table).name, len(rows), len(table))
 
-    def finish(self, changes: Changes, final: OldReader, refusal: Callable[[str, Unstorable], TypeError]) -> None:
-        """Moves the rows into the real tables. Raises TypeError if one does not fit."""
+    def finish(self, changes: Changes, final: OldReader, refusal: Callable[[str, Unstorable], TypeError]) -> list[str]:
+        """Moves the rows into the real tables, and returns the untouched tables. Raises TypeError if a row does not fit."""
+        untouched = []
         for name, real in self._real.items():
             draft, old, unchanged = store_of(self._tables[name]), self._old.get(name), Rows()
             rows, decode = draft.rows, RowCodec(final, draft.codec.forms).decode_row
             if old is not None and stays(name, old, self._machine, changes):
                 old.give_to(real)
                 if rows.checksum == (unchanged := old.rows).checksum:
+                    untouched.append(name)
                     continue
             for key, data in Stored(real.key_type, {}, rows).encoded():
                 if data == unchanged.get(key):
@@ -152,6 +154,7 @@ class Drafts:
                 if why := real.misfit(key, row):
                     raise TypeError(why)
             real.load(rows)
+        return untouched
 
 
 def _with_keys_of(table: RowStore, old: Stored) -> Rows:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Final
 
 from paxos.machine.codec.classes import type_name
 from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.schema import CODE, IN_ATTRIBUTES, STORAGE, Schema, conversions_in
 from paxos.machine.deploy.schema_changes import Changes, Obstacle
-from paxos.machine.deploy.steps import RECIPES, Conversions, Names, Steps, full_name, names_of, next_name, written_names
+from paxos.machine.deploy.steps import RECIPES, Conversions, Steps, full_name, names_of, next_name, written_names
 from paxos.machine.state import StateSpec
 
 _NEW_NAME: Final = "NEW_NAME"
@@ -55,7 +54,10 @@ def route(schema: Schema, live: type, kind: type, steps: Steps) -> list[tuple[ty
 
 def _is_stored(name: str, schema: Schema) -> bool:
     kind, _, field = name.rpartition(".")
-    return any(each in schema for each in (f"attribute {name}", f"class {kind}/field {field}", f"subclass {kind}/field {field}"))
+    return any(
+        each in schema
+        for each in (f"attribute {name}", f"class {kind}/field {field}", f"subclass {kind}/field {field}")
+    )
 
 
 def _is_declared(name: str, owner: type) -> bool:
@@ -73,8 +75,10 @@ def check_conversion(
     """
     owner = after.rules.owner
     if schema[STORAGE] != IN_ATTRIBUTES:
-        if named := [each for each in steps.up if written_names(owner, each) != Names()]:
-            raise TypeError(f"{named[0]} cannot use @paxos.conversion, because the state is {schema[STORAGE]}. Remove it")
+        if named := [each for each in steps.up if written_names(owner, each).renames]:
+            raise TypeError(
+                f"{named[0]} cannot use renames=, because the state is {schema[STORAGE]}. Move the values in the method"
+            )
         return ()
     if len(route(schema, live := live or owner, owner, steps)) > 1:
         return ()
@@ -107,13 +111,16 @@ def refuse(obstacles: list[Obstacle], changes: Changes, owner: type, step: str) 
     why = f"the stored state does not convert to this code of {owner.__name__}: {'; '.join(each.why for each in obstacles)}"
     if step and names_of(owner, step).is_reverse:
         drop = f". To give up values, add `--drop {' --drop '.join(gone)}`" if gone else ""
-        raise TypeError(f"{why}{drop}" if len(gone) == len(obstacles) else f"{why}. Give {step} {names}, and set these values")
+        raise TypeError(
+            f"{why}{drop}" if len(gone) == len(obstacles) else f"{why}. Give {step} {names}, and set these values"
+        )
     names = names._replace(renames={**names.renames, **{each: _guess(each, gone, changes) for each in gone}})
     advice = f"Give {owner.__name__}.{step} these names" if step else f"Give {owner.__name__} this method"
     raise TypeError(
         f"{why}. {advice}:\n\n    {names}\n    def {step or next_name(owner)}(self, old) -> None:"
         + "".join(f"\n        {line}" for line in lines or ["..."])
-        + f"\n\nIf {' or '.join(gone)} has no new name, list it in drops= instead. Only `old` then has its values" * bool(gone)
+        + f"\n\nIf {' or '.join(gone)} has no new name, list it in drops= instead. Only `old` then has its values"
+        * bool(gone)
     )
 
 

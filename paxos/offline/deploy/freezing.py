@@ -14,14 +14,12 @@ from typing import Final
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
 from paxos.machine.codec.classes import type_name
 from paxos.machine.declarations import ClassRules
-from paxos.machine.deploy.route import check_conversion
 from paxos.machine.deploy.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
 from paxos.machine.deploy.imported import is_installed, is_standard
 from paxos.machine.deploy.nondeterminism import checked_constants, refusal_of
+from paxos.machine.deploy.route import check_conversion
 from paxos.machine.deploy.schema import (
     CODE,
-    IN_ATTRIBUTES,
-    STORAGE,
     Schema,
     conversions_in,
     differences,

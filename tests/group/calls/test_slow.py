@@ -250,7 +250,7 @@ def test_the_limit_0_turns_it_off() -> None:
 
 
 class Converting(Bank):
-    def upgrade_from(self, old: Any) -> None:
+    def upgrade_from_1(self, old: Any) -> None:
         STALL[0](self)
 
 

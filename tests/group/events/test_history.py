@@ -262,7 +262,7 @@ def test_the_events_belong_to_the_schema(emits: object) -> None:
 
 def test_the_events_of_a_conversion_come_once_and_in_the_order_of_the_ids() -> None:
     class Noisy(Roll):
-        def upgrade_from(self, old: Any) -> None:
+        def upgrade_from_1(self, old: Any) -> None:
             self.emit("a", Named("converted", str(self.paxos.instance)))
 
     async def story(sim: SimCluster) -> None:

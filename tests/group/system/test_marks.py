@@ -672,7 +672,7 @@ def test_several_state_machines_lose_different_instances(monkeypatch: pytest.Mon
 
 
 class NewNotes(Notes):
-    def upgrade_from(self, old: Notes) -> None:
+    def upgrade_from_1(self, old: Notes) -> None:
         self.db.execute("insert into rows values ('upgraded')")
         self.db.execute("alter table rows rename column value to text")
         self.emit("notes", Added("upgraded"))

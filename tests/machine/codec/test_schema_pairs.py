@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 import paxos
 from drawn_values import module_of, rounds, snapshot_of
 from paxos.machine import outcomes
-from paxos.machine.deploy.conversion import check_conversion
+from paxos.machine.deploy.route import check_conversion
 from paxos.machine.deploy.schema import differences, schema_of
 from paxos.machine.deploy.steps import Steps, methods_of
 from paxos.machine.replicated import convert_state, serve_with, serving, state_in
@@ -188,10 +188,10 @@ def with_hook(old: Plan, new: Plan) -> Code:
     }
     made = ", ".join(f"{name}={f'each.{name}' if name in kept else value}" for name, value in fields.items())
     hook = f"""
-    def upgrade_from(self, old) -> None:
+    @paxos.conversion(drops={["log", "orders", "color", *old.attributes]})
+    def upgrade_from_1(self, old) -> None:
         self.log = [len(old.log), old.color, {", ".join(f"old.{name}" for name in old.attributes)}]
         self.orders, self.color = [Order({made}) for each in old.orders], None
-        _ = [({", ".join(f"each.{name}" for name in old.fields)}) for each in old.orders]
         {"; ".join(f"self.{name} = {VALUES[hint][0]!r}" for name, (hint, _) in new.attributes.items())}
 """
     note(source := TOP + new.source(hook))

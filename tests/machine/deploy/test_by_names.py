@@ -6,31 +6,20 @@ Each case is the text of a module. ``«old→new»`` marks what a deployment cha
 from __future__ import annotations
 
 import io
-import itertools
-import re
 import sys
 import textwrap
-import types
 from typing import Any
 
 import pytest
 
 from paxos.machine.codec._checksum import ChecksumWalk
-from paxos.machine.deploy.conversion import check_conversion, convert, new_like
-from paxos.machine.deploy.schema import _entries
+from paxos.machine.deploy.arguments import new_like
+from paxos.machine.deploy.conversion import convert
+from paxos.machine.deploy.route import check_conversion
+from paxos.machine.deploy.schema import schema_of
 from paxos.machine.deploy.steps import Steps
 from paxos.machine.state import state_of
-
-HEAD = """
-from __future__ import annotations
-import collections, datetime, enum, http, uuid, attrs, msgspec, paxos, pydantic
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
-from decimal import Decimal
-from typing import *
-from paxos.recipes import Dict
-"""
-NUMBERS = itertools.count()
+from two_releases import modules
 
 
 def checksum(state: object) -> int:
@@ -38,27 +27,22 @@ def checksum(state: object) -> int:
 
 
 class Deployment:
-    """An object of the old class ``M``, on which ``fill`` has run as ``m``."""
+    """An object of the old class ``M``, on which ``fill`` has run as ``m``. ``hook`` is ``NAMES => BODY``, or a body."""
 
     def __init__(self, text: str, fill: str = "", hook: str = "") -> None:
-        self.old, self.new = (self.module(re.sub("«(.*?)→(.*?)»", side, text, flags=re.S)) for side in (r"\1", r"\2"))
+        self.old, self.new = modules(text)
         self.before, self.after = (state_of(each["M"](), newest=False) for each in (self.old, self.new))
         self.hook = bool(hook)
         if hook:
-            exec(f"def upgrade_from(self, old):\n{textwrap.indent(hook, ' ')}\nM.upgrade_from = upgrade_from", self.new)
+            names, _, body = hook.rpartition(" => ")
+            exec(f"@paxos.conversion({names})\ndef upgrade_from_1(self, old):\n{textwrap.indent(body, ' ')}", self.new)
+            self.new["M"].upgrade_from_1 = self.new["upgrade_from_1"]
         self.serving = self.old["m"] = self.old["M"]()
-        self.schema = dict(_entries(self.before))
+        self.schema = schema_of(self.before)
         exec(fill, self.old)
 
-    @staticmethod
-    def module(text: str) -> dict[str, Any]:
-        name = f"release_{next(NUMBERS)}"
-        module = sys.modules[name] = types.ModuleType(name)
-        exec(HEAD + text, vars(module))
-        return vars(module)
-
     def check(self) -> None:
-        check_conversion(self.schema, self.after, Steps(("upgrade_from",) * self.hook))
+        check_conversion(self.schema, self.after, Steps(("upgrade_from_1",) * self.hook))
 
     def convert(self, source: Any = None) -> Any:
         convert(
@@ -66,7 +50,8 @@ class Deployment:
             self.schema,
             made := self.new["M"](),
             self.after,
-            Steps(("upgrade_from",) * self.hook),
+            Steps(("upgrade_from_1",) * self.hook),
+            trial=True,
         )
         self.after.write(made, io.BytesIO())
         return made
@@ -110,9 +95,12 @@ def test_fields_are_added_reordered_and_widened(style: str) -> None:
 
 @pytest.mark.parametrize("style", STYLES)
 def test_a_renamed_field_arrives_in_a_record(style: str) -> None:
-    hook = "(k, v), = old.x.items()\nassert not hasattr(k, 'f')\nself.x = {A(b=k.a): A(b=old.x.pop(v).a)}"
+    hook = (
+        "drops=['x'] => (k, v), = old.x.items()\nassert not hasattr(k, 'f')\nself.x = {A(b=k.a): A(b=old.x.pop(v).a)}"
+    )
     text = machine(KEYED, f"{style}\n «a→b»: int\n def f(self): ...")
-    Deployment(text, "m.x = {A(a=1): A(a=1)}", hook).gives("m.x == {A(b=1): A(b=1)}")
+    for each in hook, "renames={'A.a': 'b'} => pass":
+        Deployment(text, "m.x = {A(a=1): A(a=1)}", each).gives("m.x == {A(b=1): A(b=1)}")
 
 
 INDEXED = """
@@ -126,7 +114,7 @@ class A:
 COLORS = "class A(enum.StrEnum): «RED = 'r'→PINK = 'p'»; BLUE = 'b'"
 RENAMED = holding("@dataclass\nclass A: «a→b»: int = 0")
 ITEMS = "@dataclass\nclass A: «a→b»: int\nclass M(Dict[A]): pass"
-# The text, what the commands did, upgrade_from, and what holds afterwards.
+# The text, what the commands did, upgrade_from_1, and what holds afterwards.
 CONVERTED = {
     "new attribute": (
         machine("def __init__(self): self.a = 1«→; self.b = [2]»"),
@@ -145,7 +133,7 @@ CONVERTED = {
         "(m.FEE, m.a, m.b, m.c) == (2, 'a = [', 1, A.X)",
     ),
     "default moves into __init__": (machine("a: int = 1\n def __init__(self): «pass→self.a = 2»"), "", "", "m.a == 1"),
-    "renamed default": (machine("«a→b»: Decimal = Decimal(«1→2»)"), "", "self.b = old.a", "m.b == 1"),
+    "renamed default": (machine("«a→b»: Decimal = Decimal(«1→2»)"), "", "drops=['a'] => self.b = old.a", "m.b == 1"),
     "body of a nested class": (
         holding("class A: a: int = «1→2; b: int = 3»"),
         "m.x = [A()]",
@@ -195,7 +183,7 @@ CONVERTED = {
     "renamed member": (
         holding(COLORS),
         "m.x = [*A]",
-        "self.x = [A.PINK if a == 'r' else a for a in old.x]",
+        "changes=['x'] => self.x = [A.PINK if a == 'r' else a for a in old.x]",
         "m.x == [*A]",
     ),
     "optional key": (
@@ -207,30 +195,30 @@ CONVERTED = {
     "renamed class": (
         machine("x: «A→B» | None = None", "class «A→B»(dict): pass"),
         "m.x = A(a=1)",
-        "self.x = B(old.x)",
+        "changes=['x'] => self.x = B(old.x)",
         "m.x == {'a': 1}",
     ),
     "transient": (holding(INDEXED.replace("→k", "→n")), "m.x = [A([B(2)])]", "", "m.x[0].total == 2"),
     "records in a new object": (
         holding(INDEXED),
         "m.x = [A([B(2)])]",
-        "self.x = old.x\nfor a in self.x: a.parts = [B(b.n) for b in a.parts]",
+        "drops=['x'] => self.x = old.x\nfor a in self.x: a.parts = [B(b.n) for b in a.parts]",
         "m.x[0].total == 2",
     ),
     "helper": (
         RENAMED + " def take(self, was): self.x = [A(e.a) for e in was.x]",
         "m.x = [A(1)]",
-        "self.take(old)",
+        "renames={'A.a': 'b'} => self.take(old)",
         "m.x == [A(1)]",
     ),
     "items": (ITEMS.replace("«a→b»: int", "a: int«→; b: int = 2»"), "m.set('k', A(1))", "", "m.get('k') == A(1, 2)"),
     "renamed in items": (
         ITEMS,
         "m.set('k', A(1)); m.set('l', A(2))",
-        "self.upgrade_items(lambda e: A(e.a)); self.delete('l')",
+        "renames={'A.a': 'b'}, changes=['recipes'] => self.delete('l')",
         "m.page('').items == [('k', A(1))]",
     ),
-    "given up": (machine("«a→b»: int = 0"), "m.a = 1", "_ = old.a", "vars(m) == {}"),
+    "given up": (machine("«a→b»: int = 0"), "m.a = 1", "drops=['a'] => pass", "vars(m) == {}"),
 }
 
 
@@ -267,20 +255,19 @@ REFUSED = [
     (
         machine("«a→b»: int = 0"),
         "",
-        r"M.a is gone. Give M this method:\s+def upgrade_from_1\(self, old\) -> None:\s+self.NEW_NAME = old.a",
+        r"M.a is gone. Give M this method:\s+@paxos.conversion\(renames={.a.: .b.}\)\s+def upgrade_from_1\(self, old\)",
     ),
     (
         machine("def __init__(self): self.«a→b» = 0"),
         "self.a = [old.b for _ in ()]",
-        "M.a is gone. M.upgrade_from does not handle",
+        "M.a is gone. Give M.upgrade_from_1 these names",
     ),
     (machine("a: «int→paxos.Transient[int]» = 0"), "", "M.a is gone"),
     (RENAMED, "", "A.a is gone"),
-    (RENAMED, "self.x = [A() for _ in old.x]", r"Use \.a of each old A"),
-    (RENAMED, "old.x[:] = [A(each.a) for each in old.x]", "self.x = ..."),
+    (RENAMED, "self.x = [A() for _ in old.x]", "A.a is gone"),
     (holding(INDEXED), "", "B.n is gone"),
-    (ITEMS, "pass", r"(?s)A.a is gone.*self.upgrade_items\("),
-    ("class M(Dict[«int→str»]): pass", "", "each item was `int`"),
+    (ITEMS, "pass", "A.a is gone"),
+    ("class M(Dict[«int→str»]): pass", "", r"(?s)each item was `int`.*self.upgrade_items\("),
     (holding(COLORS), "", "A.RED is gone"),
     (holding("class A: pass\nclass «B→C»(A): pass"), "", "the class B is gone"),
     (holding("class A(«dict→list»): pass"), "", "another sort of class"),
@@ -305,14 +292,19 @@ def test_a_loss_is_refused_without_the_state(text: str, hook: str, words: str) -
 
 
 def test_a_method_that_has_run_does_not_cover_a_later_loss() -> None:
-    deployment = Deployment(machine("«a→b»: int = 0"), "", "self.b = old.a")
+    deployment = Deployment(machine("«a→b»: int = 0"), "", "drops=['a'] => self.b = old.a")
     deployment.hook = False
     with pytest.raises(TypeError, match="def upgrade_from_2"):
         deployment.check()
 
 
 FOUND = [
-    (RENAMED, "m.x = [A()]", "self.x = old.x; self.x[0].a", r"M.x\[0\] is still an old value, and A.a is gone"),
+    (
+        RENAMED,
+        "m.x = [A()]",
+        "renames={'A.a': 'b'} => self.x = old.x; self.x[0].a",
+        r"M.x\[0\] is still an old value, and A.a is gone",
+    ),
     (holding("@dataclass«→(slots=True)»\nclass A: pass"), "m.x = [A()]; m.x[0].note = 1", "", "A cannot store note"),
     (machine("«pass→a: paxos.Transient[int]»"), "m.a = 1", "", "M.a is no longer stored"),
     (machine("def __init__(self): self.a = «[]→{}»"), "", "", "M.a was `list`, and is `dict` now"),
@@ -338,7 +330,7 @@ def test_a_loss_that_only_the_state_shows_fails_the_conversion(text: str, fill: 
 def test_new_code_is_the_way_out_of_a_state_that_no_checkpoint_can_hold() -> None:
     text = machine("x: «list→list[A]»", "class E(enum.Enum): X = 1\n@dataclass\nclass A: a: E«→; b: int = 2»")
     fill = "m.x = [A(E.X)]; m.s = m.t = {'b', 'a'}; m.d = collections.defaultdict(lambda: 0, a=1)"
-    deployment = Deployment(text, fill, "self.d = collections.defaultdict(int, old.d)")
+    deployment = Deployment(text, fill, "changes=['d'] => self.d = collections.defaultdict(int, old.d)")
     made = deployment.convert()
     assert (made.x, [*made.s], made.d) == (eval("[A(E.X, 2)]", deployment.new), ["a", "b"], {"a": 1})
     assert made.s is made.t

@@ -1,4 +1,4 @@
-"""An object of the old class serves until the upgrade. Then ``upgrade_from`` converts its state, once (rule 38)."""
+"""An object of the old class serves until the upgrade. Then ``upgrade_from_1`` converts its state, once (rule 38)."""
 
 from __future__ import annotations
 
@@ -89,7 +89,8 @@ class Venue(paxos.Replicated):
     def __init__(self) -> None:
         self.guests, self.trace, self.timers, self.seats = {}, [], [], {}
 
-    def upgrade_from(self, old: Any) -> None:
+    @paxos.conversion(changes=["trace"], drops=["bookings", "due"])
+    def upgrade_from_1(self, old: Any) -> None:
         self.guests = {seat: Guest(guest.email) for seat, guest in old.bookings.items()}
         self.timers = [] if old.due is None else [old.due]
         self.converted_at = self.paxos.instance
@@ -136,6 +137,7 @@ class Venue(paxos.Replicated):
 class ThirdVenue(Venue):
     count: int = 0
 
+    @paxos.conversion(changes=["trace"])
     def upgrade_from_2(self, old: Any) -> None:
         self.count = len(old.guests)
         self.trace.append("2 to 3")
@@ -202,8 +204,9 @@ def test_a_node_that_has_missed_the_upgrade_gets_the_converted_state(fetches: bo
     converted: list[object] = []
 
     class Counted(Venue):
-        def upgrade_from(self, old: Any) -> None:
-            super().upgrade_from(old)
+        @paxos.conversion(changes=["trace"], drops=["bookings", "due"])
+        def upgrade_from_1(self, old: Any) -> None:
+            super().upgrade_from_1(old)
             converted.append(self)
 
     async def story(world: SimCluster) -> None:

@@ -90,7 +90,9 @@ def test_indirect_changes_count(project: Project, setup: dict[str, str], old: st
 
 def test_the_conversion_is_known_by_its_own_text(project: Project) -> None:
     assert not source_of(project.load()).conversion
-    project.edit("    def _shown", "    def upgrade_from(self, old):\n        self.paid['x'] = FEE * 2\n    def _shown")
+    project.edit(
+        "    def _shown", "    def upgrade_from_1(self, old):\n        self.paid['x'] = FEE * 2\n    def _shown"
+    )
     first = source_of(project.load()).conversion
     project.edit("101", "201")
     project.edit("(self, old):", "(self, old: object) -> None:")

@@ -10,11 +10,13 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.machine.deploy.conversion import needed_drops
+from paxos.machine.deploy.frozen import EARLIER_CLASSES
+from paxos.machine.deploy.route import check_conversion
 from paxos.machine.deploy.schema import conversions_in, schema_of
 from paxos.machine.deploy.steps import Steps
-from paxos.machine.replicated import convert_state, serving, state_in
+from paxos.machine.replicated import convert_state, serve_with, serving, state_in
 from projects import project_in
+from two_releases import steps_between
 
 SHOP = """
 import dataclasses, enum, msgspec, paxos, pydantic
@@ -70,7 +72,7 @@ def moved(machine: Any, to: Any, **more: Any) -> Any:
 @pytest.mark.parametrize(
     ("names", "refusal"),
     [
-        ("upgrade_from upgrade_from_1", "exactly one conversion"),
+        ("upgrade_from", "would never run"),
         ("upgrade_from_v1", "would never run"),
         ("upgrade_from_0", "from 1 on"),
         ("upgrade_from_1 downgrade_to_2", "exactly one conversion"),
@@ -88,34 +90,49 @@ def test_a_name_alone_makes_no_misspelled_conversion(shop: Make, line: str) -> N
     shop(line)
 
 
-def test_each_conversion_and_each_reverse_gets_the_result_of_the_one_before(shop: Make) -> None:
-    old = shop("euros: int = 7")
-    new = shop("""
-        mills: int = 0
-        def upgrade_from_1(self, old): self.cents = old.euros * 100
-        def upgrade_from_2(self, old): self.mills = old.cents * 10
-        def downgrade_to_2(self, old): old.cents = self.mills // 10
-        def downgrade_to_1(self, old): old.euros = self.cents // 100
-    """)
-    new.mills = 9000
-    assert vars(moved(old, new)) == {"orders": [], "mills": 7000}
-    assert vars(moved(new, old)) == {"orders": [], "euros": 9}
+FIRST = """
+@paxos.conversion(renames={"euros": "cents"}, changes=["cents"])
+def upgrade_from_1(self, old): self.cents *= 100
+def downgrade_to_1(self, old): old.euros //= 100
+"""
+SECOND = """
+@paxos.conversion(renames={"cents": "mills"}, changes=["mills"])
+def upgrade_from_2(self, old): self.mills *= 10
+def downgrade_to_2(self, old): old.cents //= 10
+"""
 
 
-def test_conversions_do_not_run_together_if_one_would_change_a_default_in_place_of_the_data(shop: Make) -> None:
-    new = shop("""
-        total: str = ""
-        def upgrade_from_1(self, old): self.total *= 100
-        def upgrade_from_2(self, old): self.total = str(old.total)
-    """)
-    with pytest.raises(TypeError, match="cannot run in one upgrade"):
-        moved(shop("total: int = 7"), new)
+def upgraded(old: Any, new: Any, *between: Any) -> Any:
+    """Converts a new object of the class of ``old``, as a node with the code of ``new`` and these frozen copies would."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(EARLIER_CLASSES, type(new), tuple(map(type, (old, *between))))
+        serve_with(new, type(old), new=True)
+        check_conversion(schema := schema_of(state_in(old)), state_in(new), steps := steps_between(old, new))
+        convert_state(new, type(new), schema, steps)
+        return serving(new)
+
+
+def test_a_skipped_release_converts_through_its_frozen_copy(shop: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    old, skipped, new = shop("euros: int = 7"), shop("cents: int = 0" + FIRST), shop("mills: int = 0" + FIRST + SECOND)
+    faulty = shop("cents: int = 0" + FIRST.replace("*= 100", "*= 99"))
+    for between in (), (faulty,), (new, skipped):
+        with pytest.raises(TypeError, match="no frozen copy ends with conversion 1"):
+            upgraded(old, new, *between)
+    assert vars(upgraded(old, new, faulty, skipped)) == {"orders": [], "mills": 7000}
+    monkeypatch.setitem(EARLIER_CLASSES, type(new), (type(old), type(skipped)))
+    assert vars(moved(new, old)) == {"orders": [], "euros": 7}
+
+
+def test_a_field_of_a_skipped_release_gets_the_default_of_that_release(shop: Make) -> None:
+    new = shop("fee: int = 700\n@paxos.conversion(changes=['fee'])\ndef upgrade_from_1(self, old): self.fee *= 100")
+    assert upgraded(shop(), new, shop("fee: int = 7")).fee == 700
 
 
 @pytest.mark.parametrize("order", ORDERS)
 def test_a_reverse_makes_objects_of_the_earlier_classes(shop: Make, order: str) -> None:
     reverse = """
-        upgrade_from_1 = None
+        @paxos.conversion(renames={"Order.name": "buyer"})
+        def upgrade_from_1(self, old): ...
         def downgrade_to_1(self, old):
             old.orders = [old.Order(size=each.size, name=each.buyer) for each in self.orders if each.size is Size.SMALL]
             old.last = self.last and old.orders[-1]
@@ -131,16 +148,17 @@ def test_a_reverse_makes_objects_of_the_earlier_classes(shop: Make, order: str) 
 @pytest.mark.parametrize(
     ("body", "refusal"),
     [
-        ("pass", "cents is gone"),
-        ("self.look()\ndef look(self): self.cents", "cents is gone"),
+        ("pass", "leaves Shop.euros unset"),
+        ("self.cents = old.euros = 0", "read-only"),
         ("self.put(old, self.cents)\ndef put(self, old, cents): old.eros = cents", "does not declare"),
         ("old.eros = self.cents", "does not declare"),
     ],
 )
 def test_a_reverse_loses_nothing_by_mistake(shop: Make, body: str, refusal: str) -> None:
+    forward = "@paxos.conversion(changes=['cents'], drops=['euros'])\ndef upgrade_from_1(self, old): ..."
     with pytest.raises(TypeError, match=refusal):
         moved(
-            shop(f"cents: int = 1\nupgrade_from_1 = None\ndef downgrade_to_1(self, old): {body}"),
+            shop(f"cents: int = 1\n{forward}\ndef downgrade_to_1(self, old): {body}"),
             shop("euros: int = 0"),
         )
 
@@ -151,7 +169,7 @@ def test_a_dropped_field_leaves_no_trace(shop: Make, order: str, note: str) -> N
     old, new = shop(order=order), shop("limit: int = 9", "name: str; note: str = ''", order)
     old.add({"name": "ada"})
     new.add({"name": "ada", "note": note})
-    drop = needed_drops(schema_of(state_in(new)), state_in(old), Steps())
+    drop = check_conversion(schema_of(state_in(new)), state_in(old), Steps(), may_drop=True)
     assert drop == ("Order.note", "limit")
     if note:
         with pytest.raises(TypeError, match=r"Order\.note is gone"):
@@ -166,7 +184,7 @@ def test_a_dropped_field_leaves_no_trace(shop: Make, order: str, note: str) -> N
         ("self.ttoal = old.total * 100", "does not declare"),
         ("self.put(old.total)\ndef put(self, total): self.ttoal = total", "does not declare"),
         ("old.total *= 100", "has no effect"),
-        ("pass\ndef upgrade_from_2(self, old): self.fee = old.fee * 100", "cannot run in one upgrade"),
+        ("pass\ndef upgrade_from_2(self, old): self.fee = old.fee * 100", "a release has only one"),
     ],
 )
 def test_a_conversion_that_would_miss_the_data_is_refused(shop: Make, body: str, refusal: str) -> None:

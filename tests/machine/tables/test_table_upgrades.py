@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import textwrap
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -10,13 +9,11 @@ from typing import Any
 
 import pytest
 
-from paxos.machine.deploy.conversion import check_conversion
-from paxos.machine.deploy.schema import conversions_in, schema_of
 from paxos.machine.deploy.source import source_of
-from paxos.machine.deploy.steps import Steps
-from paxos.machine.replicated import convert_state, moves_in_place, serve_with, serving, state_in
+from paxos.machine.replicated import moves_in_place
 from paxos.machine.tables.stored import Stored, checksums_in
 from projects import project_in
+from two_releases import moved
 
 SHOP = """
 import collections, dataclasses, enum, msgspec, paxos, pydantic, typing
@@ -70,21 +67,6 @@ def filled(kind: Any, **fields: Any) -> Any:
     machine.add(2, {"name": "tea", **fields})
     machine.add(1, fields)
     return machine
-
-
-def moved(machine: Any, kind: Any, **more: Any) -> Any:
-    """Converts the object, and also its snapshot on a node that lacks its code."""
-    old, new = schema_of(state_in(machine)), schema_of(state_in(lacking := kind()))
-    steps = conversions_in(old).steps_to(conversions_in(new))._replace(**more)
-    machine.snapshot(stream := io.BytesIO())
-    convert_state(machine, kind, old, steps, trial=True)
-    convert_state(machine, kind, old, steps)
-    if not steps.down:
-        serve_with(lacking, None)
-        serving(lacking).restore(io.BytesIO(stream.getvalue()))
-        convert_state(lacking, kind, old, steps)
-        assert lacking.digest() == machine.digest()
-    return serving(machine)
 
 
 @pytest.mark.parametrize("order", ORDERS)
@@ -146,37 +128,20 @@ def test_a_reverse_fills_its_attribute_or_fails(shop: Make) -> None:
     old = shop(
         "def __init__(self): self.orders = collections.OrderedDict()", orders="collections.OrderedDict[int, Order]"
     )
-    text = "def upgrade_from_1(self, old): self.orders = old.orders\ndef downgrade_to_1(self, old): old.orders = {}"
-    assert repr(moved(filled(shop(text.format("self.orders"))), old).orders.popitem(last=False)[0]) == "1"
-    with pytest.raises(TypeError, match="does not bring the state back"):
-        moved(filled(shop(text.format("[*self.orders]"))), old)
-    reading = shop(text.replace(" = {}", ".update(self.orders)"))
-    with pytest.raises(TypeError, match="begins without data"):  # `paxos freeze` warns of it
-        check_conversion(schema_of(state_in(reading())), state_in(old()), Steps(down=("downgrade_to_1",)), reading)
-
-
-@pytest.mark.parametrize(
-    ("fields", "line", "refusal"),
-    [
-        ("name: str = ''", "self.orders.clear(); self.orders.update(old.orders)", "which are one table"),
-        (
-            "title: str",
-            "[setattr(row, 'title', old.orders[key].name) for key, row in self.orders.items()]",
-            "would lose all rows",
-        ),
-    ],
-)
-def test_a_conversion_that_would_lose_the_rows_fails(shop: Make, fields: str, line: str, refusal: str) -> None:
-    with pytest.raises(TypeError, match=refusal):
-        moved(filled(shop()), shop(f"def upgrade_from_1(self, old): {line}", fields=fields))
+    text = "@paxos.conversion(changes=['orders'])\ndef upgrade_from_1(self, old): ...\ndef downgrade_to_1(self, old): "
+    for body in "...", "old.orders = self.orders", "old.orders = dict(self.orders)":
+        assert moved(filled(shop(text + body)), old).orders.popitem(last=False)[0] == 1
+    with pytest.raises(TypeError, match="puts <list> into Shop"):
+        moved(filled(shop(text + "old.orders = [*self.orders]")), old)
 
 
 def test_conversions_and_reverses_change_rows_in_place(shop: Make) -> None:
     old, new = (
         shop(),
         shop("""
+        @paxos.conversion(changes=["Order.name"])
         def upgrade_from_1(self, old): self.orders[2].name += "!"
-        def downgrade_to_1(self, old): self.orders[2].name += "?"
+        def downgrade_to_1(self, old): old.orders[2].name += "?"
     """),
     )
     assert moved(moved(filled(old), new), old).orders[2].name == "tea!?"
@@ -188,6 +153,7 @@ def test_a_renamed_field_goes_forward_and_back(shop: Make) -> None:
         shop(
             fields="title: str",
             more="""
+        @paxos.conversion(renames={"Order.name": "title"})
         def upgrade_from_1(self, old): self.orders = {key: Order(row.size, row.name) for key, row in old.orders.items()}
         def downgrade_to_1(self, old): old.orders = {key: old.Order(row.size, row.title) for key, row in self.orders.items()}
     """,
@@ -196,7 +162,10 @@ def test_a_renamed_field_goes_forward_and_back(shop: Make) -> None:
     assert (machine := moved(filled(old), new)).orders[2].title == "tea"
     assert moved(machine, old).digest() == filled(old).digest()
     with pytest.raises(TypeError, match=r"Shop.orders\[1\].size is still an old value"):
-        moved(filled(old), shop("def upgrade_from_1(self, old): self.orders.update(old.orders)", sizes="TINY = 1"))
+        moved(
+            filled(old),
+            shop("@paxos.conversion(changes=['Order.size'])\ndef upgrade_from_1(self, old): ...", sizes="TINY = 1"),
+        )
 
 
 @pytest.mark.parametrize("used", ["", "field", "table"])

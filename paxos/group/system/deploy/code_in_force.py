@@ -26,6 +26,7 @@ from paxos.group.system.deploy.schemas import (
 from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.records import GroupSchema
 from paxos.group.tasks.garbage import unfreeze
+from paxos.machine.deploy.route import route
 from paxos.machine.deploy.schema import CONVERSIONS, TIMER, Schema, conversions_in, schema_of
 from paxos.machine.deploy.source import source_of
 from paxos.machine.deploy.steps import Conversions, Steps
@@ -247,7 +248,9 @@ class CodeInForce:
         had = conversions_in(self._layouts.get(id_, {}))
         try:
             steps = had.steps_to(Conversions(source_of(found).conversion), count)
-        except TypeError as error:  # code that stands in may lack a conversion
+            if id_ in self._layouts:
+                route(self._layouts[id_], type(self.machines[id_]), found, steps)
+        except TypeError as error:  # this node may lack a conversion, or the copy of a skipped release
             raise self.missing(version, f"{error}. The log needs") from None
         if steps.down and serving(self.machines[id_]).commands_of is None:
             raise self.missing(version - 1, "the reverse of a conversion needs")

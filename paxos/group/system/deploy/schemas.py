@@ -18,9 +18,9 @@ from msgspec.structs import replace
 from paxos.errors import ConfigError, SchemaDiffers, kind_title, listed
 from paxos.group.system.records import GroupSchema
 from paxos.logger import logger
-from paxos.machine.deploy.route import check_conversion
 from paxos.machine.deploy.frozen import copies_of
 from paxos.machine.deploy.imported import file_of, is_standard
+from paxos.machine.deploy.route import check_conversion
 from paxos.machine.deploy.schema import (
     CODE,
     IN_ATTRIBUTES,

@@ -48,7 +48,8 @@ class Bank(paxos.Replicated):
 {more}
 """
 IN_CENTS = """
-    def upgrade_from(self, old):
+    @paxos.conversion(changes=["total"])
+    def upgrade_from_1(self, old):
         self.total = old.total * 100
 """
 IN_EUROS = """
@@ -58,7 +59,8 @@ IN_EUROS = """
 REMOVED = "    upgrade_from_1 = None\n"
 EDITED = IN_CENTS.replace("old.total * 100", "100 * old.total")
 FAULTY = """
-    def upgrade_from(self, old):
+    @paxos.conversion(changes=["total"])
+    def upgrade_from_1(self, old):
         self.total = old.total * 100 + 0 // (old.total - 7)
 """
 TIMER = """
@@ -103,7 +105,7 @@ def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Release
 
 
 def numbered(conversion: str, number: int) -> str:
-    return conversion.replace("upgrade_from", f"upgrade_from_{number}")
+    return conversion.replace("upgrade_from_1", f"upgrade_from_{number}")
 
 
 class Service:
@@ -397,7 +399,6 @@ def test_only_a_new_number_runs_a_conversion(release: Release, frozen: bool, cap
         await bank.at(1).execute(codes[0].deposit(7))
         assert await total_with(IN_CENTS) == 700
         for more, refusal in [
-            (EDITED, "name it upgrade_from_1.*name it upgrade_from_2"),
             ("    limit: int = 1", "`upgrade_from_1 = None`"),
             (numbered(EDITED, 3), "has not had upgrade_from_2"),
             (numbered(EDITED, 1) + numbered(IN_CENTS, 2), "has run already, as conversion 1"),
@@ -406,7 +407,7 @@ def test_only_a_new_number_runs_a_conversion(release: Release, frozen: bool, cap
                 await total_with(more)
         assert await total_with(numbered(EDITED, 1)) == 700
         assert "upgrade_from_1 has changed, but does not run again" in caplog.text
-        assert await total_with(numbered(IN_CENTS.replace("* 100", "+ 1"), 2) + numbered(IN_CENTS, 3)) == 70100
+        assert await total_with(numbered(IN_CENTS.replace("* 100", "+ 1"), 2)) == 701
 
     play(story, codes[0], nodes=1)
 
@@ -477,7 +478,7 @@ def test_a_rollback_names_missing_checkpoints_and_nothing_repeats_or_undoes_it(r
     ("more", "refusal"),
     [
         (IN_CENTS, "no reverse downgrade_to_1"),
-        (IN_CENTS + IN_EUROS.replace("100", "0"), "ZeroDivision"),
+        (IN_CENTS + IN_EUROS.replace("100", "(self.total - 701)"), "ZeroDivision"),
         ("", "no frozen copy"),
     ],
     ids=["no reverse", "bad reverse", "no copy"],
@@ -490,9 +491,10 @@ def test_a_rollback_that_would_fail_changes_nothing(release: Release, more: str,
         await bank.close()
         await bank.deploy(release(1, more, (old,) * bool(more)), 1)
         await bank.at(1).admin.upgrade()
+        await bank.at(1).execute(old.deposit(2))  # the trial of the upgrade has not seen this state
         with pytest.raises(paxos.VersionRefused, match=refusal):
             await bank.at(1).admin.rollback()
-        assert await bank.at(1).execute(old.deposit(1)) == (700 if more else 7)
+        assert await bank.at(1).execute(old.deposit(1)) == (701 if more else 8)
 
     play(story, old, nodes=1)
 

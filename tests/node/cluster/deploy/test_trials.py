@@ -38,7 +38,8 @@ class WithReset(Euros):
 
 @follows(Euros)
 class Cents(Euros):
-    def upgrade_from(self, old: Any) -> None:
+    @paxos.conversion(changes=["total"])
+    def upgrade_from_1(self, old: Any) -> None:
         self.total = old.total * 100 + 0 // (old.total - 7)
 
 

@@ -1,0 +1,78 @@
+"""Two releases of a class ``M`` from one text, in which ``«old→new»`` marks the changes. They need no files and no cluster."""
+
+from __future__ import annotations
+
+import io
+import itertools
+import re
+import sys
+import types
+from typing import Any
+
+from paxos.machine.deploy.comparison import Counts
+from paxos.machine.deploy.schema import conversions_in, schema_of
+from paxos.machine.deploy.steps import Steps
+from paxos.machine.replicated import convert_state, serve_with, serving, state_in
+
+HEAD = """
+from __future__ import annotations
+import collections, copy, datetime, enum, functools, http, uuid, attrs, msgspec, paxos, pydantic
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import *
+from paxos.recipes import Dict, Queue
+"""
+MUTABLE = [
+    "@dataclass\nclass Order:",
+    "@dataclass(slots=True)\nclass Order:",
+    "@attrs.define\nclass Order:",
+    "class Order(pydantic.BaseModel):",
+    "class Order(msgspec.Struct):",
+]
+FROZEN = [
+    "@dataclass(frozen=True)\nclass Order:",
+    "@attrs.frozen(cache_hash=True)\nclass Order:",
+    "class Order(pydantic.BaseModel, frozen=True):",
+    "class Order(msgspec.Struct, frozen=True):",
+    "class Order(NamedTuple):",
+]
+_NUMBERS = itertools.count()
+
+
+def modules(text: str) -> list[dict[str, Any]]:
+    """Returns the globals of both releases."""
+    found = []
+    for side in r"\1", r"\2":
+        name = f"release_{next(_NUMBERS)}"
+        module = sys.modules[name] = types.ModuleType(name)
+        exec(HEAD + re.sub("«(.*?)→(.*?)»", side, text, flags=re.S), vars(module))
+        found.append(vars(module))
+    return found
+
+
+def releases(text: str) -> list[Any]:
+    return [each["M"] for each in modules(text)]
+
+
+def steps_between(old: Any, new: Any) -> Steps:
+    return conversions_in(schema_of(state_in(old))).steps_to(conversions_in(schema_of(state_in(new))))
+
+
+def tried(machine: Any, kind: Any, **more: Any) -> Counts:
+    steps = steps_between(machine, kind())._replace(**more)
+    return convert_state(machine, kind, schema_of(state_in(machine)), steps, trial=True)
+
+
+def moved(machine: Any, kind: Any, **more: Any) -> Any:
+    """Converts the object after a trial, and also its snapshot on a node that lacks its code."""
+    old, steps = schema_of(state_in(machine)), steps_between(machine, lacking := kind())._replace(**more)
+    machine.snapshot(stream := io.BytesIO())
+    tried(machine, kind, **more)
+    convert_state(machine, kind, old, steps)
+    if not steps.down:
+        serve_with(lacking, None)
+        serving(lacking).restore(io.BytesIO(stream.getvalue()))
+        convert_state(lacking, kind, old, steps)
+        assert lacking.digest() == machine.digest()
+    return serving(machine)
