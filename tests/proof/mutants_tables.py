@@ -5,6 +5,7 @@ from __future__ import annotations
 from proof.mutant import Mutant
 
 _MODEL = "test machine/tables/test_table_model.py::test_"
+_RELEASE = "test machine/tables/test_released_rows.py::test_"
 _UPGRADE = "test machine/tables/test_table_upgrades.py::test_"
 _CHECK = "test group/checks/test_checks.py::test_one_different_row_stops_its_node"
 
@@ -12,7 +13,7 @@ TABLES = (
     Mutant(
         "undo-leaves-rows",
         "77: a command that raises keeps its writes",
-        "machine/tables/_transaction.pyx:undo",
+        "machine/tables/_transaction.pyx:undone",
         "held.stored is not held.before",
         "held.stored is None",
         hunt=_MODEL + "tables_follow_their_model",
@@ -20,10 +21,50 @@ TABLES = (
     Mutant(
         "half-of-a-nested-command",
         "77: a caller commits the changes of a nested command that has raised",
-        "machine/tables/_transaction.pyx:note_changes",
-        "data is None or data != held.seen",
-        "data is None",
-        hunt=_MODEL + "tables_follow_their_model",
+        "machine/tables/_transaction.pyx:sees_change",
+        "self.total != 0",
+        "False",
+        hunt=_RELEASE + "a_refusal_after_a_change_fails_the_caller",
+    ),
+    Mutant(
+        "nested-command-changes-its-argument",
+        "77: a caller commits what a nested command did to a row in its arguments before it raised",
+        "machine/tables/_transaction.pyx:nested",
+        "arguments != self.encoded_arguments(args, kwargs)",
+        "False",
+        hunt=_RELEASE + "a_refusal_after_a_change_fails_the_caller",
+    ),
+    Mutant(
+        "row-need-not-fit",
+        "77: a command stores a row that does not fit its annotation",
+        "machine/tables/_transaction.pyx:checked",
+        "raise TypeError(why)",
+        "pass",
+        hunt="test machine/tables/test_row_shapes.py::test_a_changed_row_must_fit",
+    ),
+    Mutant(
+        "row-in-reach-is-released",
+        "77: a change through a part of a released row is lost",
+        "machine/tables/_transaction.pyx:_is_in_reach",
+        "outside != 0",
+        "references(<PyObject *>held.row) > 3",
+        hunt=_RELEASE + "no_outcome_depends_on_when_rows_are_released",
+    ),
+    Mutant(
+        "undo-leaves-released-rows",
+        "77: a command that raises keeps the rows that it has released",
+        "machine/tables/_transaction.pyx:keep_original",
+        "self.original is None",
+        "False",
+        hunt=_RELEASE + "no_outcome_depends_on_when_rows_are_released",
+    ),
+    Mutant(
+        "error-shows-the-releases",
+        "77: nodes that release at other times answer with different errors",
+        "machine/tables/_transaction.pyx:_store_all",
+        "rows.sort(key=_place)",
+        "pass",
+        hunt=_RELEASE + "the_commit_names_the_first_wrong_row",
     ),
     Mutant(
         "event-before-the-commit",

@@ -39,8 +39,8 @@ class Shape:
         """Tuples of a fixed length."""
 
     def mapping(self, classes: tuple[type, ...], key: Shape, item: Shape) -> Shape: ...
-    def keys(self, items: dict[str, Shape], required: tuple[str, ...], is_open: bool) -> Shape:
-        """A TypedDict, or the attributes of an object. An open one may have further names."""
+    def keys(self, items: dict[str, Shape], required: tuple[str, ...], further: tuple[str, ...]) -> Shape:
+        """A TypedDict, or the attributes of an object. Other names must begin with one of the texts in ``further``."""
 
     def limited(self, inner: Shape, allows: Callable[[Any], bool]) -> Shape: ...
     def misfit(self, value: object) -> Misfit | None: ...

@@ -47,7 +47,7 @@ cdef class Shape:
     cdef Sort sort
     cdef readonly str text
     cdef object classes, parts, more, first_class
-    cdef bint is_open
+    cdef tuple further
 
     def __init__(self, str text not None):
         self.text = text
@@ -75,8 +75,8 @@ cdef class Shape:
     def mapping(self, tuple classes not None, Shape key not None, Shape item not None):
         return self.become(MAPPING, classes, key, item)
 
-    def keys(self, dict items not None, tuple required not None, bint is_open):
-        self.is_open = is_open
+    def keys(self, dict items not None, tuple required not None, tuple further not None):
+        self.further = further
         return self.become(KEYS, (dict,), items, required)
 
     def limited(self, Shape inner not None, allows):
@@ -166,7 +166,7 @@ cdef class Shape:
                 found = (<Shape>self.more).check(item, depth, walk)
             elif key in <dict>self.parts:
                 found = (<Shape?>(<dict>self.parts)[key]).check(item, depth, walk)
-            elif self.is_open:
+            elif isinstance(key, str) and key.startswith(self.further):
                 continue
             else:
                 return Misfit(key, f"one of the keys of {self.text}").within("keys()")
@@ -189,7 +189,7 @@ cdef class Shape:
                 found = (<Shape?>shape).check(values[index], depth, walk)
                 if found is not None:
                     return found.within(names[index])
-            elif not self.is_open:
+            elif not str(names[index]).startswith(self.further):
                 return Misfit(value, None).within(names[index])
         if known < len(<dict>self.parts):
             for name in <tuple>self.more:

@@ -39,6 +39,8 @@ _STANDS_FOR: Final = {
 }  # fmt: skip
 #: The base classes of all pydantic and msgspec models. The set of loaded subclasses differs between processes.
 MODEL_BASES: Final = ("pydantic.BaseModel", "pydantic.RootModel", "msgspec.Struct")
+#: Each name begins with the empty text; see :meth:`Shape.keys`.
+ANY_NAME: Final = ("",)
 #: Without brackets, these annotations allow objects of any class.
 _OPEN: Final = re.compile(r"Any|list|tuple|dict|(frozen)?set|collections\.\w+|paxos\.\w+Set|types\.SimpleNamespace")
 _WRAPPERS: Final = (Final, typing.Required, typing.NotRequired, getattr(typing_extensions, "ReadOnly", Final))
@@ -99,7 +101,7 @@ def _allows(limits: list[tuple[str, Any]]) -> Callable[[Any], bool]:
 class Annotations:
     """The annotations of a state machine, and all types that they reach. The methods raise TypeError for invalid ones."""
 
-    _allows_extras = False  # whether a TypedDict may have further keys
+    further: tuple[str, ...] = ()  # how the keys without an annotation may begin in a TypedDict
 
     def __init__(self) -> None:
         #: The classes of the objects and of the enums, in the order in which they were found.
@@ -239,7 +241,7 @@ class Annotations:
             qualifiers = {key: _need(hint) for key, hint in hints.items()}
             required = [key for key in hints if qualifiers[key] is typing.Required or key in kind.__required_keys__]
             required = [key for key in required if qualifiers[key] is not typing.NotRequired]
-            shape.keys(items, tuple(required), self._allows_extras)
+            shape.keys(items, tuple(required), self.further)
             self.fields[kind] = {
                 key: item if key in required else Shape(f"NotRequired[{item.text}]") for key, item in items.items()
             }
@@ -277,7 +279,7 @@ class Annotations:
 
     def _check_attributes(self, description: Description) -> None:
         if not description.validates:
-            self._checked[description.kind] = Shape("").keys(self.fields[description.kind], (), True)
+            self._checked[description.kind] = Shape("").keys(self.fields[description.kind], (), ANY_NAME)
 
     def _field(self, description: Description, name: str, site: AnnotationSite) -> Shape:
         shape = self.shape(description.fields[name], site.within(f"{description.kind.__name__}.{name}"))

@@ -11,7 +11,7 @@ import inspect
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
 from paxos.machine.codec._shapes import Shape
-from paxos.machine.codec.annotations import Annotations, AnnotationSite
+from paxos.machine.codec.annotations import ANY_NAME, Annotations, AnnotationSite
 from paxos.machine.codec.classes import Description, type_name
 
 _SITE: Final = AnnotationSite("a row", False)
@@ -33,7 +33,8 @@ class RowShapes(Annotations):
     ) -> None:  # fmt: skip
         super().__init__()
         self._stored, self._family, self._in_pydantic = stored, family or {}, settings is not None
-        self._enums_as_values, self._allows_extras = settings or (False, False)
+        self._enums_as_values, allows_extras = settings or (False, False)
+        self.further = ANY_NAME if allows_extras else ()
         self._family[settings] = self
         for kind in stored.classes:
             self.declare(kind, _SITE)
@@ -61,7 +62,7 @@ class RowShapes(Annotations):
         return _ANY if self._in_pydantic and _may_replace(kind) else super()._of_class(kind, arguments, site)
 
     def _typed_dict(self, kind: Any, site: AnnotationSite) -> Shape:
-        return Annotations._typed_dict(self._within(kind), kind, site)
+        return super()._typed_dict(kind, site) if (own := self._within(kind)) is self else own.shape(kind, site)
 
     def _field(self, description: Description, name: str, site: AnnotationSite) -> Shape:
         if _has_validator(description.kind, name):
@@ -76,8 +77,9 @@ class RowShapes(Annotations):
         unannotated = [*slots, *(each.name for each in getattr(kind, "__attrs_attrs__", ()))]
         # A default or a property in the class stands in for an attribute of the object.
         required = tuple(name for name in description.fields if name in slots or name not in dir(kind))
-        is_open = description.style.startswith("a class") or self._within(kind)._allows_extras
-        self._checked[kind] = Shape("").keys(dict.fromkeys(unannotated, _ANY) | self.fields[kind], required, is_open)
+        further = ANY_NAME if description.style.startswith("a class") else self._within(kind).further
+        further += ("_",) * description.validates  # pydantic allows private attributes without a declaration
+        self._checked[kind] = Shape("").keys(dict.fromkeys(unannotated, _ANY) | self.fields[kind], required, further)
 
 
 def _may_replace(part: Any) -> bool:

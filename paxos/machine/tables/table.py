@@ -42,7 +42,8 @@ class Table(BaseTable, MutableMapping[K, V]):
     another type than the annotated one raises TypeError, and NaN raises ValueError. A datetime with a zone comes back in UTC.
 
     **Rows** are stored as bytes. A command changes them in place, and stores them when it ends. It fails with TypeError if a row
-    cannot be stored, or if two rows share a mutable object. ``__init__`` counts as a command. Other code gets copies of rows.
+    cannot be stored, if a changed row does not fit its annotation, or if two rows share a mutable object.
+    ``__init__`` counts as a command. Other code gets copies of rows.
 
     **Loops** may delete rows. In a command they may also add rows, and do not visit the new rows.
 
