@@ -106,7 +106,7 @@ class RowCodec(Codec):
     """The codec of one table. ``forms`` are those of existing rows. One thread may write while others read."""
 
     def __init__(self, classes: ClassCodec, forms: Mapping[str, Form] = {}) -> None:
-        self.classes = classes
+        self.classes, self.url_prefix = classes, classes.url_prefix
         #: The classes that rows may contain, by name.
         self.forms = dict(forms)
         self._names = {_id(name): name for name in forms}
