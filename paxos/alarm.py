@@ -85,6 +85,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "old-copy": "restart-needed",
     "place-taken": "restart-needed",
     "value-skipped": "restart-needed",
+    "conversion-failed": "upgrade-overdue",
     "schema-differs": "wrong-code",
     "unknown-version": "wrong-code",
 }
@@ -179,7 +180,7 @@ HELP: Final[dict[str, Help]] = {
         "Correct the code that does not return, and restart the node",
     ),
     "upgrade-overdue": Help(
-        "This node has had new code for an hour, but the old code is still in force",
+        "The old code is still in force: a conversion has failed, or this node has had new code for an hour",
         "Finish the deployment, or go back to the old code; see docs/how-to/change-your-code.md",
     ),
     "values-differ": Help(

@@ -335,7 +335,7 @@ class Admin(_Admin):
             group. The call then returns the version of this kind. ``status().kind_versions`` has the versions of all kinds.
         :raises ConfigError: the kind is not known.
         :raises VersionRefused: some members do not know the newest version or format. The message names them. Versions that
-            all members know were put in force nevertheless.
+            all members know were put in force nevertheless. Or a conversion has failed in a group, which the message names.
         :raises OutcomeUnknown, NotAvailable: the call timed out, or this node has stopped.
         """
         version: int = await self._ask(self._node.verbs.upgrade, timeout, kind=kind)
@@ -345,13 +345,14 @@ class Admin(_Admin):
         """Reverts to the typed code from before the last upgrade, using its frozen copies. Acknowledged writes are kept.
 
         Call it while the nodes have the newer build. It returns when each group has a new checkpoint on each member. Then start
-        the previous build, node by node. A repeated call only waits for the checkpoints, and does not go back further.
+        the previous build, node by node. A repeated call only finishes this rollback, and does not go back further.
         To restore a backup or a point in time from between the upgrade and the rollback, you need the newer build.
 
         :param drop: the attributes and fields that the previous code lacks, such as ``["limit", "Order.note"]``. Their values
             are lost.
         :returns: the new, higher version of each kind that was rolled back. ``""`` is the kind of ``state_machine``.
-        :raises VersionRefused: nothing was changed. For example, a conversion has no reverse, or ``drop`` lacks a name.
+        :raises VersionRefused: nothing was changed. For example, a conversion has no reverse, or ``drop`` lacks a name. Or a
+            reverse has failed after its trial: the message then names the groups that still run the newer code.
         :raises OutcomeUnknown, NotAvailable: the call timed out. The message names the missing checkpoints.
         """
         if not isinstance(drop, list | tuple) or not all(isinstance(each, str) and each.isprintable() for each in drop):

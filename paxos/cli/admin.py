@@ -194,8 +194,8 @@ async def _upgrade(client: Operator, group: str | None) -> None:
     before = await client.status()
     old, counts = _versions(before), Counter(kinds.values())
     try:
-        for warning in await client.ask("TRYUPGRADE", TIMEOUT, kind=only):
-            click.echo(warning)
+        for line in await client.ask("TRYUPGRADE", TIMEOUT, kind=only):
+            click.echo(line)
         await client.admin.upgrade(kind=only, timeout=TIMEOUT)
     except VersionRefused as error:
         new = _versions(await client.status())
@@ -243,7 +243,13 @@ def rollback(drop: tuple[str, ...], at: Target) -> None:
     When the command has succeeded, start the previous build, node by node. You may repeat the command: it never
     takes a second release back. See docs/how-to/change-your-code.md.
     """
-    versions = at.run(lambda client: client.admin.rollback(drop=drop, timeout=TIMEOUT))
+
+    async def run(client: Operator) -> dict[str, int]:
+        for line in await client.ask("TRYROLLBACK", TIMEOUT, drop=[*drop]):
+            click.echo(line)
+        return await client.admin.rollback(drop=drop, timeout=TIMEOUT)
+
+    versions = at.run(run)
     for kind, version in sorted(versions.items()):
         click.echo(f"{kind_title(kind)}: the previous code is in force, as version {version}")
     click.echo("All members have new checkpoints. Now start the previous build, node by node")

@@ -16,9 +16,10 @@ _LOCAL: Final = MemoryError, RecursionError, ImportError, OSError, SystemError, 
 REPORTS: Final[WeakValueDictionary[int, Callable[[str, int | None, Exception], object]]] = WeakValueDictionary()
 
 
-def _is_local(error: BaseException) -> bool:
+def is_local(error: BaseException) -> bool:
+    """Returns whether an exception comes from the host."""
     if isinstance(error, BaseExceptionGroup):
-        return any(map(_is_local, error.exceptions))
+        return any(map(is_local, error.exceptions))
     return isinstance(error, _LOCAL)
 
 
@@ -26,7 +27,7 @@ def is_declared(error: BaseException, raises: tuple[type[BaseException], ...]) -
     """Returns whether an exception is a plain result of a command that declares ``raises``."""
     if not isinstance(error, raises) or isinstance(error, DamagedState):  # only this node has the damage (rule 58)
         return False
-    return not _is_local(error) or any([each is not Exception and isinstance(error, each) for each in raises])
+    return not is_local(error) or any([each is not Exception and isinstance(error, each) for each in raises])
 
 
 def goes_on(root: object, serving: Any) -> bool:
@@ -39,7 +40,7 @@ def fails_call(root: object, serving: object, name: str, index: int | None, erro
 
     ``index`` is the position of the call in the values for ``apply_batch``. It is None for a timer.
     """
-    if not goes_on(root, serving) or not isinstance(error, Exception) or _is_local(error):
+    if not goes_on(root, serving) or not isinstance(error, Exception) or is_local(error):
         return False
     REPORTS[id(root)](name, index, error)
     return True

@@ -495,6 +495,8 @@ def _emit_without_node(machine: Replicated, topic: str, event: object) -> None:
 
 # -- the code in force
 
+Actions = list[Callable[[], object]]
+
 
 class _Unread(StateMachine):
     """Holds a snapshot whose code this node lacks, until a later version converts it."""
@@ -602,10 +604,13 @@ def _rebuilding(machine: StateMachine) -> set[str]:
     return {text for key, text in schema_of(state_in(machine)).items() if key.endswith(".after_restore")}
 
 
-def convert_state(root: StateMachine, kind: type, schema: Schema, steps: Steps, *, trial: bool = False) -> None:
+def convert_state(
+    root: StateMachine, kind: type, schema: Schema, steps: Steps, *, trial: bool = False, later: Actions | None = None
+) -> dict[str, tuple[int, int]]:
     """Moves an in-memory state into a new object of ``kind``. ``schema`` describes the current state.
 
-    A ``trial`` changes nothing, and emits no event.
+    A ``trial`` changes nothing, and emits no event. It returns (count, total) by the format text that describes a change.
+    With ``later``, the old object keeps the state, until the caller runs the action that this function appends.
     """
     assert isinstance(root, Replicated)
     old: StateMachine = serving(root)
@@ -617,17 +622,44 @@ def convert_state(root: StateMachine, kind: type, schema: Schema, steps: Steps, 
             schema = _call_without_caller(copy, steps.down[0], partial(reverse, copy, schema, state_in(machine), steps))
         else:
             call_steps(copy, steps.down)
-    if not (steps.up or steps.down or trial) and (move := _plan(root, machine)):
+    may_fail_late = later is not None and _rebuilding(machine)  # after a move in place, there is no way back
+    move = None if steps.up or steps.down or trial or may_fail_late else _plan(root, machine)
+    if move is None:
+        _fill(machine, old, schema, steps)
+    if later is not None:
+        later.append(partial(_adopt, root, machine, move))
+    elif not trial:
+        _adopt(root, machine, move)
+    return {}
+
+
+def _adopt(root: Replicated, machine: Replicated, move: Callable[[], None] | None) -> None:
+    if move is not None:
         move()
-        if old is root:  # the program still holds `root`, so give `root` fresh attributes
+        if serving(root) is root:  # the program still holds `root`, so give `root` fresh attributes
             fill(root, attributes(new_object(root, type(root))))
         machine.after_restore()
-    else:
-        _fill(machine, old, schema, steps)
-    if not trial:
-        for table in stores_in(serving(root)).values():  # free the rows: the program may hold the old object for ever
-            table.load(Rows())
-        _running_of(root).server = None if machine is root else machine
+    free_rows(serving(root))
+    _running_of(root).server = None if machine is root else machine
+
+
+def free_rows(machine: StateMachine) -> None:
+    """Empties the tables of an object that does not hold the state. The program may keep that object for ever."""
+    for table in stores_in(machine).values():
+        table.load(Rows())
+
+
+def prepare_state(root: StateMachine, kind: type, schema: Schema, steps: Steps) -> Actions:
+    """Converts a state, but changes nothing. Returns the actions that emit the events, and let the new object take over."""
+    running = _running_of(cast("Replicated", root))
+    record, actions = running.record, Actions()
+    assert record is not None
+    running.record = lambda topic, data: actions.append(partial(record, topic, data))  # the new objects inherit it
+    try:
+        convert_state(root, kind, schema, steps, later=actions)
+    finally:
+        running.record = record
+    return [*actions, partial(emit_into, root, record)]
 
 
 def _successor(root: Replicated, kind: type, trial: bool) -> Replicated:

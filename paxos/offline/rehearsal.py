@@ -153,7 +153,8 @@ def _replay(
             copy.restore(source.store, start)
 
         def instances() -> Iterator[tuple[int, Runs]]:
-            for each in source.instances(copy.next) if copy.next != end else ():
+            ahead = copy.state.system.failed_calls.looking_ahead
+            for each in ahead(source.instances(copy.next)) if copy.next != end else ():
                 if each[0] != copy.next:
                     return
                 yield each

@@ -141,7 +141,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "local-error-fails-the-call",
         "64: a MemoryError becomes an outcome",
-        "machine/failed_calls.py:_is_local",
+        "machine/failed_calls.py:is_local",
         "isinstance(error, _LOCAL)",
         "False",
         hunt="explore verdict",

@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -320,10 +320,16 @@ class GroupRecovery:
             read_records(instance, runs)
             if not applier.stopped:
                 applier.withheld.note_takers(instance, [ANY_NODE])
+                applier.failed_calls.look_ahead(self._copied(instance))
                 applier.apply(instance, chain, runs, ())
             else:
                 applier.apply_cluster_records(instance, runs, ())
         return True
+
+    def _copied(self, first: int) -> Iterator[Runs]:
+        while values := self._checkpoints.unapplied.values(first):
+            yield from (runs for _, _, runs in values)
+            first += len(values)
 
     def _wanted(self) -> int:
         """Returns the next instance to read. A stopped group applies nothing, but must keep reading to see skip records."""

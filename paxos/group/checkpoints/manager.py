@@ -28,7 +28,7 @@ from paxos.group.checkpoints.snapshot import Cut, has_checkpoints, restore_machi
 from paxos.group.checkpoints.transfer import CheckpointSender
 from paxos.group.checkpoints.unapplied import Unapplied
 from paxos.group.members.member_table import MembershipTable, true_from
-from paxos.group.system.deploy.code_in_force import CodeInForce
+from paxos.group.system.deploy.code_in_force import CodeInForce, Counts
 from paxos.group.system.folders import is_full_disk
 from paxos.group.tasks.garbage import unfreeze
 from paxos.group.tasks.peers import Peers
@@ -527,7 +527,7 @@ class CheckpointManager:
         self._state.machines.covered(manifest.instance)
         self.retention.add(manifest)
 
-    async def run_trial(self, trial: Callable[[CodeInForce], object]) -> Tried:
+    async def run_trial(self, trial: Callable[[CodeInForce], Counts]) -> Tried:
         """Runs the trial of an upgrade, in a mirror if possible. Await it in a task of the group. ``trial`` is pickled."""
         while self.running and self._maker.in_child and not self.stalls:  # one mirror at a time: each copies the state
             await self._tasks.sleep(CHECK_EVERY)

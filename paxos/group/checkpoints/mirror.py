@@ -48,7 +48,7 @@ from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.checkpoints.same_code import CodeFiles
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.group.system.deploy import schemas
-from paxos.group.system.deploy.code_in_force import CodeInForce
+from paxos.group.system.deploy.code_in_force import CodeInForce, Counts
 from paxos.group.system.group_table import GroupTable, files_of_group
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import Check, Failure, Verdict
@@ -92,21 +92,27 @@ class MirrorDiffers(CheckpointFailed):
 
 
 class Tried(Struct, frozen=True):
-    """The outcome of the trial of an upgrade: its duration, or the text and the traceback of its error."""
+    """The outcome of the trial of an upgrade: its duration and its counts, or the text and the traceback of its error."""
 
     seconds: float = 0.0
     error: str = ""
     trace: str = ""
+    counts: Counts = {}
 
 
-def tried(work: Callable[[], object], clock: Callable[[], int]) -> Tried:
+def error_lines(error: BaseException) -> str:
+    """Describes the error of a conversion. ``repr`` would make the lines of code in its advice unreadable."""
+    return f"{_error_text(error)}\n" if "\n" in error_text(error) else error_repr(error)
+
+
+def tried(work: Callable[[], Counts], clock: Callable[[], int]) -> Tried:
     """Runs a trial. ``clock`` returns the time in ns."""
     begun = clock()
     try:
-        work()
+        counts = work()
     except Exception as error:
-        return Tried(0.0, error_repr(error), traceback.format_exc())
-    return Tried((clock() - begun) / 1e9)
+        return Tried(0.0, error_lines(error), traceback.format_exc())
+    return Tried((clock() - begun) / 1e9, counts=counts)
 
 
 class MirrorJob(Struct, frozen=True):
@@ -134,7 +140,7 @@ class MirrorJob(Struct, frozen=True):
     """The code of the node's state machines. None: it is not checked."""
     failures: list[Failure] | None = None
     """The failed calls of the node whose verdict comes after the checkpoint. None: they are not checked."""
-    trial: Callable[[CodeInForce], object] | None = None
+    trial: Callable[[CodeInForce], Counts] | None = None
     """The child calls this function in place of making the checkpoint."""
 
     def files(self, folder: DataDir) -> Files:
@@ -398,7 +404,7 @@ def _make_checkpoint(job: MirrorJob) -> Manifest:
         return writing.commit()
 
 
-def _try(job: MirrorJob, trial: Callable[[CodeInForce], object]) -> Tried:
+def _try(job: MirrorJob, trial: Callable[[CodeInForce], Counts]) -> Tried:
     folder = DataDir(job.directory)
     state = replayed(job, job.files(folder))
     outcome = tried(partial(trial, state.agreed.typed), time.process_time_ns)  # CPU time omits waits for a core
@@ -447,8 +453,9 @@ def replayed(job: MirrorJob, files: Files, step: Callable[[], object] = int) -> 
     """Builds the state of a job from a checkpoint and the log, and checks it against the node. ``step`` may raise to abort."""
     state, first, chain = _restore_newest(job, CheckpointStore(files), SkipList(files))
     log = ChosenLog(job.directory, job.node_id, job.incarnation, job.group, files, job.cut.instance, job.cut.chain)
-    for instance, runs in log.instances(first, chain):
+    for instance, runs in state.system.failed_calls.looking_ahead(log.instances(first, chain)):
         step()
+        state.system.failed_calls.learn(job.failures or ())  # the verdict may come after the checkpoint
         state.apply(instance, runs)
     if job.failures is not None:
         state.system.failed_calls.compare(Verdict(first, job.cut.instance, job.failures), job.cut.instance)

@@ -13,13 +13,15 @@ import msgspec
 
 from paxos.errors import SchemaDiffers, UnknownVersion
 from paxos.group.system.answers import Answer, GivenMany, Runs, Step
-from paxos.group.system.deploy.code_in_force import CodeInForce
+from paxos.group.system.deploy.code_in_force import CodeInForce, Prepared
 from paxos.group.system.deploy.schemas import FIRST, NO_SCHEMAS, SchemaPending, Schemas, Version, code_of
 from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.keys import KeyTable
 from paxos.group.system.records import (
+    RARE,
     SYSTEM,
     Bind,
+    ConvertAgain,
     Incarnation,
     KeyedCalls,
     KeyLimit,
@@ -68,6 +70,8 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     quota: int = 0
     paused: bool = False
     cluster: str = ""
+    failed_at: int | None = None
+    goal: int = 0  # only with `failed_at`
 
 
 def _read_saved(take: Callable[[int], bytes]) -> _Saved:
@@ -91,6 +95,10 @@ def wall_of(runs: Runs) -> int:
     if not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
         return 0
     return int(Stamp.LAYOUT.unpack(stamp)[2])
+
+
+def _has_values(runs: Runs) -> bool:
+    return not all(id_ == SYSTEM and (is_stamp(each) or each.startswith(RARE)) for id_, run in runs for each in run)
 
 
 def _has_timers(machine: StateMachine) -> bool:
@@ -128,7 +136,10 @@ class Agreed:
         self.newest_format = formats.NEWEST
         #: The format of the cluster. It rises only in the first group.
         self.format = formats.OLDEST
-        self.in_force = self._next = 1
+        #: The version of the state, and the highest version that the log has named.
+        self.in_force = self.goal = 1
+        #: The instance whose failed conversion keeps ``in_force`` below ``goal``, or None.
+        self.failed_at: int | None = None
         self.times = Timeline(self._context)
         self._context.share(bare, self.times.last_stamp)
         self._resets_time = False
@@ -217,6 +228,8 @@ class Agreed:
     def begin(self, instance: int, runs: Runs) -> None:
         """Applies the timestamp of an instance, which is valid for all its values. Wakes the state machines that are due."""
         self._instance = self._context.instance = instance
+        if self.typed.prepared is not None:
+            self._end_conversion(self.typed.prepared)
         if self.typed.replaced_at == instance:
             self.typed.move_to(self.in_force, instance)
             self._find_timers()
@@ -226,8 +239,10 @@ class Agreed:
             return
         # Once the first group has a schema, timestamps cannot raise its version. That needs a record, which binds the schema.
         if (version or not self.typed.begun) and not (self.unbound or FIRST in self.versions.schemas.bound):
-            self._next = max(self.in_force, version)
+            self.goal = max(self.goal, version)
             self._put_in_force()
+        if self.converts and not _has_values(runs):
+            return  # the timers wait for the conversion, because a node may lack the old code
         if self.typed.lacking and (self.typed.lacks_timer_on_disk() or self._is_due()):
             self.check_values(self.typed.lacking)
         self.pass_time(self.times.steady)
@@ -243,23 +258,70 @@ class Agreed:
             if self._applies(id_) and not self.unbound:
                 self._timers.run(id_, machine)
 
-    def _put_in_force(self) -> None:
-        self.news, what = True, f"since instance {self._instance}, the cluster uses"
+    @property
+    def converts(self) -> bool:
+        """Whether the group is on its way to the version ``goal``."""
+        return self.goal != self.in_force and self.failed_at is None
+
+    def _put_in_force(self, *, with_verdict: bool = True) -> None:
+        """Raises the version up to the first conversion that needs a verdict, or that has failed."""
+        self.news = True
         if not self.code.name:
-            self._set_version(self._next)
-            if self.in_force > self.known[1]:
-                raise self._unknown(what)
+            self._set_version(self.goal)
+            self._check_rules()
             return
         if self._refusal is not None:
             raise self._refusal
+        if self.failed_at is not None:
+            self._pass_failed_versions()
         # An idle group may get several versions at once. Each `upgrade_from` expects the state of the version before it.
-        for version in range(self.in_force + 1 if self.typed.begun else self._next, self._next + 1):
-            self._set_version(version)
-            if self._context.version > self.known[1]:
-                raise self._unknown(what)
-            self.typed.move_to(version, self._instance)
-            self._timers.pauses.clear()  # retry paused timers: the new code may have fixed them
+        for version in range(self.in_force + 1 if self.typed.begun else self.goal, self.goal + 1):
+            if self.failed_at is not None or (with_verdict and self.typed.needs_verdict(self.in_force, version)):
+                break
+            self._move_to(version)
         self._find_timers()
+
+    def _pass_failed_versions(self) -> None:
+        """Goes straight to a later version with the present code, so that nothing undoes a conversion that has not happened."""
+        for version in range(self.goal, self.in_force, -1):
+            if self.typed.schemas().same_code(self.typed.kind, self.in_force, version):
+                self._move_to(version)
+                self.failed_at = None
+                return
+
+    def _check_rules(self) -> None:
+        if self._context.version > self.known[1]:
+            raise self._unknown(f"since instance {self._instance}, the cluster uses")
+
+    def _move_to(self, version: int) -> None:
+        self._set_version(version)
+        self._check_rules()
+        self.typed.move_to(version, self._instance)
+        self._timers.pauses.clear()  # retry paused timers: the new code may have fixed them
+
+    def _prepare_conversion(self) -> None:
+        old = self.in_force
+        self._context.version = (self.typed.bound(old + 1) or Version("")).number
+        try:
+            self._check_rules()
+            self.typed.prepare(old + 1, self._instance)
+        except BaseException:
+            self.in_force = old + 1  # this is the version that has stopped the group
+            raise
+        self._set_version(old)
+
+    def _end_conversion(self, prepared: Prepared) -> None:
+        if prepared.failed:
+            self.failed_at = prepared.instance
+            self.typed.discard(self.in_force)
+        else:
+            self._move_to(self.in_force + 1)
+        self._put_in_force()
+
+    def convert_again(self, record: ConvertAgain) -> None:
+        """Lets the failed conversion run again, at the end of this instance."""
+        if record.failed_at == self.failed_at:
+            self.failed_at = None
 
     def _set_version(self, version: int) -> None:
         self.in_force = self._context.version = version
@@ -279,21 +341,27 @@ class Agreed:
 
     def rehearse_upgrade(self, instance: int) -> None:
         """Simulates an upgrade to the live code at ``instance``. Use this only on a copy of the state outside of any node."""
+        self.typed.discard(self.in_force)
         self.begin(instance, [])
-        self._next = self.known[1]
+        self.goal, self.failed_at = self.known[1], None
         if self.code.name:
-            self._next = self.typed.add_live_version(self.known[1])
-        self._put_in_force()
+            self.goal = self.typed.add_live_version(self.known[1])
+        self._put_in_force(with_verdict=False)
         self.end()
 
     def move(self, instance: int, kind: str, schemas: Schemas, version: int, newest: int) -> None:
-        """Makes this the state of a restored group of ``kind``, and converts it from ``version`` to ``newest``."""
+        """Makes this the state of a restored group of ``kind``, and converts it from ``version`` to ``newest``.
+
+        A state whose conversion has failed stays as it is, so that the operator can correct its data.
+        """
+        self.typed.discard(self.in_force)
         self._first = self.unbound = False
         self.versions.restore({}, {}, NO_SCHEMAS)
         self.typed.renumber(kind, schemas)
         self.begin(instance, [])
-        self.in_force, self._next = version, newest
-        self._put_in_force()
+        self.in_force, self.goal = version, newest
+        self.failed_at = None if version == newest else self.failed_at
+        self._put_in_force(with_verdict=False)
         if self.typed.waits:
             raise self.typed.missing(newest, "the new group needs")
 
@@ -315,9 +383,9 @@ class Agreed:
             self.versions.add_entry(change)
         elif isinstance(change, Raise):
             self._raise_format(change.format)
-            self._next = max(self._next, self.versions.upgrade(change).get(FIRST, 0))
+            self.goal = max(self.goal, self.versions.upgrade(change).get(FIRST, 0))
         elif isinstance(change, Rollback):
-            self._next = max(self._next, self.versions.roll_back(change).get(FIRST, 0))
+            self.goal = max(self.goal, self.versions.roll_back(change).get(FIRST, 0))
         elif isinstance(change, ResetTime):
             self._resets_time = True  # deferred to `end`, so that all values of an instance see the same time
         elif isinstance(change, Resume):
@@ -362,8 +430,10 @@ class Agreed:
         if self.typed.restoring:
             self.typed.after_restore()
             self._find_timers()
-        if self._next != self.in_force or (self._first and not (self.typed.begun or self.unbound)):
+        if self.goal != self.in_force or (self._first and not (self.typed.begun or self.unbound)):
             self._put_in_force()
+            if self.converts:
+                self._prepare_conversion()
         if self._resets_time:
             self._resets_time = False
             self.times.reset_time()
@@ -438,6 +508,8 @@ class Agreed:
             self._context.quota,
             self._context.paused,
             self._descent[0],
+            self.failed_at,
+            0 if self.failed_at is None else self.goal,
         )
         text = msgspec.json.encode(saved)
         write(sized(text) + self.times.save())
@@ -449,12 +521,13 @@ class Agreed:
         Raises SchemaPending, and changes nothing, if the node has not learned the checkpoint's schema yet.
         """
         saved = _read_saved(take)
-        if self.typed.heard is not None and self.typed.heard() < saved.in_force:
-            raise SchemaPending(saved.in_force)
+        goal = max(saved.in_force, saved.goal)
+        if self.typed.heard is not None and self.typed.heard() < goal:
+            raise SchemaPending(goal)
         self._raise_format(saved.format)
         self.versions.restore(saved.rows, saved.kinds, saved.schemas)
         self._set_version(saved.in_force)
-        self._next, self.due = saved.in_force, saved.due
+        self.goal, self.failed_at, self.due = goal, saved.failed_at, saved.due
         self.typed.note_begun(saved.begun and saved.instance >= 0)
         # The repair of a stored state may rewind to a point before the schema was bound.
         self.unbound |= saved.unbound and bool(self.code.name)

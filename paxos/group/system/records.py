@@ -81,10 +81,12 @@ class Failure(NamedTuple):
     """Names the first call and its exception, for alarms."""
     initial: Initial = ()
     """The attributes that the instance has taken from ``__init__``. If no call has failed, ``checksum`` is 0."""
+    unconverted: bool = False
+    """Whether the conversion at the end of the instance has failed (rule 38)."""
 
     @property
     def key(self) -> tuple[int, int]:
-        """The instance, and a checksum of its whole outcome."""
+        """The instance, and a checksum of its outcome. Nodes need not agree on ``unconverted``: each can keep its old state."""
         return self.instance, zlib.crc32(msgspec.json.encode(self.initial), self.checksum)
 
 
@@ -287,6 +289,13 @@ class Rollback(_Tagged, frozen=True):
     versions: dict[str, int]
     """The present versions of all typed kinds. If the actual versions differ, the record has no effect."""
     drop: tuple[str, ...] = ()
+
+
+class ConvertAgain(_Tagged, frozen=True):
+    """Makes a group repeat its failed conversion. Only an operator's call writes this record (rule 38)."""
+
+    failed_at: int
+    """The instance of that conversion. If the group has tried again since then, the record has no effect."""
 
 
 class Lifetime(_Tagged, frozen=True):
@@ -495,7 +504,7 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume | CheckAgain | Rollback
+    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume | CheckAgain | Rollback | ConvertAgain
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 

@@ -182,6 +182,9 @@ class SystemMachine(StateMachine):
             ):
                 self.agreed.change(record)
                 return DONE
+            case r.ConvertAgain():
+                self.agreed.convert_again(record)
+                return DONE
             case r.EventLimit():
                 self.events.set_limit(record.size)
                 return DONE

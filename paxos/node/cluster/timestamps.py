@@ -163,7 +163,7 @@ class Timestamps:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed, formed = group.agreed, self._versions.formed
         version = PAUSED if self._pauses(group) else self._versions.wanted(group.kind)
-        timestamps = version if version > agreed.in_force else 0, agreed.known != UNVERSIONED and not formed
+        timestamps = version if version > agreed.goal else 0, agreed.known != UNVERSIONED and not formed
         if timestamps != self._told.get(group.id, NO_VERSION):
             self._told[group.id] = timestamps
             group.engine.set_timestamps(*timestamps)
@@ -190,18 +190,18 @@ class Timestamps:
     def _pauses(self, group: GroupRuntime) -> bool:
         """Whether a group waits for new code. A group that missed the last upgrade must first apply it, or say why it cannot."""
         agreed, versions = group.agreed, self._versions
-        return versions.lacks(group.kind) and not (agreed.typed.begun and agreed.in_force < versions.wanted(group.kind))
+        return versions.lacks(group.kind) and not (agreed.typed.begun and agreed.goal < versions.wanted(group.kind))
 
     def _left(self, group: GroupRuntime) -> float | None:
         """Returns the seconds until a group needs a timestamp, or None if it needs none."""
         agreed, seen = group.agreed, self._seen.get(group.id)
         if group.closed or group.error is not None or self._pauses(group):
             return None
-        if self._versions.wanted(group.kind) > agreed.in_force or (
+        if self._versions.wanted(group.kind) > agreed.goal or (
             agreed.typed.waits and not agreed.typed.begun and group.id
         ):
             return 0
-        if agreed.due is None or seen is None:
+        if agreed.due is None or seen is None or agreed.converts:
             return None
         if group.leads() and group.leadership.now != seen.leader:
             return 0  # a new leader logs the time that it has measured, which a restart would lose

@@ -41,7 +41,7 @@ EVENT_LASTS, SHOWN = 10 * MINUTE, 60 * MINUTE
 FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
-    "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning",
+    "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "conversion-failed",
     "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned", "archive-unrenewed", *LIMITS,
 }  # fmt: skip
 #: These alarms are active as long as their group is failed.

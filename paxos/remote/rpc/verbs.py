@@ -140,6 +140,9 @@ VERBS: Final[dict[str, Verb]] = {
     "TRYUPGRADE": Verb(
         "try_upgrade", b"PAXOS.UPGRADE", _NODE, VerbEffect.NONE, {"kind": str | None}, list[str], math.inf
     ),
+    "TRYROLLBACK": Verb(
+        "try_rollback", b"PAXOS.UPGRADE", _NODE, VerbEffect.NONE, {"drop": list[str]}, list[str], math.inf
+    ),
     "PLANRESTORE": _restore_step("plan", msgspec.Raw, name=str, kind=str, voters=_VOTERS),
     "BEGINRESTORE": _restore_step(
         "begin", tuple[int, int, int, str], ticket=str, name=str, kind=str, voters=_VOTERS, start=int, epoch=int

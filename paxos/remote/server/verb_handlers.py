@@ -79,6 +79,11 @@ def _try_upgrade(calls: LocalNode, done: Completion, kind: str | None, timeout: 
     tasks.start(calls.runtime.cluster.versions.try_conversions(tasks.now() + nanoseconds(timeout), kind), done)
 
 
+def _try_rollback(calls: LocalNode, done: Completion, drop: list[str], timeout: float) -> None:
+    tasks = calls.runtime.tasks
+    tasks.start(calls.runtime.cluster.rollbacks.try_reverses(drop, tasks.now() + nanoseconds(timeout)), done)
+
+
 def _waiting(calls: LocalNode, done: Completion, timeout: float) -> None:
     engine = calls.runtime.engine
     reached = {engine.node_id, *(peer for peer, up in engine.peers().items() if up)}
@@ -120,6 +125,7 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "create_group": _create_group,
     "catch_up": _catch_up,
     "try_upgrade": _try_upgrade,
+    "try_rollback": _try_rollback,
     "waiting": _waiting,
     "overview": _overview,
     **{

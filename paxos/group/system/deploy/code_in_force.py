@@ -2,11 +2,16 @@
 
 This code is the user's live class, or a frozen copy. If the node has neither, the group keeps the raw bytes of its checkpoint.
 The group can then apply the log only as long as no value arrives and no timer is due. A later upgrade converts these bytes.
+
+A group with tables converts in two steps. It *prepares* the new states at the end of an instance, beside the old ones. At the
+beginning of the next instance it adopts all of them or none, as the verdict says; see :mod:`paxos.group.system.failed_calls`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+import traceback
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -29,8 +34,43 @@ from paxos.group.tasks.garbage import unfreeze
 from paxos.machine.deploy.schema import CONVERSIONS, TIMER, Schema, conversions_in, schema_of
 from paxos.machine.deploy.source import source_of
 from paxos.machine.deploy.steps import Conversions, Steps
-from paxos.machine.replicated import call_steps, convert_state, moves_in_place, serve_new, serve_with, serving, state_in
+from paxos.machine.failed_calls import is_local
+from paxos.machine.replicated import (
+    Actions,
+    call_steps,
+    convert_state,
+    free_rows,
+    moves_in_place,
+    prepare_state,
+    serve_new,
+    serve_with,
+    serving,
+    state_in,
+)
 from paxos.machine.statemachine import StateMachine, has_marks, stores_state
+
+#: What a conversion has changed: (count, total), by the format text that shows these two numbers.
+Counts = dict[str, tuple[int, int]]
+
+
+def summed(parts: Iterable[Counts]) -> Counts:
+    """Adds up the counts of several states."""
+    sums: Counts = {}
+    for part in parts:
+        for text, (count, total) in part.items():
+            before = sums.get(text, (0, 0))
+            sums[text] = before[0] + count, before[1] + total
+    return sums
+
+
+@dataclass(slots=True)
+class Prepared:
+    """A conversion that has run in this process at the end of ``instance``, and has no effect yet."""
+
+    instance: int
+    actions: Actions = field(default_factory=list)
+    #: Whether the group keeps its old states, because the conversion has failed here, or because a verdict says so.
+    failed: bool = False
 
 
 class Taking(NamedTuple):
@@ -96,6 +136,11 @@ class CodeInForce:
         #: Whether the group has needed code that this node lacks, since its last restore.
         self.has_missed = False
         self._watcher: Callable[[GroupSchema, GroupSchema], object] = lambda old, new: None
+        self.prepared: Prepared | None = None
+        #: The exception of the last prepared conversion in this process.
+        self.error: Exception | None = None
+        #: Is called after each :meth:`prepare`. None: the group has no verdicts.
+        self.on_prepared: Callable[[Prepared], object] | None = None
 
     def watch(self, call: Callable[[GroupSchema, GroupSchema], object]) -> None:
         """Calls ``call`` with the old and the new schema, after the code of a version has taken over."""
@@ -196,6 +241,7 @@ class CodeInForce:
     def before_restore(self, version: int, instance: int) -> None:
         """Prepares the state machines to restore a checkpoint of ``version``. ``instance`` is the checkpoint's last instance."""
         version, self.restoring = version if self.begun else 0, True
+        self.prepared = self.error = None
         stored = self.schemas().schema(self.kind, version)
         if version and not stored:
             raise self.missing(version, "the checkpoint needs")
@@ -221,12 +267,55 @@ class CodeInForce:
             elif self.stands_in and id_ not in self.lacking and not stores_state(machine):
                 self._convert(self.taking.version, id_, self.taking.classes[id_])
 
-    def move_to(self, version: int, instance: int) -> None:
-        """Switches to ``version``: creates new states, or converts those of the previous version. Raises UnknownVersion."""
+    def _choose_needed(self, version: int, instance: int) -> dict[int, _Choice]:
         choices = self._choose_all(version, instance)
         if any(found is None and self._applies(id_) for id_, (found, _) in choices.items()):
             raise self.missing(version, "the log needs")
+        return choices
+
+    def needs_verdict(self, old: int, new: int) -> bool:
+        """Whether a change of the version takes two steps. This depends only on the schemas, so all processes agree on it."""
+        schemas = self.schemas()
+        has_tables = schemas.has_tables(self.kind, old) or schemas.has_tables(self.kind, new)
+        return has_tables and self.begun and self.on_prepared is not None and not schemas.same_code(self.kind, old, new)
+
+    def prepare(self, version: int, instance: int) -> None:
+        """Converts the states for ``version``, but keeps the old ones in use. Raises UnknownVersion, and errors of the host."""
+        choices, prepared = self._choose_needed(version, instance), Prepared(instance)
+        self.converting, self.error = True, None
+        try:
+            for id_, (found, _) in choices.items():
+                if found is not None and type(serving(machine := self.machines[id_])) is not found:
+                    steps = self._steps(version, id_, found)
+                    prepared.actions += prepare_state(machine, found, self._layouts[id_], steps)
+        except Exception as error:
+            if is_local(error) or isinstance(error, UnknownVersion) or any(each.stands_in for each in choices.values()):
+                raise
+            traceback.clear_frames(error.__traceback__)  # they hold the half-made state
+            prepared.failed, self.error = True, error
+        self.converting, self.waits, self.prepared = False, True, prepared
+        assert self.on_prepared is not None
+        self.on_prepared(prepared)
+
+    def discard(self, version: int) -> None:
+        """Drops the prepared states, if there are any. ``version`` stays in force."""
+        if self.prepared is not None:
+            for machine in self.machines.values():
+                if serving(machine) is not machine:
+                    free_rows(machine)
+            self._note(version, self._choose_all(version, self.prepared.instance))
+            self.converted_at, self.prepared = self.prepared.instance, None  # a checkpoint spares replays the attempt
+            unfreeze()
+
+    def move_to(self, version: int, instance: int) -> None:
+        """Switches to ``version``: creates new states, or converts those of the previous version. Raises UnknownVersion."""
+        choices = self._choose_needed(version, instance)
         self.converting = True
+        if (prepared := self.prepared) is not None:
+            for action in prepared.actions:
+                action()
+            self.prepared = None
+            unfreeze()
         for id_, (found, _) in choices.items():
             machine = self.machines[id_]
             if stores_state(machine) or found is None:
@@ -237,7 +326,7 @@ class CodeInForce:
                 serve_with(machine, found, new=True)
                 self._took_over(id_)
         if not any(each.stands_in for each in choices.values()):  # stand-in code may have a different __init__
-            old = self.schemas().schema(self.kind, version - 1) if self.begun else {}
+            old = self.schemas().schema(self.kind, min(self.taking.version, version - 1)) if self.begun else {}
             self._watcher(old, self.schemas().schema(self.kind, version))
         self.converting, self.converted_at, self.begun = False, instance if self.begun else -1, True
         self._note(version, choices)
@@ -303,10 +392,9 @@ class CodeInForce:
         moves = self._moves(goal)
         return any(steps.up or steps.down or not moves_in_place(machine, kind) for machine, kind, _, steps in moves)
 
-    def try_upgrade(self, goal: Goal) -> None:
+    def try_upgrade(self, goal: Goal) -> Counts:
         """Converts the states in memory, and drops the result. Raises each error of the conversion."""
-        for arguments in self._moves(goal):
-            convert_state(*arguments, trial=True)
+        return summed(convert_state(*arguments, trial=True) for arguments in self._moves(goal))
 
     def _moves(self, goal: Goal) -> Iterator[tuple[StateMachine, type, Schema, Steps]]:
         """Yields the arguments of ``convert_state`` for each in-memory state whose class changes."""

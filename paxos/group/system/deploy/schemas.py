@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from paxos.errors import ConfigError, SchemaDiffers, kind_title, listed
 from paxos.group.system.records import GroupSchema
 from paxos.logger import logger
+from paxos.machine.codec.classes import TABLE
 from paxos.machine.deploy.conversion import check_conversion, needed_drops
 from paxos.machine.deploy.frozen import copies_of
 from paxos.machine.deploy.imported import file_of, is_standard
@@ -229,6 +230,16 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         """Returns the schema of a version. It is empty if the version is not known, or not known any more."""
         found = self.bound.get(kind, {}).get(version)
         return {} if found is None else self.texts.get(found.code, {})
+
+    def has_tables(self, kind: str, version: int) -> bool:
+        """Returns whether a class of a version has a table."""
+        entries = (entry for schema in self.schema(kind, version).values() for entry in schema.items())
+        return any(key.startswith("attribute ") and text.startswith(f"{TABLE}[") for key, text in entries)
+
+    def same_code(self, kind: str, one: int, other: int) -> bool:
+        """Returns whether two versions are known, and have the same code."""
+        bound = self.bound.get(kind, {})
+        return one in bound and other in bound and bound[one].code == bound[other].code
 
     def versions(self) -> dict[str, int]:
         """Returns the highest version of each typed kind."""

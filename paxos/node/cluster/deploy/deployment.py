@@ -166,7 +166,12 @@ class Deployment:
             if new is not None and report.codes.get(kind, new.code) == new.code and kind not in report.unready
         }
         if new is not None and first.leads() and versions.reported and ready >= self._others() and self._is_ready(kind):
-            await versions.trials.run(kind, goal := versions.trials.goal(kind))
+            try:
+                await versions.trials.run(kind, new.code, goal := versions.trials.goal(kind))
+            except VersionRefused:
+                if kind in versions.trials.failed:
+                    raise
+                return  # a group has not answered, so the next round tries again
             record, seconds = Raise(members, 0, kind, overrules, goal.drop), first.peers.stretch(AGAIN)
             with contextlib.suppress(PaxosError):  # the next round tries again
                 first.proposals.submit_cluster_record(NOBODY, record.encode(), seconds)

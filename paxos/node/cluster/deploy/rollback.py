@@ -31,18 +31,28 @@ class Rollbacks:
         """``completion`` gets the version of each kind that was rolled back. May be called on any thread."""
         self._tasks.start(self._run(tuple(drop), self._tasks.now() + nanoseconds(timeout)), completion)
 
+    async def try_reverses(self, drop: Sequence[str], deadline: int) -> list[str]:
+        """Runs the checks and the trials for a rollback. Returns the lines for the operator."""
+        await self._versions.catch_up(deadline)
+        builds = await self._versions.builds(deadline)
+        return [] if self._unfinished(builds) else await self._check(builds, tuple(drop))
+
     async def _run(self, drop: tuple[str, ...], deadline: int) -> dict[str, int]:
         try:
             await self._versions.catch_up(deadline)
             builds = await self._versions.builds(deadline)
-            if not (kinds := self._unfinished(builds)):
+            kinds = unfinished = self._unfinished(builds)
+            if not unfinished:
                 left, record = deadline - self._tasks.now(), Rollback(self._table.schemas.versions(), drop)
-                kinds = await self._check(builds, drop)
+                kinds = [*self._table.schemas.previous()]
+                await self._check(builds, drop)
                 deadline = self._tasks.now() + left  # exclude the trials from the timeout: large states take longer
                 await self._versions.commit(record.encode(), deadline)
                 if not self._table.schemas.withdrawn.keys() >= {*kinds}:
                     raise _refusal("the versions have changed meanwhile. Look at `paxos status`")
             versions = {kind: self._table.version_of(kind) for kind in kinds}
+            if silent := await self._versions.trials.await_groups(kinds, deadline, again=bool(unfinished)):
+                raise OutcomeUnknown(silent)
             await self._await_checkpoints(versions, deadline)
         except PaxosError as error:
             if self._tasks.closed:
@@ -51,7 +61,7 @@ class Rollbacks:
         return versions
 
     def _unfinished(self, builds: dict[int, dict[str, str]]) -> list[str]:
-        """Returns the kinds of the last rollback if a member still has the withdrawn build. A repeated call then only waits."""
+        """Returns the kinds of the last rollback if a member still has the withdrawn build. A repeated call finishes it."""
         if (release := self._table.schemas.release) is None or not release.rolled_back:
             return []
         if not any(build.get(kind) == release.codes[kind] for build in builds.values() for kind in release.before):
@@ -61,7 +71,7 @@ class Rollbacks:
         return [*release.before]
 
     async def _check(self, builds: dict[int, dict[str, str]], drop: tuple[str, ...]) -> list[str]:
-        """Returns the kinds that would be rolled back. Raises VersionRefused if that is impossible for any of them."""
+        """Returns the lines of the trials. Raises VersionRefused if a kind cannot be rolled back."""
         schemas = self._table.schemas
         if not (previous := schemas.previous()):
             raise _refusal(f"no upgrade of a paxos.Replicated is left to take back; see {GUIDE}")
@@ -87,9 +97,9 @@ class Rollbacks:
                 f"the previous code lacks {listed(needed)}. To give up these values in all groups, add "
                 f"`--drop {' --drop '.join(needed)}`, or drop={needed}. Only a backup has them afterwards"
             )
-        for kind, version in previous.items():
-            await self._versions.trials.run(kind, Goal(schemas.texts[version.code], drop))
-        return [*previous]
+        run = self._versions.trials.run
+        tried = [await run(kind, each.code, Goal(schemas.texts[each.code], drop)) for kind, each in previous.items()]
+        return [line for _, lines in tried for line in lines]
 
     def _needed_drops(self, kind: str, version: Version) -> tuple[str, ...]:
         checks, schemas = self._versions.schemas, self._table.schemas

@@ -272,6 +272,7 @@ class Versions:
     def _update_group(self, group: GroupRuntime) -> None:
         self.timestamps.update(group)
         self.schemas.update(group)
+        self.trials.own.update_alarm(group)
         if group.agreed.typed.converted_at >= group.checkpoints.newest:
             self.upgraded[group.id] = None
 
@@ -386,7 +387,7 @@ class Versions:
             schemas = self._first.agreed.versions.schemas
             overrules = {kind: schemas.newest(kind) for kind in schemas.withdrawn if by_operator}
             await self._raise_format(deadline)
-            await self._raise_versions(deadline, only, overrules)
+            await self._raise_versions(deadline, only, overrules, by_operator)
         except PaxosError as error:
             if self._tasks.closed:
                 raise OutcomeUnknown(f"{error}. Call admin.upgrade() again at another node") from error
@@ -428,7 +429,9 @@ class Versions:
                 "this release, or remove them. Then upgrade again"
             )
 
-    async def _raise_versions(self, deadline: int, only: str | None, overrules: dict[str, int]) -> None:
+    async def _raise_versions(
+        self, deadline: int, only: str | None, overrules: dict[str, int], by_operator: bool
+    ) -> None:
         agreed, begun = self._first.agreed, self._tasks.now()
 
         def held_back() -> list[int]:
@@ -454,6 +457,7 @@ class Versions:
         await self.poll(
             lambda: self.reported and not (held_back() or changed() or may_resolve()), self._step_deadline(deadline)
         )
+        await self._finish_last_release(deadline, only, overrules, again=by_operator)
         # Entries and members may change while a record is in flight. So loop until no version is left to raise.
         while True:
             nodes, kinds = held_back(), agreed.versions.kinds
@@ -462,15 +466,16 @@ class Versions:
             if stale := changed():
                 raise VersionRefused(f"the nodes {stale} have not reported their new code yet. Upgrade again")
             drop: tuple[str, ...] = ()
-            for kind in raised:
+            for kind, version in raised.items():
                 if unready := self._unready(kind, begun):
                     raise VersionRefused(
                         f"the nodes {unready} lack the code in force for {kind_title(kind)}, and have not applied their logs. "
                         "Nothing was upgraded. Follow their alarms, or upgrade again"
                     )
                 left = deadline - self._tasks.now()
-                await self.trials.run(kind, goal := self.trials.goal(kind))
-                deadline = self._tasks.now() + left  # exclude the trial from the timeout: large states take longer
+                seconds, _ = await self.trials.run(kind, version.code, goal := self.trials.goal(kind))
+                # Exclude the trial and the conversion from the timeout: large states take longer.
+                deadline = self._tasks.now() + left + nanoseconds(seconds)
                 drop += goal.drop
             await self.commit(Raise(members, 0, only, overrules, drop).encode(), deadline)
             for kind in [
@@ -483,6 +488,8 @@ class Versions:
             table = self._first.applier.machines.system.table
             if agreed.versions.kinds != kinds or (table and FIRST in [row.kind for row in table.rows.copy().values()]):
                 await self._wait_for_leaders(deadline)
+            if silent := await self.trials.await_groups(raised, deadline):
+                raise OutcomeUnknown(silent)
         if nodes:
             held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind], {})]
             raise VersionRefused(
@@ -496,16 +503,32 @@ class Versions:
                 "nodes the same code. Then upgrade again"
             )
 
+    async def _finish_last_release(
+        self, deadline: int, only: str | None, overrules: dict[str, int], *, again: bool
+    ) -> None:
+        """Raises an error unless all groups have followed the last release. A further one would end their way back."""
+        table = self._first.agreed.versions
+        schemas, raised = table.schemas, table.possible(self.members(), only, overrules)
+        last = schemas.release.before if schemas.release else {}
+        for kind in [kind for kind in schemas.bound if only in (None, kind) or kind in last]:
+            withdrawn = schemas.withdrawn.get(kind)
+            if kind in raised and raised[kind].code == withdrawn:
+                continue  # this is a way on for a group whose reverse has failed
+            until = self._step_deadline(deadline) if raised else deadline
+            if silent := await self.trials.await_groups([kind], until, again=again and withdrawn is None):
+                raise VersionRefused(f"nothing was upgraded: {silent}") if raised else OutcomeUnknown(silent)
+
     def _unready(self, kind: str, since: int) -> list[int]:
         nodes = [node for node, report in self.reports(since).items() if kind in report.unready]
         return sorted(nodes + [self._first.node_id] * (self.lacks(kind) and not self._is_ready(kind)))
 
     async def try_conversions(self, deadline: int, only: str | None) -> list[str]:
-        """Runs the trials for an upgrade. Returns the warnings for the operator."""
+        """Runs the trials for an upgrade. Returns the lines for the operator."""
         wanted = self._all_kinds() if only is None else [only]
         await self.poll(lambda: self.reported and not self.held_back(wanted), self._step_deadline(deadline))
         kinds = self._first.agreed.versions.possible(self.members(), only, self.schemas.heard.versions())
-        return [warning for kind in kinds if (warning := await self.trials.run(kind, self.trials.goal(kind)))]
+        tried = [await self.trials.run(kind, each.code, self.trials.goal(kind)) for kind, each in kinds.items()]
+        return [line for _, lines in tried for line in lines]
 
     async def _wait_for_leaders(self, deadline: int) -> None:
         """Waits until the other nodes know the new versions. Each leader passes them to its groups in its timestamps."""

@@ -1038,8 +1038,9 @@ def test_a_start_with_the_old_code_takes_the_permission_back(release: Release, t
 def test_a_corrected_conversion_replaces_one_that_has_stopped_a_group(
     release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def no_trial(*arguments: object) -> None:
+    async def no_trial(*arguments: object) -> tuple[float, list[str]]:
         """A value may change the state between the trial and the upgrade."""
+        return 0, []
 
     old = release()
     faulty = release(0, FAULTY, (old,))

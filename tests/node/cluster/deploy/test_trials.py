@@ -47,7 +47,7 @@ def trials(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Has an entry for each trial in this process. Each state counts as large, and each conversion as long."""
     found: list[object] = []
     real: Any = CodeInForce.try_upgrade
-    monkeypatch.setattr(CodeInForce, "try_upgrade", lambda *arguments: found.append(real(*arguments)))
+    monkeypatch.setattr(CodeInForce, "try_upgrade", lambda *arguments: found.append(real(*arguments)) or {})
     monkeypatch.setattr("paxos.node.cluster.deploy.trials.NOTICEABLE", 0)
     monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
