@@ -37,6 +37,7 @@ from campaign.archives import Archives, archiving, has_archive
 from campaign.callback import Callback
 from campaign.client_calls import ClientCalls, ClientsCluster, few_places
 from campaign.events import Events, EventsCluster
+from campaign.failing_conversions import failing_conversions
 from campaign.inits import Inits
 from campaign.key_clients import KeyClient, judge_tables
 from campaign.leases import Leases, lease_of
@@ -345,7 +346,7 @@ def run(
     gc.disable()  # during a run the collector would find little, because the cluster still needs nearly all objects
     archived = plan.workload == "archives" or (has_archive(seed) if plan.archive is None else plan.archive)
     try:
-        with quiet(), archiving(seed) if archived else nullcontext() as archives:
+        with quiet(), failing_conversions(), archiving(seed) if archived else nullcontext() as archives:
             runs = {
                 "registers": _run_registers,
                 "archives": _run_registers,

@@ -73,8 +73,10 @@ def require(holds: object, complaint: str) -> None:
 class Votes(Failing):
     """One run. The ``kind`` of its group is "first", "named", "thread" or "unchecked"."""
 
+    CODES: tuple[Any, Any] = Note, ThreadNote
+
     def __init__(self, kind: str, vote: str, faults: dict[str, str]) -> None:
-        self.name, self.code = "shop" if kind == "named" else "", ThreadNote if kind == "thread" else Note
+        self.name, self.code = "shop" if kind == "named" else "", self.CODES[kind == "thread"]
         self.vote, self.due, self.moments = vote, faults, []
         self.tables = [{1, 2, 3}]  # all sets of voters since the call
         self.outcomes: dict[int, str] = {}  # by node: what the call does there from now on
@@ -151,7 +153,7 @@ class Votes(Failing):
     async def states(self) -> dict[int, str | None]:
         """Returns the outcome at each member that has not stopped."""
         members = [node for node in self.tables[-1] | {4} if not self.failed(node, self.name)]
-        states = {node: await self.see(partial(self[node].read, Note.show(), timeout=20)) for node in members}
+        states = {node: await self.see(partial(self[node].read, self.code.show(), timeout=20)) for node in members}
         require(None not in states.values(), f"a node neither answers nor stops: {states}")
         require(len({*states.values()}) <= 1, f"nodes serve different states: {states}")
         require(not self.computed.get("after agreeing"), "a node has applied a value that it has agreed to skip")
@@ -192,7 +194,7 @@ class Votes(Failing):
         await self.node(1).admin.add(4, "node4:7000", observer=True)
         if self.name:
             await self.node(1).create_group(self.name, kind="shop")
-        await self[1].execute(Note.other())
+        await self[1].execute(self.code.other())
         await self.sleep(0.5)
         await self[(await self[1].status()).leader_id].admin.transfer(1)
         await self.do(*steps)
@@ -225,7 +227,7 @@ class Votes(Failing):
         require(await self.see(partial(self[node].execute, Note.call(), key="k", timeout=20)), "a key has no outcome")
 
     async def do_write(self, node: str) -> None:
-        await self.see(partial(self[node].execute, Note.other()))
+        await self.see(partial(self[node].execute, self.code.other()))
 
     async def do_subscribe(self, node: str) -> None:
         async def event() -> str:
@@ -239,8 +241,14 @@ class Votes(Failing):
         return self.machine(int(node), group=self.name).outcome
 
     async def do_look(self, node: str) -> None:
-        reads = [partial(self[node].read, Note.show(), consistency=way) for way in ("linearizable", "lease", "stale")]
-        for call in partial(self.do_checkpoint, node), partial(self[node].execute, Note.other(), key="other"), *reads:
+        reads = [
+            partial(self[node].read, self.code.show(), consistency=way) for way in ("linearizable", "lease", "stale")
+        ]
+        for call in (
+            partial(self.do_checkpoint, node),
+            partial(self[node].execute, self.code.other(), key="other"),
+            *reads,
+        ):
             self.begin(self.see(call))
         await self.sleep(0.5)
 
@@ -324,6 +332,7 @@ class Scope:
     vote: str
     stories: tuple[str, ...]
     faults: str = ""
+    votes: type[Votes] = Votes
 
     def run(self, schedule: Schedule, result: Result) -> list[Schedule]:
         if not schedule:
@@ -332,7 +341,7 @@ class Scope:
             ]
             return [tuple(story.split("; ")) for story in stories]  # a story may end with its own moment and fault
         (kind, *steps), faults = schedule[0].split(", "), dict(each.split(": ") for each in schedule[1:])
-        with Votes(kind, self.vote, faults) as sim, sim.patches:
+        with self.votes(kind, self.vote, faults) as sim, sim.patches:
             sim.patches.enter_context(patch.object(Peers, "receive", lambda *all_: sim.receive(*all_)))
             sim.patches.enter_context(patch.object(Peers, "send", lambda *all_: sim.send(*all_)))
             sim.run(sim.play(steps))
@@ -351,7 +360,7 @@ def _alternatives(story: str) -> list[list[str]]:
     ]
 
 
-def _all(outcomes: str, first: str = "") -> str:
+def all_outcomes(outcomes: str, first: str = "") -> str:
     return "outcomes " + "|".join(map("".join, product(first or outcomes, *[outcomes] * 3)))
 
 
@@ -386,10 +395,10 @@ SMALL = (
 )
 PROOFS = (
     Scope("verdict-all", "each set of nodes fails, with two, three or four voters", "verdict", (
-        f"first, change 2|4?, {_all('aK')}, call 1|4",
+        f"first, change 2|4?, {all_outcomes('aK')}, call 1|4",
     )),
-    Scope("skip-all", "the same for a skip", "skip", (f"first, change 2|4?, {_all('aM', 'M')}, call 1, skip 1|4",)),
-    Scope("check-all", "the same for other results", "check", (f"first, change 2|4?, {_all('ab', 'a')}, call 1",)),
+    Scope("skip-all", "the same for a skip", "skip", (f"first, change 2|4?, {all_outcomes('aM', 'M')}, call 1, skip 1|4",)),
+    Scope("check-all", "the same for other results", "check", (f"first, change 2|4?, {all_outcomes('ab', 'a')}, call 1",)),
     Scope("verdict-faults", "each fault at each moment of a verdict", "verdict", (
         "first, outcomes KKaK, call 3, wait 4",
     ), "restart 1|2|3|4|1234, deafen 1|2|3, change 2|4"),

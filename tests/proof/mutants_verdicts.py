@@ -1,4 +1,4 @@
-"""The mutants of the verdicts on failed calls (rule 64)."""
+"""The mutants of the verdicts on failed calls and on conversions (rules 64 and 38)."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from typing import Final
 from proof.mutant import Mutant
 
 __all__ = ["VERDICTS"]
+
+_FAILED: Final = "test node/cluster/deploy/test_failed_conversions.py::"
 
 VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
@@ -177,5 +179,109 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "each.key",
         "each[:2]",
         hunt="test node/cluster/deploy/test_initial.py::test_the_majority_decides_and_a_checkpoint_helps_the_other_node",
+    ),
+    Mutant(
+        "silent-group-upgraded",
+        "38: a group without a trial does not refuse the upgrade",
+        "node/cluster/deploy/trials.py:_try_groups",
+        "if silent:",
+        "if False:",
+        hunt=f"{_FAILED}test_each_group_has_its_trial_at_one_of_its_nodes",
+    ),
+    Mutant(
+        "conversion-without-verdict",
+        "38: a conversion that succeeds here needs no verdict",
+        "group/system/deploy/code_in_force.py:prepare",
+        "self.on_prepared(prepared)",
+        "prepared.failed and self.on_prepared(prepared)",
+        hunt="explore conversion",
+    ),
+    Mutant(
+        "conversion-ends-before-verdict",
+        "38: a node applies its backlog before the verdict on a conversion",
+        "group/checks/failed_call_vote.py:_step",
+        "round_.goal = max([end, *ahead])",
+        "pass",
+        hunt="explore conversion",
+    ),
+    Mutant(
+        "own-conversion-beats-verdict",
+        "38: a node adopts its new state after a verdict of failure",
+        "group/system/failed_calls.py:learn",
+        "prepared.failed = True",
+        "pass",
+        hunt="explore conversion",
+    ),
+    Mutant(
+        "failed-conversion-goes-on-alone",
+        "38: a node keeps its old state after a verdict of success",
+        "group/system/failed_calls.py:_compare_conversions",
+        "in self.raised:",
+        "in ():",
+        hunt="explore conversion",
+    ),
+    Mutant(
+        "observer-fails-conversion",
+        "38: the failure of an observer decides the verdict",
+        "group/checks/failed_call_vote.py:_count",
+        "if node in voters.nodes for at",
+        "for at",
+        hunt="explore conversion",
+    ),
+    Mutant(
+        "host-error-fails-conversion",
+        "38: an error of the host is the outcome of a conversion",
+        "group/system/deploy/code_in_force.py:prepare",
+        "is_local(error) or ",
+        "",
+        hunt="explore conversion",
+    ),
+    Mutant(
+        "failed-conversion-emits",
+        "38: the events of a conversion do not wait for its verdict",
+        "machine/replicated.py:prepare_state",
+        "actions.append(partial(record, topic, data))",
+        "record(topic, data)",
+        hunt=f"{_FAILED}test_the_group_serves_with_its_old_code_until_the_operator_repeats",
+    ),
+    Mutant(
+        "replay-guesses-conversion",
+        "38: a replay does not look ahead for the verdict",
+        "group/system/failed_calls.py:look_ahead",
+        "self.learn(verdict.failures)",
+        "pass",
+        hunt=f"{_FAILED}test_a_mirror_and_a_replay_keep_the_old_state_although_their_conversion_succeeds",
+    ),
+    Mutant(
+        "restart-repeats-conversion",
+        "38: a checkpoint forgets that the conversion has failed",
+        "group/system/agreed.py:restore",
+        "goal, saved.failed_at,",
+        "saved.in_force, None,",
+        hunt=f"{_FAILED}test_the_group_serves_with_its_old_code_until_the_operator_repeats",
+    ),
+    Mutant(
+        "auto-upgrade-repeats-conversion",
+        "38: a failed conversion runs again without an operator",
+        "node/cluster/deploy/versions.py:_raise_versions",
+        "again=by_operator",
+        "again=True",
+        hunt=f"{_FAILED}test_no_state_machine_converts_alone_and_auto_upgrade_does_not_repeat",
+    ),
+    Mutant(
+        "release-after-failed-conversion",
+        "38: a release of another kind ends the way back",
+        "node/cluster/deploy/versions.py:_finish_last_release",
+        " or kind in last",
+        "",
+        hunt=f"{_FAILED}test_only_a_rollback_may_follow_and_it_runs_no_reverse_there",
+    ),
+    Mutant(
+        "failed-version-not-passed",
+        "38: a rollback leads through the conversion that has failed",
+        "group/system/agreed.py:_pass_failed_versions",
+        "self._move_to(version)",
+        "pass",
+        hunt=f"{_FAILED}test_only_a_rollback_may_follow_and_it_runs_no_reverse_there",
     ),
 )

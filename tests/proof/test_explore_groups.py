@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from marks import proofs
-from proof import explore_votes
+from proof import explore_conversions, explore_votes
 from proof.explore import OF_NODES, main
 from proof.explore_groups import CI, SCOPES, WINDOW, WRITTEN, Cluster, Scope, explore
 
@@ -24,7 +24,11 @@ def test_no_fault_breaks_a_rule(scope: Scope) -> None:
     assert result.torn > 0
 
 
-@pytest.mark.parametrize("scope", [*explore_votes.SMALL, *proofs(*explore_votes.PROOFS)], ids=lambda scope: scope.name)
+@pytest.mark.parametrize(
+    "scope",
+    [*explore_votes.SMALL, *proofs(*explore_votes.PROOFS, *explore_conversions.CI)],
+    ids=lambda scope: scope.name,
+)
 def test_no_story_breaks_a_vote(scope: explore_votes.Scope) -> None:
     result = explore(scope)
     assert result.complete, (result.violation, result.schedule)

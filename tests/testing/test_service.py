@@ -29,6 +29,7 @@ RARE_FEATURES = (
     "late additions after a restore", "late replacements after a restore", "calls through a client", "connections broken",
     "ways back", "deployments replaced", "further upgrades", "upgrades to earlier code", "upgrades without copies",
     "copies added", "rollbacks", "rollbacks across a conversion", "declined calls undone", "failed calls undone",
+    "failed conversions", "failed reverses", "failed conversions given up", "failed reverses given up",
 )  # fmt: skip
 
 

@@ -1,0 +1,265 @@
+"""A conversion that fails has not happened (rule 38). ``proof.explore_conversions`` explores the vote."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+import paxos
+from campaign.brought_back import call, newest_checkpoint
+from failing import Failing
+from marks import proofs
+from nodes import DEADLINE, book
+from paxos.cli import main
+from paxos.group.checkpoints import maker
+from paxos.group.checks.failed_call_vote import Verdicts
+from paxos.group.system.deploy import code_in_force
+from paxos.group.system.deploy.code_in_force import CodeInForce
+from paxos.offline.backups.restore_group import GroupRestore
+from releases import follows
+
+
+class Old(paxos.Replicated):
+    emits = str
+    names: paxos.Table[int, str]
+
+    @paxos.command
+    def put(self, key: int, name: str) -> None:
+        self.names[key] = name
+
+    @paxos.query
+    def show(self) -> list[str]:
+        return [*self.names.values()]
+
+
+@follows(Old)
+class New(Old):
+    @paxos.conversion(changes=["names"])
+    def upgrade_from_1(self, old: Any) -> None:
+        self.emit("", "converted")
+        for key, name in self.names.items():
+            if name == "bad":
+                raise TypeError("a bad name:\n    self.names[key] = 'good'")
+            self.names[key] = f"+{name}"
+
+    def downgrade_to_1(self, old: Any) -> None:
+        for key, name in self.names.items():
+            old.names[key] = name.split("+")[1]
+
+
+@follows(Old, New)
+class Next(New):
+    @paxos.command
+    def more(self) -> None:
+        pass
+
+
+@pytest.fixture
+def late(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets each trial pass, as if the bad row came after it."""
+    monkeypatch.setattr(CodeInForce, "needs_trial", lambda *arguments: False)
+
+
+class Shops(Failing):
+    """Node 1 does not hold the group "far". Each group has one good row, and the nodes have the new code."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(Old, nodes=3, **options)
+
+    def play(self, story: Callable[[Shops], Awaitable[None]]) -> None:
+        async def run() -> None:
+            await self.node(2).create_group("near", kind="shop")
+            await self.node(2).create_group("far", kind="shop", voters=[2])
+            for name in "", "near", "far":
+                await self.put(name, "a", 0)
+            await self.roll_out(New)
+            await story(self)
+
+        with self:
+            self.run(run())
+
+    async def roll_out(self, code: type) -> None:
+        for node in 1, 2, 3:
+            await self.install(node, code)
+        await self.sleep(3)
+
+    async def put(self, group: str, name: str, key: int = 1) -> None:
+        await self.at(2, group).execute(Old.put(key, name))
+
+    async def show(self, group: str) -> Any:
+        return await self.at(2, group).read(Old.show())
+
+    async def fail_in(self, group: str) -> None:
+        await self.put(group, "bad")
+        with pytest.raises(paxos.VersionRefused, match=f"conversion has failed in .*{group or 'main'}.*a bad name"):
+            await self.node(1).admin.upgrade()
+
+    def facts(self) -> Any:
+        return self.cluster.replicas[1].runtime.survey.facts(0)
+
+    def alarmed(self) -> list[str]:
+        return [each.group or "" for each in self.facts().alarms if each.active and each.cause == "conversion-failed"]
+
+
+def test_each_group_has_its_trial_at_one_of_its_nodes(caplog: pytest.LogCaptureFixture) -> None:
+    async def story(sim: Shops) -> None:
+        await sim.put("far", "bad")
+        async with await sim.connect(1) as client:
+            with pytest.raises(
+                paxos.VersionRefused, match=r"state of group 'far'.*:\n    self.names\[key\] = 'good'\n"
+            ):
+                await client.admin.upgrade()
+        await sim.put("far", "b")
+        await sim.crash(2)
+        with pytest.raises(paxos.VersionRefused, match="no node has tried the code on group 'far'"):
+            await sim.node(1).admin.upgrade(timeout=20)
+        assert (await sim.node(1).status()).version == 1
+        await sim.start(2)
+        await sim.node(1).admin.upgrade()
+        assert await sim.show("far") == ["+a", "+b"]
+        assert "3 of 3 rows" in caplog.text
+
+    Shops().play(story)
+
+
+@pytest.mark.usefixtures("late")
+@pytest.mark.parametrize("group", ["far", *proofs("", "near")])
+def test_the_group_serves_with_its_old_code_until_the_operator_repeats(group: str) -> None:
+    async def story(sim: Shops) -> None:
+        await sim.fail_in(group)
+        await sim.fail_in(group)
+        assert await sim.show(group) == ["a", "bad"]
+        await sim.put(group, "b")
+        await sim.at(2, group).admin.checkpoint()
+        await sim.roll_out(New)
+        assert await sim.show(group) == ["a", "b"]
+        assert sim.alarmed() == [group]
+        assert len(sim.facts().code) == 2  # so `freeze --prune` keeps the copy
+        chosen = (await sim.at(2, group).status()).chosen
+        await sim.sleep(5)
+        assert (await sim.at(2, group).status()).chosen < chosen + 4
+        await sim.node(1).admin.upgrade()
+        assert await sim.show(group) == ["+a", "+b"]
+        assert sim.alarmed() == []
+        groups = sim.cluster.replicas[1].groups.running.values()
+        assert [each.applier.machines.system.events.end for each in groups] == [1, 1, 1]
+
+    Shops().play(story)
+
+
+@pytest.mark.usefixtures("late")
+@pytest.mark.parametrize("group", ["far", *proofs("")])
+def test_only_a_rollback_may_follow_and_it_runs_no_reverse_there(group: str) -> None:
+    async def story(sim: Shops) -> None:
+        await sim.fail_in(group)
+        await sim.roll_out(Next)
+        for kind in None, "", "shop":
+            with pytest.raises(paxos.VersionRefused, match="further releases are refused"):
+                await sim.node(1).admin.upgrade(kind=kind)
+        await sim.roll_out(New)
+        assert await sim.node(1).admin.rollback() == {"": 3, "shop": 3}
+        assert sim.alarmed() == []
+        await sim.roll_out(Old)
+        assert (await sim.show(group), await sim.show("near")) == (["a", "bad"], ["a"])
+
+    Shops().play(story)
+
+
+@pytest.mark.usefixtures("late")
+@pytest.mark.parametrize("way", ["upgrade", *proofs("repeat")])
+def test_a_failed_reverse_leaves_the_newer_code(way: str) -> None:
+    async def story(sim: Shops) -> None:
+        await sim.node(1).admin.upgrade()
+        await sim.put("far", "b")
+        with pytest.raises(paxos.VersionRefused, match="the reverse has failed in group 'far': IndexError"):
+            await sim.node(1).admin.rollback()
+        assert (await sim.show("far"), await sim.show("near"), sim.alarmed()) == (["+a", "b"], ["a"], ["far"])
+        if way == "repeat":
+            await sim.put("far", "+b")
+            await sim.node(1).admin.rollback()
+            await sim.roll_out(Old)
+            assert await sim.show("far") == ["a", "b"]
+        else:
+            assert await sim.node(1).admin.upgrade() == 4
+            await sim.roll_out(Next)
+            assert await sim.node(1).admin.upgrade() == 5
+            assert (await sim.show("far"), await sim.show("near")) == (["+a", "b"], ["+a"])
+        assert sim.alarmed() == []
+
+    Shops().play(story)
+
+
+@pytest.mark.usefixtures("late")
+def test_no_state_machine_converts_alone_and_auto_upgrade_does_not_repeat() -> None:
+    async def story() -> None:
+        await sim.node(1).machine(0).execute(Old.put(0, "a"))
+        await sim.node(1).machine(1).execute(Old.put(0, "bad"))
+        for code in New, Next:
+            node = await sim.deploy(1, {0: code, 1: code})
+            await sim.sleep(3)
+            await node.machine(1).execute(Old.put(0, "b"))
+            assert await node.machine(0).read(Old.show()) == ["a"]
+        assert await node.admin.upgrade() == 3
+        assert [await node.machine(id_).read(Old.show()) for id_ in (0, 1)] == [["+a"], ["+b"]]
+
+    with Failing({0: Old, 1: Old}, nodes=1, first=1, auto_upgrade=True) as sim:
+        sim.run(story())
+
+
+@pytest.mark.usefixtures("late")
+def test_a_group_that_is_brought_back_keeps_the_old_state() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.fail_in("far")
+        await sim.at(2, "far").admin.checkpoint()
+        with newest_checkpoint(sim, 2, "far") as source:
+            async with await sim.connect(2) as client:
+                await GroupRestore(partial(call, client), source, "back").run(New)
+        assert await sim.show("back") == ["a", "bad"]
+        await asyncio.gather(sim.put("far", "b"), sim.put("back", "c"))
+        await sim.node(1).admin.upgrade()
+        assert await sim.show("back") == ["+a", "+c"]
+
+    Shops().play(story)
+
+
+@pytest.mark.proof
+@pytest.mark.processes
+def test_a_mirror_and_a_replay_keep_the_old_state_although_their_conversion_succeeds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def after_a_write(self: Verdicts, round_: Any, verdict: Any, propose: Any = Verdicts._propose) -> None:
+        """Puts an instance between the conversion and its verdict, as a write of another node would."""
+        if self._engine.chosen() > verdict.end:
+            propose(self, round_, verdict)
+        else:
+            self._proposals.submit_unchecked(Mock(), bytes(Old.put(1, "b")), self._peers.deadline(DEADLINE), 0)
+
+    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
+    opened = partial(paxos.SyncNode.open, tmp_path / "node", node_id=1, cluster=book(1), serve=f"unix:{tmp_path}/s")
+    at = ["--at", f"unix:{tmp_path}/s"]
+    with opened(state_machine=Old) as node:
+        node.execute(Old.put(0, "a"), timeout=DEADLINE)
+    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SMALL", 0)
+    with monkeypatch.context() as patch, opened(state_machine=New) as node:
+        patch.setattr(code_in_force, "prepare_state", Mock(side_effect=KeyError))
+        patch.setattr(Verdicts, "_propose", after_a_write)
+        assert main(["admin", "upgrade", *at]) == 1
+        assert main(["status", *at]) != 0
+    capsys.readouterr()
+    assert main(["inspect", "state", f"{__name__}:New", "--path", str(tmp_path / "node")]) == 0
+    assert '"a"' in capsys.readouterr().out
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    with opened(state_machine=New) as node:
+        assert node.read(Old.show(), timeout=DEADLINE) == ["a", "b"]
+        node.admin.checkpoint()
+        assert node.status().alarms == {"upgrade-overdue": 1}
+    with opened(state_machine=New) as node:
+        assert node.read(Old.show(), timeout=DEADLINE) == ["a", "b"]
+        assert main(["admin", "upgrade", *at]) == main(["admin", "rollback", *at]) == 0
+        assert "2 of 2 rows" in capsys.readouterr().out
