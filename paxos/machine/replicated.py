@@ -29,7 +29,7 @@ from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach
 from paxos.machine.declarations import ClassRules, rules_of
 from paxos.machine.deploy.arguments import new_like
-from paxos.machine.deploy.comparison import Counts, add_counts
+from paxos.machine.deploy.comparison import Counts, summed
 from paxos.machine.deploy.conversion import convert
 from paxos.machine.deploy.imported import note_files
 from paxos.machine.deploy.in_place import plan
@@ -627,7 +627,7 @@ def convert_state(
     if move is None:
         for each, step in route(schema, type(root), kind, steps):
             new = machine if each is kind else _successor(root, each, trial)
-            add_counts(counts, _fill(root, new, old, schema, step, trial))
+            counts = summed([counts, _fill(root, new, old, schema, step, trial)])
             if trial and step.up and schema[STORAGE] == IN_ATTRIBUTES and not isinstance(old, _Unread):
                 _try_reverse(root, new, type(old))
             old, schema = new, schema_of(state_in(new))

@@ -45,6 +45,8 @@ class Upgrade:
     old: int
     new: int
     seconds: float
+    counts: dict[str, tuple[int, int]]
+    """The changes. Each key is a text whose method ``format`` takes the two numbers."""
 
 
 @dataclass(slots=True)
@@ -153,7 +155,8 @@ def _replay(
             copy.restore(source.store, start)
 
         def instances() -> Iterator[tuple[int, Runs]]:
-            for each in source.instances(copy.next) if copy.next != end else ():
+            ahead = copy.state.system.failed_calls.looking_ahead
+            for each in ahead(source.instances(copy.next)) if copy.next != end else ():
                 if each[0] != copy.next:
                     return
                 yield each
@@ -236,10 +239,10 @@ def _go_on(
             save(copy)
             report.lacks_code = bool(copy.state.agreed.typed.lacking)
             if (agreed := copy.state.agreed).outdated:
-                old = agreed.in_force
+                old, counts = agreed.in_force, copy.try_upgrade()
                 begun = time.perf_counter()
                 copy.upgrade()
-                report.upgrade = Upgrade(old, agreed.in_force, time.perf_counter() - begun)
+                report.upgrade = Upgrade(old, agreed.in_force, time.perf_counter() - begun, counts)
                 save(copy)
             # For a named group, use the schemas that include the version after the conversion.
             schemas = source.schemas if source.row is None else agreed.typed.schemas()

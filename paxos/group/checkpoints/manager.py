@@ -33,6 +33,7 @@ from paxos.group.system.folders import is_full_disk
 from paxos.group.tasks.garbage import unfreeze
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
+from paxos.machine.deploy.comparison import Counts
 from paxos.machine.statemachine import RESERVED, has_snapshot, stores_state, unwrapped
 from paxos.native.engine._node_engine import GroupEngine
 
@@ -527,7 +528,7 @@ class CheckpointManager:
         self._state.machines.covered(manifest.instance)
         self.retention.add(manifest)
 
-    async def run_trial(self, trial: Callable[[CodeInForce], object]) -> Tried:
+    async def run_trial(self, trial: Callable[[CodeInForce], Counts]) -> Tried:
         """Runs the trial of an upgrade, in a mirror if possible. Await it in a task of the group. ``trial`` is pickled."""
         while self.running and self._maker.in_child and not self.stalls:  # one mirror at a time: each copies the state
             await self._tasks.sleep(CHECK_EVERY)

@@ -120,7 +120,7 @@ class Comparison:
         for (each, verb), count in self._found.items():
             total = len(new if verb == "added" else old) if has_rows else 1
             text = f"{each}: {{:,}} of {{:,}} {'rows' if has_rows else 'values'} {verb}"
-            add_counts(self.counts, {text: (count, total)})
+            self.counts = summed([self.counts, {text: (count, total)}])
             if example := self._examples.get((each, verb)):
                 self.unnamed.setdefault(each, f"{text.format(count, total)}. For example, {example}")
 
@@ -254,8 +254,11 @@ def _row_of(rows: Mapping[Any, Any], key: object) -> object:
         return ABSENT
 
 
-def add_counts(total: Counts, more: Counts) -> None:
-    """Adds ``more`` to ``total``."""
-    for text, (count, rows) in more.items():
-        had = total.get(text, (0, 0))
-        total[text] = had[0] + count, had[1] + rows
+def summed(parts: Iterable[Counts]) -> Counts:
+    """Adds up the counts of several states."""
+    sums: Counts = {}
+    for part in parts:
+        for text, (count, total) in part.items():
+            before = sums.get(text, (0, 0))
+            sums[text] = before[0] + count, before[1] + total
+    return sums

@@ -47,7 +47,7 @@ def convert(
     """Gives a new object the state from the old object, or from the output of :meth:`StateSpec.write`. ``schema`` is the old one.
 
     ``steps`` has at most one method. A reverse runs on the old object, which must be a copy. A ``trial`` compares the states,
-    and so does each conversion between classes with tables. Returns the counts of that comparison.
+    and so does each conversion from or to a class with tables. Returns the counts of that comparison.
 
     Raises TypeError if a value would be lost or cannot be stored, ValueError if the bytes do not fit, and whatever
     a conversion raises. ``machine`` is then unusable. Otherwise the caller must call its ``after_restore``.
@@ -85,7 +85,7 @@ class _Conversion:
         if not isinstance(old, tuple):
             more = partial(next_piece, old, type(machine).__name__)
             self._pieces, self._tables = [*iter(more, b"")], read_tables(more) if self._changes.old_tables else {}
-        self._root, self._compares = self._changes.old[""], trial or bool(self._tables and tables_in(machine))
+        self._root, self._compares = self._changes.old[""], trial or bool(self._tables or tables_in(machine))
         self._stand_ins: dict[type, str] = {}
 
     def run(self) -> Counts:
