@@ -133,7 +133,7 @@ def test_the_tools_see_the_rows(
     look("--backup", backup)
     run("backup", "restore", backup, "--copy", "--cluster", f"1={at}", "--to", tmp_path / "new")
     look("--path", tmp_path / "new" / "1")
-    inspect("rehearse", Doubled, "--path", data)
+    assert "Product.stock: 2 of 2 rows changed" in inspect("rehearse", Doubled, "--path", data)
     run("inspect", "verify", data)
     monkeypatch.setenv("FAULT", "only a row differs")
     assert "differ" in inspect("rehearse", Shop, "--path", data, status=1)

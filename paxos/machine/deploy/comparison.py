@@ -9,10 +9,10 @@ from __future__ import annotations
 import enum
 from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from functools import cache
 from typing import Any, Final, NamedTuple
 
 from paxos.machine.codec._objects import attributes
+from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import FIELDS_SET, describe, is_foreign, type_name
 from paxos.machine.codec.leaves import LEAVES, leaf_of
 from paxos.machine.codec.texts import exact
@@ -45,8 +45,13 @@ class _Place(NamedTuple):
     covers: bool
 
 
+@cached
+def _has_no_parts(kind: type) -> bool:
+    return kind in _SCALARS or issubclass(kind, enum.Enum | type | Table) or leaf_of(kind) is not None
+
+
 def _is_atom(value: object) -> bool:
-    return type(value) in _SCALARS or isinstance(value, enum.Enum | type) or leaf_of(type(value)) is not None
+    return _has_no_parts(type(value))
 
 
 def _is_key(value: object) -> bool:
@@ -57,7 +62,9 @@ def _is_key(value: object) -> bool:
 def _is_same_atom(old: Any, new: Any) -> bool:
     if type(old) is not type(new):
         return (type(old), type(new)) == (int, float) and old == new  # pydantic makes a float of an int
-    if (leaf := leaf_of(type(old))) is not None:  # equal moments may differ in their zones
+    if (
+        type(old) not in _SCALARS and (leaf := leaf_of(type(old))) is not None
+    ):  # equal moments may differ in their zones
         return LEAVES[leaf].encode(old) == LEAVES[leaf].encode(new)
     return bool(old == new or (old != old and new != new))
 
@@ -68,12 +75,13 @@ def _has_rows(value: object) -> bool:
 
 def _stored(value: Any) -> dict[str, Any]:
     """Returns the attributes of an object, with the items of a named tuple, and the extras of a pydantic model."""
-    found = attributes(value)
+    found: dict[str, Any] = attributes(value)
     if isinstance(value, tuple):
         found.update(zip(getattr(value, "_fields", ()), value, strict=False))
     found.pop(FIELDS_SET, None)
     for name in "__pydantic_extra__", "__pydantic_private__":
-        found.update(found.pop(name, None) or ())
+        if more := found.pop(name, None):
+            found.update(more)
     return found
 
 
@@ -97,7 +105,7 @@ class Comparison:
         self._found: Counter[tuple[str, str]] = Counter()  # in the present attribute, by name and verb
         self._examples: dict[tuple[str, str], str] = {}
         self._seen: set[tuple[int, int, str]] = set()
-        self._places = cache(self._places_of)
+        self._places = cached(self._places_of)
 
     def attribute(self, name: str, old: Any, new: Any) -> None:
         """Compares one attribute. ``name`` is its new name. Raises TypeError if an object lacks a field."""
@@ -130,14 +138,14 @@ class Comparison:
             self._examples[place.name, verb] = f"{where} was {_shown(old)}, and would be {_shown(new)}"
 
     def _by_keys(self, place: _Place, name: str, old: Mapping[Any, Any], new: Mapping[Any, Any]) -> None:
-        common = 0
+        common, is_table = 0, isinstance(old, Table)
         for key, row in old.items():
             if (now := _row_of(new, key)) is ABSENT:
                 self._note(place, "removed", f"{name}[{key!r}]", row, now)
                 continue
             common += 1
             self._row(place, f"{name}[{key!r}]", row, now)
-            if isinstance(old, Table):
+            if is_table:
                 self._seen.clear()  # the next row may get the addresses of this one
         if common < len(new):
             key = next((key for key in new if _row_of(old, key) is ABSENT), None)
@@ -157,7 +165,7 @@ class Comparison:
         waiting = [(place, where, old, new)]  # no recursion: a state may be a long chain
         while waiting:
             place, where, old, new = pair = waiting.pop()
-            if _is_atom(old) or _is_atom(new) or isinstance(old, Table) or isinstance(new, Table):
+            if _is_atom(old) or _is_atom(new):
                 if not _is_same_atom(old, new):
                     yield pair
             elif old is not new and (key := (id(old), id(new), place.name)) not in self._seen:
@@ -174,7 +182,7 @@ class Comparison:
                 for name, field, a, b in self._fields(where, old, new):
                     waiting.append((place if place.covers else field or place, f"{where:.200}.{name}", a, b))
 
-    def _fields(self, where: str, old: object, new: object) -> Iterator[tuple[str, _Place | None, object, object]]:
+    def _fields(self, where: str, old: Any, new: Any) -> Iterator[tuple[str, _Place | None, object, object]]:
         """Yields the new name, the place and both values of each field that may differ."""
         was, now = _stored(old), _stored(new)
         for before, name, place, is_declared in self._places(type(old), type(new), (*was,), (*now,)):
@@ -197,7 +205,7 @@ class Comparison:
         extras = [each for each in was + now if each not in declared]
         sources = dict.fromkeys(declared, "") | old.moved({each: each for each in [*old.fields, *extras]})
         sources |= dict.fromkeys(getattr(kind, "__private_attributes__", {}).keys() - {*was}, "")
-        places = []
+        places: list[tuple[str, str, _Place | None, bool]] = []
         for field, before in sources.items():
             is_named = field in old.named or changes.is_named(full_name(name, field))
             places.append((before, field, _Place(full_name(name, field), is_named, is_named), field in declared))

@@ -52,12 +52,15 @@ def convert(
     Raises TypeError if a value would be lost or cannot be stored, ValueError if the bytes do not fit, and whatever
     a conversion raises. ``machine`` is then unusable. Otherwise the caller must call its ``after_restore``.
     """
+    conversion = _Conversion(old, schema, machine, after, steps, trial)
     try:
-        return _Conversion(old, schema, machine, after, steps, trial).run()
+        return conversion.run()
     except Malformed as error:
         raise ValueError(
             f"the stored state does not fit this code of {type(machine).__name__}: {error}"
         ) from error.__cause__
+    finally:
+        vars(conversion).clear()  # its readers form cycles, and whole states must not wait for the garbage collector
 
 
 class _Conversion:
@@ -141,10 +144,11 @@ class _Conversion:
         """Returns a new copy of the old state, as a record. Its objects have the new classes if they need no conversion."""
 
         def take(target: object, stored: dict[str, Any]) -> None:
-            fill(record if target is self._machine else target, reader.defaults(self._root) | stored)
+            fill(waiting.pop() if target is self._machine else target, reader.defaults(self._root) | stored)
 
         reader = OldReader(Changes(self._schema, self._after), self._after, take)
         reader.stand_ins, record = self._stand_ins, reader.record("", self._owner.__name__)()
+        waiting = [record]  # `take` must not keep the record alive
         self._read(reader)
         fill(record, {name: OldTable.of(f"old.{name}", each, reader) for name, each in self._tables.items()})
         return record

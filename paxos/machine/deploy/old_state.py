@@ -160,7 +160,7 @@ def replace(row: T, /, **fields: object) -> T:
     if isinstance(row, tuple):
         return cast("T", tuple.__new__(kind, map(fields.get, items, row)))
     fill(made := copy.copy(row), fields | dict.fromkeys(resets_of(description)))
-    getattr(made, FIELDS_SET, set()).update(fields)
+    getattr(made, FIELDS_SET, set[str]()).update(fields)
     for name in description.cached:
         getattr(made, "__dict__", {}).pop(name, None)
     return made

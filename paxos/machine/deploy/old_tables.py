@@ -67,13 +67,13 @@ class OldTable(Table[Any, Any]):
             self.check(_WATCHED)
         return row
 
-    def _scan(self, *bounds: Any) -> Iterator[Any]:  # type: ignore[override]
+    def _scan(self, *bounds: Any) -> Iterator[Any]:
         return map(self._watch, super()._scan(*bounds))
 
     def __getitem__(self, key: Any) -> Any:
         return self._watch(super().__getitem__(key))
 
-    def get(self, key: Any, default: Any = None) -> Any:  # type: ignore[override]
+    def get(self, key: Any, default: Any = None) -> Any:
         return Mapping.get(self, key, default)
 
     def _refuse(self, *_: object) -> NoReturn:

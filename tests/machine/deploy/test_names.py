@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 import re
 import sys
 import textwrap
+import tracemalloc
 from pathlib import Path
 from typing import Any
 
@@ -309,6 +311,23 @@ def test_the_trial_counts_the_changes() -> None:
         "x: 1 of 2 rows removed",
         "x: 2 of 3 rows added",
     ]
+
+
+def test_a_conversion_holds_few_rows_and_frees_its_copies_at_once() -> None:
+    fill = "for n in range(1000): self.x[n] = Order(bytes(8000))"
+    down = "for row in old.x.values(): row.paid = False"
+    old, new = shop("changes=['Order.paid']", EACH + "row.paid = True", down, fields="a: bytes", fill=fill)
+    tried(type(old)(), new)
+    gc.disable()
+    tracemalloc.start()
+    try:
+        tried(old, new)
+        left, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+        gc.enable()
+    assert left < 1 << 20
+    assert peak < 2.5 * 8000 * 1000
 
 
 def test_only_with_tables_the_real_conversion_compares_too() -> None:
