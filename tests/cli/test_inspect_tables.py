@@ -68,14 +68,16 @@ class Shop(paxos.Replicated):
 
 @follows(Shop)
 class Doubled(Shop):
-    def upgrade_from(self, old: Any) -> None:
+    @paxos.conversion(changes=["Product.stock"])
+    def upgrade_from_1(self, old: Any) -> None:
         for product in self.products.values():
             product.stock *= 2
 
 
 @follows(Shop)
 class ByChance(Shop):
-    def upgrade_from(self, old: Any) -> None:
+    @paxos.conversion(changes=["Product.stock"])
+    def upgrade_from_1(self, old: Any) -> None:
         for product in self.products.values():
             product.stock = uuid4().int  # paxos: allow
 
@@ -131,7 +133,7 @@ def test_the_tools_see_the_rows(
     look("--backup", backup)
     run("backup", "restore", backup, "--copy", "--cluster", f"1={at}", "--to", tmp_path / "new")
     look("--path", tmp_path / "new" / "1")
-    inspect("rehearse", Doubled, "--path", data)
+    assert "Product.stock: 2 of 2 rows changed" in inspect("rehearse", Doubled, "--path", data)
     run("inspect", "verify", data)
     monkeypatch.setenv("FAULT", "only a row differs")
     assert "differ" in inspect("rehearse", Shop, "--path", data, status=1)

@@ -40,6 +40,8 @@ _STANDS_FOR: Final = {
 }  # fmt: skip
 #: The base classes of all pydantic and msgspec models. The set of loaded subclasses differs between processes.
 MODEL_BASES: Final = ("pydantic.BaseModel", "pydantic.RootModel", "msgspec.Struct")
+#: Each name begins with the empty text; see :meth:`Shape.keys`.
+ANY_NAME: Final = ("",)
 #: Without brackets, these annotations allow objects of any class.
 _OPEN: Final = re.compile(r"Any|list|tuple|dict|(frozen)?set|collections\.\w+|paxos\.\w+Set|types\.SimpleNamespace")
 _WRAPPERS: Final = (Final, typing.Required, typing.NotRequired, getattr(typing_extensions, "ReadOnly", Final))
@@ -100,6 +102,8 @@ def _allows(limits: list[tuple[str, Any]]) -> Callable[[Any], bool]:
 class Annotations:
     """The annotations of a state machine, and all types that they reach. The methods raise TypeError for invalid ones."""
 
+    further: tuple[str, ...] = ()  # how the keys without an annotation may begin in a TypedDict
+
     def __init__(self) -> None:
         #: The classes of the objects and of the enums, in the order in which they were found.
         self.classes: dict[type, None] = {}
@@ -113,7 +117,7 @@ class Annotations:
         self.abstract: list[tuple[type, AnnotationSite]] = []
         #: The classes that the arguments of commands may contain, each with the first such site.
         self.in_commands: dict[type, AnnotationSite] = {}
-        self._checked: dict[type, dict[str, Shape]] = {}  # the fields that are checked in arguments
+        self._checked: dict[type, Shape] = {}  # the fields that are checked in arguments
         self._named: dict[tuple[object, bool, bool], Shape] = {}  # memoized: a named annotation may be recursive
 
     def copy(self) -> Annotations:
@@ -239,7 +243,7 @@ class Annotations:
             qualifiers = {key: _need(hint) for key, hint in hints.items()}
             required = [key for key in hints if qualifiers[key] is typing.Required or key in kind.__required_keys__]
             required = [key for key in required if qualifiers[key] is not typing.NotRequired]
-            shape.keys(items, tuple(required))
+            shape.keys(items, tuple(required), self.further)
             self.fields[kind] = {
                 key: item if key in required else Shape(f"NotRequired[{item.text}]") for key, item in items.items()
             }
@@ -270,10 +274,13 @@ class Annotations:
                 self.shape(each, site)
         for hint in description.private:
             self.shape(hint, site)
-        shapes = {name: self._field(description, name, site) for name in description.fields}
-        self.fields[kind] = shapes
-        if not description.validates and not issubclass(kind, tuple):
-            self._checked[kind] = shapes
+        self.fields[kind] = {name: self._field(description, name, site) for name in description.fields}
+        if not issubclass(kind, tuple):
+            self._check_attributes(description)
+
+    def _check_attributes(self, description: Description) -> None:
+        if not description.validates:
+            self._checked[description.kind] = Shape("").keys(self.fields[description.kind], (), ANY_NAME)
 
     def _field(self, description: Description, name: str, site: AnnotationSite) -> Shape:
         shape = self.shape(description.fields[name], site.within(f"{description.kind.__name__}.{name}"))

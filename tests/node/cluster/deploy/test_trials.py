@@ -38,7 +38,8 @@ class WithReset(Euros):
 
 @follows(Euros)
 class Cents(Euros):
-    def upgrade_from(self, old: Any) -> None:
+    @paxos.conversion(changes=["total"])
+    def upgrade_from_1(self, old: Any) -> None:
         self.total = old.total * 100 + 0 // (old.total - 7)
 
 
@@ -47,7 +48,7 @@ def trials(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Has an entry for each trial in this process. Each state counts as large, and each conversion as long."""
     found: list[object] = []
     real: Any = CodeInForce.try_upgrade
-    monkeypatch.setattr(CodeInForce, "try_upgrade", lambda *arguments: found.append(real(*arguments)))
+    monkeypatch.setattr(CodeInForce, "try_upgrade", lambda *arguments: found.append(real(*arguments)) or {})
     monkeypatch.setattr("paxos.node.cluster.deploy.trials.NOTICEABLE", 0)
     monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
