@@ -13,12 +13,13 @@ from typing import Any, Final, NamedTuple
 
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import FIELDS_SET, describe, is_foreign, type_name
+from paxos.machine.codec.classes import FIELDS_SET, describe, type_name
 from paxos.machine.codec.leaves import LEAVES, leaf_of
 from paxos.machine.codec.texts import exact
-from paxos.machine.deploy.schema_changes import Changes
+from paxos.machine.deploy.old_state import is_users
+from paxos.machine.deploy.schema_changes import Changes, defaults_of
 from paxos.machine.deploy.steps import RECIPES, full_name
-from paxos.machine.inspection import of_library
+from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables.table import Table
 
 #: Maps a text with two ``{:,}`` to its two numbers, so that the counts of many groups can be added.
@@ -85,6 +86,11 @@ def _stored(value: Any) -> dict[str, Any]:
     return found
 
 
+def _with_defaults(value: object) -> dict[str, Any]:
+    """Like :func:`_stored`, with the defaults that an object of a plain class leaves to its class."""
+    return {name: make() for name, make in describe(type(value)).defaults.items()} | _stored(value)
+
+
 def _items(value: Any) -> list[object]:
     container = describe(type(value)).container
     return [] if container is None or hasattr(type(value), "_fields") else [*container.items(value)]
@@ -105,12 +111,21 @@ class Comparison:
         self._found: Counter[tuple[str, str]] = Counter()  # in the present attribute, by name and verb
         self._examples: dict[tuple[str, str], str] = {}
         self._seen: set[tuple[int, int, str]] = set()
-        self._places = cached(self._places_of)
+        #: The TypedDicts that the present attribute may hold, with their old and new keys.
+        self._typed_dicts: dict[str, set[str]] = {}
+        self._has_table = False
+        self._places, self._must_stay = cached(self._places_of), cached(self._is_old_and_unnamed)
 
     def attribute(self, name: str, old: Any, new: Any) -> None:
         """Compares one attribute. ``name`` is its new name. Raises TypeError if an object lacks a field."""
         root, title = self._changes.old[""], RECIPES if name in self._recipes else name
         self._found, self._examples, self._seen = Counter(), {}, set()
+        self._typed_dicts = {
+            each: {*self._changes.old[each].fields, *self._changes.new_fields(each)}
+            for each in sorted(self._changes.classes_in(root.moved(root.fields).get(name, "")))
+            if self._changes.old[each].style == "a TypedDict"
+        }
+        self._has_table = isinstance(old, Table) or isinstance(new, Table)
         has_rows, is_named = _has_rows(old) and _has_rows(new), title in root.named
         place = _Place(title, is_named, is_named and not has_rows and title != RECIPES)
         if not has_rows:
@@ -119,6 +134,9 @@ class Comparison:
             isinstance(each, Table) or (isinstance(each, dict) and all(map(_is_key, each))) for each in (old, new)
         ):
             self._by_keys(place, name, old, new)
+        elif self._has_table:  # the other one is a list, or has objects as keys
+            self._note(place, "changed", name, old, new, len(old))
+            self._moved(name, *(each.values() if isinstance(each, Mapping) else each for each in (old, new)))
         elif is_named or len(old) != len(new) or isinstance(old, Mapping) or type(old) is not type(new):
             has_rows = False
             self._row(place, name, old, new)
@@ -138,23 +156,41 @@ class Comparison:
             self._examples[place.name, verb] = f"{where} was {_shown(old)}, and would be {_shown(new)}"
 
     def _by_keys(self, place: _Place, name: str, old: Mapping[Any, Any], new: Mapping[Any, Any]) -> None:
-        common, is_table = 0, isinstance(old, Table)
+        common = 0
         for key, row in old.items():
             if (now := _row_of(new, key)) is ABSENT:
                 self._note(place, "removed", f"{name}[{key!r}]", row, now)
                 continue
             common += 1
             self._row(place, f"{name}[{key!r}]", row, now)
-            if is_table:
+            if self._has_table:
                 self._seen.clear()  # the next row may get the addresses of this one
         if common < len(new):
             key = next((key for key in new if _row_of(old, key) is ABSENT), None)
             self._note(place, "added", f"{name}[{key!r}]", ABSENT, _row_of(new, key), len(new) - common)
-        if not common:
-            for field, count, *values in self._unpaired(old.values(), new.values()):
-                self._note(field, "changed", f"one value in {name}", values[0], values[1], count)
+        if common < min(len(old), len(new)):
+            # If only some keys differ, the added rows may be unrelated. A forgotten field still shows, by its default.
+            self._moved(name, _only_in(old, new), _only_in(new, old), only_defaults=common > 0)
         elif common == len(old) == len(new) and isinstance(old, dict) and isinstance(new, dict) and [*old] != [*new]:
             self._note(place, "reordered", f"the order of {name}", [*old], [*new], common)
+
+    def _moved(self, name: str, old: Iterable[object], new: Iterable[object], *, only_defaults: bool = False) -> None:
+        for field, count, was, now in self._unpaired(old, new, only_defaults=only_defaults):
+            self._note(field, "changed", f"one value in {name}", was, now, count)
+
+    def _typed_dict(self, value: object) -> str:
+        """Returns the name of the TypedDict that has all keys of a value, or ""."""
+        if type(value) is not dict or not value:
+            return ""
+        return next((name for name, keys in self._typed_dicts.items() if value.keys() <= keys), "")
+
+    def _keys(self, name: str, old: Any, new: Any) -> Iterator[tuple[str, _Place | None, object, object]]:
+        """Like :meth:`_fields`, for a TypedDict."""
+        was = self._changes.old[name]
+        for key in {**old, **new}:
+            if key not in was.dropped and (key in was.fields or key not in self._typed_dicts[name]):
+                place = _Place(full_name(name, key), key in was.named, key in was.named)
+                yield key, place, old.get(key, ABSENT), new.get(key, ABSENT)
 
     def _row(self, place: _Place, where: str, old: object, new: object) -> None:
         found = {each[0]: each for each in self._differences(place, where, old, new)}
@@ -170,7 +206,8 @@ class Comparison:
                     yield pair
             elif old is not new and (key := (id(old), id(new), place.name)) not in self._seen:
                 self._seen.add(key)
-                was, now = _items(old), _items(new)
+                typed = self._typed_dict(old) if type(new) is dict else ""
+                was, now = ([], []) if typed else (_items(old), _items(new))
                 if type_name(type(old)) != type_name(type(new)) or len(was) != len(now):
                     yield pair
                 if place.is_named and not place.covers and was and type(old) is not tuple:
@@ -179,7 +216,7 @@ class Comparison:
                     place = place._replace(covers=True)
                 if len(was) == len(now):
                     waiting += [(place, f"{where:.200}[...]", a, b) for a, b in zip(was, now, strict=True)]
-                for name, field, a, b in self._fields(where, old, new):
+                for name, field, a, b in self._keys(typed, old, new) if typed else self._fields(where, old, new):
                     waiting.append((place if place.covers else field or place, f"{where:.200}.{name}", a, b))
 
     def _fields(self, where: str, old: Any, new: Any) -> Iterator[tuple[str, _Place | None, object, object]]:
@@ -197,7 +234,7 @@ class Comparison:
         self, old_kind: type, kind: type, was: tuple[str, ...], now: tuple[str, ...]
     ) -> list[tuple[str, str, _Place | None, bool]]:
         """Returns the old name ("" if none), the new name and the place of each field, and whether the new class declares it."""
-        if is_foreign(kind) or is_foreign(old_kind) or of_library(kind):
+        if not (is_users(kind) and is_users(old_kind)):
             return [(each, each, None, False) for each in dict.fromkeys(was + now)]
         changes, name = self._changes, type_name(kind)
         old, declared = changes.old[type_name(old_kind)], changes.fields(kind)
@@ -211,35 +248,57 @@ class Comparison:
             places.append((before, field, _Place(full_name(name, field), is_named, is_named), field in declared))
         return places
 
-    def _unpaired(self, old: Iterable[object], new: Iterable[object]) -> Iterator[tuple[_Place, int, str, str]]:
+    def _unpaired(
+        self, old: Iterable[object], new: Iterable[object], *, only_defaults: bool = False
+    ) -> Iterator[tuple[_Place, int, str, str]]:
         """Compares rows that have new keys or positions. A field has changed if it has both lost and gained values."""
-        values: dict[str, Counter[str]] = {}
+        changes, values, classes = self._changes, dict[str, Counter[str]](), dict[str, str]()
+        kept = set[str]()  # the classes and the fields of the new rows
         for sign, rows in (1, old), (-1, new):
-            for row in _objects(rows):
-                was = self._changes.old[name := type_name(type(row))]
-                for field, before in was.moved({each: each for each in was.fields}).items():
-                    value = getattr(row, before if sign > 0 else field, ABSENT)
-                    if field not in was.named:
-                        values.setdefault(full_name(name, field), Counter())[_outline(value)] += sign
-        for name, counts in values.items():
-            if (lost := +counts) and (gained := -counts):
-                yield (
-                    _Place(name, False, False),
-                    min(lost.total(), gained.total()),
-                    _Text(min(lost)),
-                    _Text(min(gained)),
-                )
+            for name, field, value in self._unnamed_fields(rows, is_old=sign > 0):
+                key = full_name(name if name in changes.new and changes.old[name].style else "", field)  # or renamed
+                values.setdefault(key, Counter())[_outline(value)] += sign
+                classes[key] = name
+                kept.update((key, key.rpartition(".")[0]) if sign < 0 else ())
+        for key, counts in values.items():
+            lost, gained, field = +counts, -counts, key.rpartition(".")[2]
+            if only_defaults and gained:
+                make = defaults_of(changes.new[classes[key]]).get(field)
+                gained &= Counter({_outline(make()): gained.total()} if make else {})
+            elif key not in kept and key.rpartition(".")[0] in kept:  # such as an extra of a pydantic model
+                gained[repr(ABSENT)] = lost.total()
+            if lost and gained:
+                place = _Place(full_name(classes[key], field), False, False)
+                yield place, min(lost.total(), gained.total()), _Text(min(lost)), _Text(min(gained))
+
+    def _unnamed_fields(self, rows: Iterable[object], *, is_old: bool) -> Iterator[tuple[str, str, object]]:
+        """Yields the class, the new name and the value of each unnamed field within some rows."""
+        seen: dict[int, object] = {}
+        for row in rows:
+            waiting: list[Any] = [row]
+            if self._has_table:  # its rows share nothing, and may not fit into memory as objects
+                seen.clear()
+            while waiting:
+                if _is_atom(value := waiting.pop()) or id(value) in seen or isinstance(value, StateMachine):
+                    continue
+                seen[id(value)] = value
+                name = self._typed_dict(value) or type_name(type(value))
+                is_typed, was = name in self._typed_dicts, self._changes.old[name]
+                fields = value if is_typed else _with_defaults(value)
+                if is_typed or is_users(type(value)):
+                    fields = was.moved(fields) if is_old else fields
+                    fields = {each: fields[each] for each in fields if self._must_stay(name, each)}
+                    yield from ((name, *each) for each in fields.items())
+                waiting += [*fields.values(), *(() if is_typed else _items(value))]
+
+    def _is_old_and_unnamed(self, name: str, field: str) -> bool:
+        was = self._changes.old[name]
+        is_new = was.style and field in self._changes.new_fields(name) and field not in was.moved(was.fields)
+        return not (is_new or field in was.named or self._changes.is_named(full_name(name, field)))
 
 
-def _objects(values: Iterable[object], depth: int = 4) -> Iterator[object]:
-    """Yields the user's objects among some values, and those within them that no such object holds."""
-    for value in values:
-        if _is_atom(value):
-            continue
-        if not (is_foreign(type(value)) or of_library(type(value))):
-            yield value
-        elif depth:
-            yield from _objects([*_items(value), *attributes(value).values()], depth - 1)
+def _only_in(rows: Mapping[Any, Any], others: Mapping[Any, Any]) -> Iterator[object]:
+    return (row for key, row in rows.items() if _row_of(others, key) is ABSENT)
 
 
 class _Text(str):

@@ -22,6 +22,7 @@ from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
 from paxos.machine.deploy.steps import full_name
+from paxos.machine.inspection import of_library
 from paxos.machine.state import StateSpec, value_checksum
 
 T = TypeVar("T")
@@ -107,6 +108,11 @@ class _Record:
         raise AttributeError(
             f"the old {type(self).__name__} has no attribute {name}. It has only its stored data, and no methods or constants"
         )
+
+
+def is_users(kind: type) -> bool:
+    """Whether the user has written a class, or the class that it stands for."""
+    return issubclass(kind, _Record) or not (is_foreign(kind) or of_library(kind))
 
 
 class _Value(_Record):
@@ -378,7 +384,9 @@ class OldReader(ClassCodec):
 
         def adapt(target: object, values: dict[str, Any]) -> None:
             values = self.moved(name, values | kept) if moves else values | kept
-            fill(target, {each: new[each]() if each in new else values[each] for each in order})
+            for each, make in new.items():  # a pydantic model may have had the new field as an extra
+                values[each] = values[_EXTRA].pop(each) if each in (values.get(_EXTRA) or ()) else make()
+            fill(target, {each: values[each] for each in order})
 
         return layout(adapt)
 

@@ -405,6 +405,8 @@ class Changes:
                 misfits[field] = f"{name}.{field} is new, and has no default that is surely the same on all nodes"
             else:
                 old.unset.add(field)
+        if new.keys() - kept.keys() and getattr(self.new.get(name), "model_config", {}).get("extra") == "allow":
+            self.unsure.add(name)  # a row may have a new field as an extra
         if name and misfits:
             self.changed[name] = next(iter(misfits.values()))
         return [Obstacle(name, *each) for each in (misfits | others).items()]

@@ -98,6 +98,12 @@ SOUND = {
         "old.x = {int(n): row for n, row in self.x.items()}",
         state=REKEYED,
     ),
+    "one row goes, and another comes": case(
+        "[*x] == [2, 7]",
+        "changes=['x']",
+        "del self.x[1]; self.x[7] = Order(7, True)",
+        "del old.x[7]; old.x[1] = Order(1, True)",
+    ),
     "old stays as it was": case(
         "[*x.values()] == [Order(2, True), Order(1, True)]",
         "changes=['Order.a']",
@@ -259,6 +265,43 @@ UNNAMED = {
         base="Queue[Order]",
         fill="self.put('q', Order(1, True))",
     ),
+    "the same under new keys and a new name": case(
+        "Order.paid: 2 of 2",
+        "changes=['x'], renames={'Order.a': 'b'}",
+        "self.x = {str(n): Order(row.a) for n, row in old.x.items()}",
+        state=REKEYED,
+        fields="«a→b»: int",
+    ),
+    "the same under one new key": case("Order.paid: 1 of 2", "changes=['x']", "self.x[7] = Order(self.x.pop(1).a)"),
+    "the same from a list to a table": case(
+        "Order.paid: 2 of 2",
+        "changes=['x']",
+        "self.x = {row.a: Order(row.a) for row in old.x}",
+        state=f"«{LIST}→{TABLE}»",
+        fill=FILL_LIST,
+    ),
+    "the same within a row": case(
+        "Order.paid: 1 of 1",
+        "changes=['x']",
+        "self.x = {'1': Order([Order([])])}",
+        state=REKEYED,
+        fields="a: list[Order]",
+        fill="self.x[1] = Order([Order([], True)])",
+    ),
+    "the same in a renamed class": case(
+        "Sale.paid",
+        "changes=['x']",
+        "self.x = [Sale(row.a) for row in old.x]",
+        style="@dataclass\nclass «Order→Sale»:",
+        state=LIST.replace("Order", "«Order→Sale»"),
+        fill=FILL_LIST,
+    ),
+    "a key of a TypedDict": case(
+        "it does not name. Order.paid: 1 of 2",
+        "changes=['x', 'Order.a']",
+        "self.x[1] = {'a': 7, 'paid': False}",
+        style="class Order(TypedDict):",
+    ),
     "under a new name": case("Order.b: 1 of 2", "renames={'Order.a': 'b'}", "self.x[2].b = 0", fields="«a→b»: int"),
     "an added row": case("x: 1 of 3 rows added. For example, x[3] was absent", "", "self.x[3] = Order()"),
     "a removed row": case("x: 1 of 2 rows removed. For example, x[2] was Order(a=2", "", "del self.x[2]", state=DICT),
@@ -276,6 +319,14 @@ UNNAMED = {
         "Order.note",
         "",
         "del self.x[1].note",
+        style="class Order(pydantic.BaseModel, extra='allow'):",
+        fill="self.x[1] = Order(note=1)",
+    ),
+    "an extra under new keys": case(
+        "Order.note",
+        "changes=['x']",
+        "self.x = {'1': Order()}",
+        state=REKEYED,
         style="class Order(pydantic.BaseModel, extra='allow'):",
         fill="self.x[1] = Order(note=1)",
     ),
@@ -304,8 +355,20 @@ def test_the_releases_of_the_page_keep_every_value() -> None:
     assert moved(new, before["Before"]).digest() == digest
 
 
+@pytest.mark.parametrize("state", [TABLE, DICT])
+def test_an_extra_of_a_model_moves_into_a_new_field(state: str) -> None:
+    style = "class Order(pydantic.BaseModel, extra='allow'):"
+    row = moved(*shop(style=style, fields="«pass→a: int = 0»", state=state)).x[2]
+    assert (row.a, row.model_extra) == (2, {})
+
+
 def test_the_trial_counts_the_changes() -> None:
-    counts = tried(*shop("changes=['Order.a', 'x']", "self.x[1].a = 5; self.x[7] = self.x.pop(2); self.x[8] = Order()"))
+    counts = tried(
+        *shop(
+            "changes=['Order.a', 'x']",
+            "self.x[1].a = 5; self.x[7] = paxos.replace(self.x.pop(2), a=9); self.x[8] = Order()",
+        )
+    )
     assert [text.format(*numbers) for text, numbers in counts.items()] == [
         "Order.a: 1 of 2 rows changed",
         "x: 1 of 2 rows removed",
