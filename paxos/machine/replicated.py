@@ -14,7 +14,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
-from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused, error_text
+from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused
 from paxos.logger import logger, replay_filter
 from paxos.machine import outcomes
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
@@ -629,7 +629,7 @@ def convert_state(
             new = machine if each is kind else _successor(root, each, trial)
             counts = summed([counts, _fill(root, new, old, schema, step, trial)])
             if trial and step.up and schema[STORAGE] == IN_ATTRIBUTES and not isinstance(old, _Unread):
-                _try_reverse(root, new, type(old))
+                counts |= _try_reverse(root, new, type(old))
             old, schema = new, schema_of(state_in(new))
     if later is not None:
         later.append(partial(_adopt, root, machine, move))
@@ -638,19 +638,20 @@ def convert_state(
     return counts
 
 
-def _try_reverse(root: Replicated, new: Replicated, kind: type) -> None:
+def _try_reverse(root: Replicated, new: Replicated, kind: type) -> Counts:
     """Takes the result of a trial back to ``kind``, so that a reverse does not first fail in an emergency."""
     own = schema_of(state_in(new))
     steps = Steps(down=(name := f"{REVERSE}_{conversions_in(own).count}",))
-    if getattr(type(new), name, None) and own[STORAGE] == IN_ATTRIBUTES:
-        earlier = _successor(root, kind, True)
-        try:
-            drop = check_conversion(own, state_in(earlier), steps, type(new), may_drop=True)
-            _fill(root, earlier, new, own, steps._replace(drop=drop), True)
-        except Exception as error:
-            raise TypeError(
-                f"a rollback would fail in {name}, with {type(error).__name__}: {error_text(error)}"
-            ) from error
+    if not getattr(type(new), name, None) or own[STORAGE] != IN_ATTRIBUTES:
+        return {}
+    earlier = _successor(root, kind, True)
+    try:
+        drop = check_conversion(own, state_in(earlier), steps, type(new), may_drop=True)
+        counts = _fill(root, earlier, new, own, steps._replace(drop=drop), True)
+    except Exception as error:
+        error.add_note(f"The upgrade has tried {name}, because a rollback would need it")
+        raise
+    return {f"in a rollback, {text}": numbers for text, numbers in counts.items()}
 
 
 def _adopt(root: Replicated, machine: Replicated, move: Callable[[], None] | None) -> None:

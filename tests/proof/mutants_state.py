@@ -133,7 +133,7 @@ STATE: Final = (
         "reverse-not-tried",
         "46: a reverse first fails in the rollback",
         "machine/replicated.py:convert_state",
-        "_try_reverse(root, new, type(old))",
+        "counts |= _try_reverse(root, new, type(old))",
         "pass",
         hunt=_NAMES + "test_a_slip_fails_the_trial",
     ),

@@ -1,7 +1,7 @@
 """Compares a state before and after a conversion, and finds the changes that the conversion has not named (rule 46).
 
 A table, a dict or a list is compared row by row. Its name covers added and removed rows, but not the fields of its rows. Any
-other name covers its whole value.
+other name covers its whole value. But in a table, no name covers a field of an inner object that falls back to its default.
 """
 
 from __future__ import annotations
@@ -114,21 +114,30 @@ class Comparison:
         #: The TypedDicts that the present attribute may hold, with their old and new keys.
         self._typed_dicts: dict[str, set[str]] = {}
         self._has_table = False
+        self._counted: dict[int, object] = {}  # by address, so that linked rows do not take quadratic time
         self._places, self._must_stay = cached(self._places_of), cached(self._is_old_and_unnamed)
 
     def attribute(self, name: str, old: Any, new: Any) -> None:
         """Compares one attribute. ``name`` is its new name. Raises TypeError if an object lacks a field."""
         root, title = self._changes.old[""], RECIPES if name in self._recipes else name
-        self._found, self._examples, self._seen = Counter(), {}, set()
-        self._typed_dicts = {
-            each: {*self._changes.old[each].fields, *self._changes.new_fields(each)}
+        self._found, self._examples, self._seen, self._counted = Counter(), {}, set(), {}
+        held = {
+            each: self._changes.old[each]
             for each in sorted(self._changes.classes_in(root.moved(root.fields).get(name, "")))
-            if self._changes.old[each].style == "a TypedDict"
+        }
+        for each, was in held.items():  # a count of 0 shows a conversion that has missed its rows
+            self._found.update(
+                {(full_name(each, field), "changed"): 0 for field in was.moved(was.fields) if field in was.named}
+            )
+        self._typed_dicts = {
+            each: {*was.fields, *self._changes.new_fields(each)}
+            for each, was in held.items()
+            if was.style == "a TypedDict"
         }
         self._has_table = isinstance(old, Table) or isinstance(new, Table)
         has_rows, is_named = _has_rows(old) and _has_rows(new), title in root.named
         place = _Place(title, is_named, is_named and not has_rows and title != RECIPES)
-        if not has_rows:
+        if not has_rows or old is new:
             self._row(place, name, old, new)
         elif all(
             isinstance(each, Table) or (isinstance(each, dict) and all(map(_is_key, each))) for each in (old, new)
@@ -165,6 +174,11 @@ class Comparison:
             self._row(place, f"{name}[{key!r}]", row, now)
             if self._has_table:
                 self._seen.clear()  # the next row may get the addresses of this one
+        if not common and len(new) < len(old) and name in self._changes.old[""].unset:
+            raise TypeError(
+                f"{name} had {len(old):,} rows, and would have {len(new):,} under its new keys. Give each row a key of its "
+                f'own. If you intend to join or remove rows, move "{name}" from changes= to drops='
+            )
         if common < len(new):
             key = next((key for key in new if _row_of(old, key) is ABSENT), None)
             self._note(place, "added", f"{name}[{key!r}]", ABSENT, _row_of(new, key), len(new) - common)
@@ -202,7 +216,7 @@ class Comparison:
         while waiting:
             place, where, old, new = pair = waiting.pop()
             if _is_atom(old) or _is_atom(new):
-                if not _is_same_atom(old, new):
+                if old is not new and not _is_same_atom(old, new):
                     yield pair
             elif old is not new and (key := (id(old), id(new), place.name)) not in self._seen:
                 self._seen.add(key)
@@ -217,6 +231,11 @@ class Comparison:
                 if len(was) == len(now):
                     waiting += [(place, f"{where:.200}[...]", a, b) for a, b in zip(was, now, strict=True)]
                 for name, field, a, b in self._keys(typed, old, new) if typed else self._fields(where, old, new):
+                    if field and field.covers and self._has_table and not (place.covers or _is_atom(a)):
+                        reset = self._unpaired([a], [b], only_defaults=True)  # objects that were built again
+                        yield from (
+                            (each, f"one value in {where}.{name}", lost, default) for each, _, lost, default in reset
+                        )
                     waiting.append((place if place.covers else field or place, f"{where:.200}.{name}", a, b))
 
     def _fields(self, where: str, old: Any, new: Any) -> Iterator[tuple[str, _Place | None, object, object]]:
@@ -259,13 +278,13 @@ class Comparison:
                 key = full_name(name if name in changes.new and changes.old[name].style else "", field)  # or renamed
                 values.setdefault(key, Counter())[_outline(value)] += sign
                 classes[key] = name
-                kept.update((key, key.rpartition(".")[0]) if sign < 0 else ())
+                kept.update((key, name) if sign < 0 else ())
         for key, counts in values.items():
             lost, gained, field = +counts, -counts, key.rpartition(".")[2]
             if only_defaults and gained:
                 make = defaults_of(changes.new[classes[key]]).get(field)
                 gained &= Counter({_outline(make()): gained.total()} if make else {})
-            elif key not in kept and key.rpartition(".")[0] in kept:  # such as an extra of a pydantic model
+            elif key not in kept and key != field and classes[key] in kept:  # such as an extra of a pydantic model
                 gained[repr(ABSENT)] = lost.total()
             if lost and gained:
                 place = _Place(full_name(classes[key], field), False, False)
@@ -273,7 +292,7 @@ class Comparison:
 
     def _unnamed_fields(self, rows: Iterable[object], *, is_old: bool) -> Iterator[tuple[str, str, object]]:
         """Yields the class, the new name and the value of each unnamed field within some rows."""
-        seen: dict[int, object] = {}
+        seen = self._counted
         for row in rows:
             waiting: list[Any] = [row]
             if self._has_table:  # its rows share nothing, and may not fit into memory as objects

@@ -9,12 +9,15 @@ from __future__ import annotations
 import copy
 import enum
 import inspect
+import re
+import reprlib
+import traceback
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from types import SimpleNamespace
 from typing import Any
 
+from paxos.errors import error_repr
 from paxos.machine.codec._checksum import ChecksumWalk
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.classes import describe, is_immutable, type_name
@@ -176,11 +179,11 @@ class _Conversion:
         if self._newer:
             classes = {name: each for name, each in self._earlier_classes(self._newer[1]) if not hasattr(machine, name)}
             vars(machine).update(classes)
-            method(source, machine)
+            _run(method, source, machine)
             for name in classes:
                 del vars(machine)[name]
         else:
-            method(machine, source)
+            _run(method, machine, source)
         check_source()
         self._check_attributes(before, unset)
 
@@ -200,7 +203,7 @@ class _Conversion:
             same = own.get(type_name(kind))
             if issubclass(kind, enum.Enum) and (members := getattr(same, "__members__", None)):
                 has_all = members.keys() >= kind.__members__.keys()
-                yield kind.__name__, same if has_all else SimpleNamespace(**{**kind.__members__, **members})
+                yield kind.__name__, same if has_all else _Members(kind, members)
             else:  # validation would refuse the objects of the newer classes
                 yield kind.__name__, getattr(kind, "model_construct", kind)
 
@@ -276,6 +279,10 @@ class _Conversion:
         if kind not in self._stand_ins:
             return TypeError(f"after the conversion, {where} {error}")
         how = f"in {self._step}" if self._step else "with a command, or in a conversion"
+        if self._step and not issubclass(kind, enum.Enum):
+            how += (
+                f". An object from `{self._source}` does not convert later, so call the new class with all its fields"
+            )
         if hasattr(self._machine, "upgrade_items"):
             how += f". For the items of a recipe: {self._target}.upgrade_items(lambda item: ...)"
         return TypeError(
@@ -323,16 +330,50 @@ class _Conversion:
     def _compare(self, untouched: list[str]) -> Counts:
         machine, comparison = self._machine, Comparison(self._changes, of_recipes(type(self._machine)))
         for name, old in self._root.moved(vars(self._as_it_was())).items():
-            if name not in untouched and not name.startswith("__pydantic_"):
-                comparison.attribute(name, old, getattr(machine, name, ABSENT))
+            if not name.startswith("__pydantic_"):
+                comparison.attribute(name, old, old if name in untouched else getattr(machine, name, ABSENT))
         if unnamed := comparison.unnamed:
+            lines = "".join(f"\n- {each}" for each in unnamed.values())
             raise TypeError(
-                f"{self._step} changes data that it does not name. {'. '.join(unnamed.values())}. To keep a value, do not build "
-                f"its row again: the rows in `{self._target}` already have all fields that convert by themselves. Assign single "
-                f"fields, or use paxos.replace(row, field=value). If you intend the change, write "
-                f"{written_names(self._owner, self._step).allowing(unnamed)} above {self._step}"
+                f"{self._step} changes data that it does not name:{lines}\nTo keep a value, change only single fields of the "
+                f"rows in `{self._target}`, or use paxos.replace(row, field=value). If you must build a row again, pass all "
+                f"its fields.\nIf you intend the change, write {written_names(self._owner, self._step).allowing(unnamed)} "
+                f"above {self._step}"
             )
         return comparison.counts
+
+
+class _Members:
+    """An earlier enum that has further members. For the other members, it gives those of the newer enum."""
+
+    def __init__(self, kind: type[enum.Enum], newer: Mapping[str, object]) -> None:
+        self._kind = kind
+        vars(self).update({name: newer.get(name, each) for name, each in kind.__members__.items()})
+
+    def __getitem__(self, name: str) -> object:
+        return vars(self)[name]
+
+    def __call__(self, value: object) -> object:
+        return vars(self).get((member := self._kind(value)).name, member)
+
+
+def _run(method: Callable[[Any, Any], object], newer: object, older: object) -> None:
+    """Calls a conversion or a reverse. An exception gets a note, from which the operator can find the row."""
+    try:
+        method(newer, older)
+    except Exception as error:
+        file = inspect.unwrap(method).__code__.co_filename
+        frames = [each for each in traceback.walk_tb(error.__traceback__) if each[0].f_code.co_filename == file]
+        found = {name: each for frame, _ in frames for name, each in frame.f_locals.items() if name.isidentifier()}
+        (texts := reprlib.Repr()).maxother = 120
+        shown = [
+            f"{name}={texts.repr(each)}" for name, each in found.items() if each is not newer and each is not older
+        ]
+        for _, line in frames[-1:]:
+            error.add_note(", ".join([f"in {method.__name__}", f"at line {line}", *shown[:6]]))
+        if re.search("frozen|immutable|can't set", error_repr(error), re.IGNORECASE):
+            error.add_note("To change a frozen row, write `table[key] = paxos.replace(row, field=value)`")
+        raise
 
 
 def _within(values: Iterable[object]) -> Iterator[object]:

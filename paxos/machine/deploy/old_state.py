@@ -102,6 +102,11 @@ class _Record:
     """The data of an old object, without its methods."""
 
     def __getattr__(self, name: str) -> object:
+        if name in (
+            "__pydantic_decorators__",
+            "__pydantic_validator__",
+        ):  # isinstance() of older pydantic looks for these
+            return getattr(self.__class__, name)
         for holder in () if name.startswith("__") else (_EXTRA, _PRIVATE):
             if name in (values := getattr(self, holder, None) or {}):
                 return values[name]
@@ -258,7 +263,10 @@ class OldReader(ClassCodec):
             old = self._changes.old[name]
             base = collections.namedtuple("Old", fields, rename=True) if fields else old.container
             bases = (_Value if old.by_value else _Record, *([base] if base else []))
-            body = {"__slots__": (_EXTRA, _PRIVATE)} if old.style.startswith(MODEL) else {}
+            body: dict[str, object] = {"__slots__": (_EXTRA, _PRIVATE)} if old.style.startswith(MODEL) else {}
+            if name and self._changes.has_fields(name):  # isinstance() must not depend on what else a release changes
+                kind = self._changes.new[name]
+                body["__class__"] = property(lambda _: kind)
             self._records[name] = type(title, bases, body | self.defaults(old))
         return self._records[name]
 

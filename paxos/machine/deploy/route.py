@@ -95,7 +95,7 @@ def refuse(obstacles: list[Obstacle], changes: Changes, owner: type, step: str) 
     if not obstacles:
         return
     names, lines, gone = written_names(owner, step), list[str](), list[str]()
-    for kind, field, _ in obstacles:
+    for kind, field, _, is_filled in obstacles:
         name, old, new = full_name(kind, field), changes.old[kind], changes.new_fields(kind)
         if name == RECIPES and name not in new:
             lines.append("self.upgrade_items(lambda item: ...)  # return the new form of an item")
@@ -105,8 +105,8 @@ def refuse(obstacles: list[Obstacle], changes: Changes, owner: type, step: str) 
         elif kind and field not in old.moved(old.fields):
             lines.append(f"...  # set {name} in each row, unless a rename fills it")
             continue
-        else:
-            lines.append(f"...  # set {name} where the stored value does not fit; `old` has that value")
+        elif not is_filled:
+            lines.append(f"...  # set each {name}; `old` has the stored values")
         names = names.allowing([name])
     why = f"the stored state does not convert to this code of {owner.__name__}: {'; '.join(each.why for each in obstacles)}"
     if step and names_of(owner, step).is_reverse:

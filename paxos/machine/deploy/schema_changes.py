@@ -218,6 +218,8 @@ class Obstacle(NamedTuple):
     kind: str
     field: str
     why: str
+    is_filled: bool = False
+    """Whether the name is enough, because the library converts the values."""
 
 
 class Changes:
@@ -269,7 +271,7 @@ class Changes:
         self._checked = tables | (inside - outside) if by_rows else set()
         #: The classes whose objects do not convert, each with a reason.
         self.changed = self._shrunk | self._rebuilt
-        found = [each for name in [*self.old] if self._has_fields(name) for each in self._obstacles(name)]
+        found = [each for name in [*self.old] if self.has_fields(name) for each in self._obstacles(name)]
         #: The obstacles in the attributes, and in the classes that the state is known to hold.
         self.obstacles = [each for each in found if not each.kind or each.kind in inside | outside]
         #: Why the items of a recipe do not convert, or "" if they do.
@@ -303,7 +305,7 @@ class Changes:
                 name, _, field = inner.rpartition(".")
                 self.old[name].encoded[field] = bytes.fromhex(text)
 
-    def _has_fields(self, name: str) -> bool:
+    def has_fields(self, name: str) -> bool:
         """Whether the objects of an old class can be read field by field. Those of a TypedDict do not show their class."""
         kind = self.new.get(name, dict)
         is_whole = is_foreign(kind) or is_typeddict(kind) or issubclass(kind, enum.Enum)
@@ -322,9 +324,13 @@ class Changes:
 
         for full, new in names.renames.items():
             kind, _, field = full.rpartition(".")
+            if full in self.old:
+                raise TypeError(
+                    f"renames= cannot rename the class {full}. Remove it there, and build each object again"
+                )
             if kind not in self.old or field not in self.old[kind].fields:
                 raise TypeError(f"renames= has {full}, but the stored state has no such field or attribute")
-            if not self._has_fields(kind):
+            if not self.has_fields(kind):
                 raise TypeError(f"renames= cannot move {full}. Remove it there, and build each {kind} again")
             if new not in self.new_fields(kind):
                 raise TypeError(f"renames= moves {full} to {full_name(kind, new)}, but the code does not declare that")
@@ -345,7 +351,7 @@ class Changes:
                 raise TypeError(f"renames= would lose a value of {name or 'the state'}: use each name only once")
 
     def _gone(self) -> Iterator[tuple[str, str]]:
-        for name in filter(self._has_fields, [*self.old]):
+        for name in filter(self.has_fields, [*self.old]):
             old = self.old[name]
             known = {*self.new_fields(name)}.difference(old.renamed.values()).union(old.renamed, old.dropped)
             yield from ((name, each) for each in old.fields if each not in known and not each.startswith("__pydantic_"))
@@ -384,7 +390,7 @@ class Changes:
         old, new, title = self.old[name], self.new_fields(name), name or self._after.rules.owner.__name__
         gone = [field for kind, field in self.gone.values() if kind == name and field not in old.dropped]
         kept = old.moved({field: text for field, text in old.fields.items() if field not in gone})
-        misfits, others = {field: f"{title}.{field} is gone" for field in gone}, dict[str, str]()
+        misfits, others = {field: f"{title}.{field} is gone" for field in gone}, list[Obstacle]()
         for field in [each for each in kept if each in new]:
             where, was, now = f"{title}.{field}", kept[field], new[field]
             why = self._why_unset(where, was, now)
@@ -397,9 +403,10 @@ class Changes:
             elif why:
                 misfits[field] = why
             elif was.startswith(TABLE) != now.startswith(TABLE):
-                others[field] = f"{where} was `{was}`, and is `{now}` now. A table has the order of its keys"
+                why = f"{where} was `{was}`, and is `{now}` now. A table has the order of its keys"
+                others.append(Obstacle(name, field, why, is_filled=True))
             elif why := self._reason(was, self._shrunk):
-                others[field] = why
+                others.append(Obstacle(name, field, why))
         for field in [each for each in new if name and each not in kept and not _has_default(self.new[name], each)]:
             if self._names is None:
                 misfits[field] = f"{name}.{field} is new, and has no default that is surely the same on all nodes"
@@ -409,7 +416,7 @@ class Changes:
             self.unsure.add(name)  # a row may have a new field as an extra
         if name and misfits:
             self.changed[name] = next(iter(misfits.values()))
-        return [Obstacle(name, *each) for each in (misfits | others).items()]
+        return [Obstacle(name, *each) for each in misfits.items()] + others
 
     def _why_shrunk(self, name: str) -> str:
         if (kind := self.new.get(name)) is None:
@@ -454,7 +461,7 @@ class Changes:
                     found.add(name)
                     if name in self._aliases:
                         texts.append(self._aliases[name])
-                    elif deep or not self._has_fields(name):
+                    elif deep or not self.has_fields(name):
                         texts += self.old[name].moved(self.old[name].fields).values()
                     texts += [derived for derived, old in self.old.items() if name in old.bases]
         return found - self._aliases.keys()

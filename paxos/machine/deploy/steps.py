@@ -80,7 +80,7 @@ def conversion(
     names = Names(dict(renames or {}), tuple(changes), tuple(drops))
     given = [*names.renames, *names.renames.values(), *names.changes, *names.drops]
     if isinstance(changes, str) or isinstance(drops, str) or not all(isinstance(each, str) for each in given):
-        raise TypeError('paxos.conversion takes lists of names, as in changes=["Order.price"]')
+        raise TypeError('paxos.conversion takes lists of names, as in @paxos.conversion(changes=["Order.price"])')
     moved = {old: new.removeprefix(f"{old.rpartition('.')[0]}.") for old, new in names.renames.items()}
 
     def mark(method: F) -> F:

@@ -125,7 +125,7 @@ SOUND = {
         "x[1].size is Size.BIG",
         "changes=['Order.size']",
         EACH + "row.size = Size.BIG if row.size.name == 'L' else row.size",
-        "for row in old.x.values(): row.size = old.Size.L if row.size is Size.BIG else row.size",
+        "for row in old.x.values(): row.size = old.Size(2) if row.size is not old.Size['S'] is Size.S else row.size",
         style="class Size(enum.Enum): S = 1; «L→BIG» = 2\n" + MUTABLE[0],
         fields="a: int; size: Size = Size(2)",
     ),
@@ -180,6 +180,14 @@ SLIPS = {
     ),
     "a table is read too early": case("x is unset", "changes=['x']", EACH + "pass", state=REKEYED),
     "a table is not assigned": case("leaves M.x unset", "changes=['x']", "...", state=REKEYED),
+    "new keys collide": case(
+        "had 2 rows, and would have 1", "changes=['x']", "self.x = {'': row for row in old.x.values()}", state=REKEYED
+    ),
+    "an exception names its row": case(
+        r"in upgrade_from_1, at line \d+, row=Order\(a=2", "", EACH + "int('1x'[:row.a])"
+    ),
+    "a frozen row is assigned": case("paxos.replace", "", EACH + "row.a = 0", style=FROZEN[2]),
+    "a renamed class": case("cannot rename the class", "renames={'Order': 'Sale'}", "..."),
     "a table gets a list": case("must give it a dict", "changes=['x']", "self.x = []"),
     "a row gets another type": case(r"M.x\[1\].a .*int", "changes=['Order.a']", EACH + "row.a /= 2"),
     "an attribute gets another type": case(
@@ -237,7 +245,7 @@ def test_a_slip_fails_the_trial(name: str) -> None:
 
 UNNAMED = {
     "rows that are built again": case(
-        "Order.paid: 2 of 2 rows changed. For example, x[1].paid was True, and would be False. To keep a value",
+        "Order.paid: 2 of 2 rows changed. For example, x[1].paid was True, and would be False\nTo keep a value",
         "renames={'Order.a': 'b'}, changes=['x']",
         "self.x = {n: Order(b=row.a) for n, row in old.x.items()}",
         fields="«a→b»: int",
@@ -297,10 +305,17 @@ UNNAMED = {
         fill=FILL_LIST,
     ),
     "a key of a TypedDict": case(
-        "it does not name. Order.paid: 1 of 2",
+        "it does not name:\n- Order.paid: 1 of 2",
         "changes=['x', 'Order.a']",
         "self.x[1] = {'a': 7, 'paid': False}",
         style="class Order(TypedDict):",
+    ),
+    "the same within a named field": case(
+        "Order.paid: 1 of 1",
+        "changes=['Order.a']",
+        "self.x[1].a = [Order([])]",
+        fields="a: list[Order]",
+        fill="self.x[1] = Order([Order([], True)])",
     ),
     "under a new name": case("Order.b: 1 of 2", "renames={'Order.a': 'b'}", "self.x[2].b = 0", fields="«a→b»: int"),
     "an added row": case("x: 1 of 3 rows added. For example, x[3] was absent", "", "self.x[3] = Order()"),
@@ -360,6 +375,17 @@ def test_an_extra_of_a_model_moves_into_a_new_field(state: str) -> None:
     style = "class Order(pydantic.BaseModel, extra='allow'):"
     row = moved(*shop(style=style, fields="«pass→a: int = 0»", state=state)).x[2]
     assert (row.a, row.model_extra) == (2, {})
+
+
+@pytest.mark.parametrize("style", [MUTABLE[1], *FROZEN[2:]])
+def test_an_old_row_is_an_instance_of_the_class_with_its_name(style: str) -> None:
+    up = "assert isinstance(copy.deepcopy(old.x[1]), Order)"
+    moved(*shop("renames={'Order.a': 'b'}", up, fields="«a→b»: int", style=style))
+
+
+def test_the_counts_show_a_reverse_that_has_missed_its_rows() -> None:
+    counts = tried(*shop("changes=['Order.a']", EACH + "row.a *= 100", "..."))
+    assert counts["in a rollback, Order.a: {:,} of {:,} rows changed"] == (0, 2)
 
 
 def test_the_trial_counts_the_changes() -> None:
