@@ -1,6 +1,7 @@
 cdef class ContentAccess:
     cdef object container           # a Container, or None
     cdef tuple slots                # pairs of a name and a descriptor
+    cdef tuple usual                # the names that `gather` has last returned
     cdef frozenset skipped
     cdef bint has_dict
     cdef bint is_set

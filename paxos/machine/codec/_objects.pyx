@@ -3,7 +3,7 @@
 import enum
 
 from cpython.dict cimport PyDict_GetItem
-from cpython.object cimport PyObject
+from cpython.object cimport Py_TYPE, PyObject
 
 from paxos.machine.codec.classes import describe, is_value, type_name
 from paxos.machine.codec.errors import Unstorable
@@ -36,10 +36,21 @@ cdef class ContentAccess:
 
     cdef tuple gather(self, object value, list values):
         """Appends the stored attributes of an object to `values`, and returns their names."""
+        cdef tuple usual = self.usual
+        cdef Py_ssize_t count = 0
+        if usual and not self.slots:        # most objects of a class have the same names
+            for name, each in (<dict>PyObject_GenericGetDict(value, NULL)).items():
+                if count == len(usual) or name is not usual[count]:
+                    break
+                values.append(each)
+                count += 1
+            else:
+                return usual if count == len(usual) else usual[:count]
+            del values[len(values) - count:]
         cdef list names = []
         for name, descriptor in self.slots:
             try:
-                values.append(descriptor.__get__(value))
+                values.append(Py_TYPE(descriptor).tp_descr_get(descriptor, value, type(value)))
             except AttributeError:
                 continue                    # the slot has no value
             names.append(name)
@@ -48,7 +59,8 @@ cdef class ContentAccess:
                 if name not in self.skipped:
                     names.append(name)
                     values.append(each)
-        return tuple(names)
+        self.usual = usual = tuple(names)
+        return usual
 
 
 cdef ContentAccess access_of(object value):

@@ -1,8 +1,11 @@
 # cython: language_level=3
 """Checks values against annotations. See the stub _shapes.pyi."""
 cimport cython
-from cpython.object cimport PyObject
-from paxos.machine.codec._objects cimport access_of
+from cpython.object cimport Py_TYPE, PyObject
+from paxos.machine.codec._objects cimport ContentAccess, access_of
+
+cdef extern from "Python.h":
+    object PyObject_GenericGetDict(object value, void *context)
 
 cdef enum Sort:
     ANY, INSTANCE, UNION, LITERAL, ITEMS, POSITIONS, MAPPING, KEYS, LIMITED
@@ -86,9 +89,13 @@ cdef class Shape:
         cdef Walk walk = Walk(STEPS, NULL)
         return self.check(value, 0, &walk)
 
-    cdef inline Misfit check(self, object value, int depth, Walk *walk):
+    cdef inline bint is_plainly(self, object value) noexcept:
+        """Whether a value is a scalar of just this class. That is the usual case."""
         kind = type(value)
-        if kind is self.first_class and (kind is str or kind is int or kind is float or kind is bool):
+        return kind is self.first_class and (kind is str or kind is int or kind is float or kind is bool or value is None)
+
+    cdef inline Misfit check(self, object value, int depth, Walk *walk):
+        if self.is_plainly(value):
             walk.left -= 1
             return None
         if walk.seen == NULL:
@@ -122,7 +129,7 @@ cdef class Shape:
         if self.sort == LIMITED:
             found = (<Shape>self.parts).check(value, depth, walk)
             return found if found is not None or self.more(value) else Misfit(value, self.text)
-        if not isinstance(value, self.classes):
+        if type(value) is not (<tuple>self.classes)[0] and not isinstance(value, self.classes):
             return Misfit(value, self.text)
         if self.sort == INSTANCE:
             fields = (<dict>self.more).get(type(value))
@@ -133,6 +140,9 @@ cdef class Shape:
 
     cdef Misfit check_choices(self, object value, int depth, Walk *walk):
         cdef Misfit found, deepest = None
+        for choice in <tuple>self.parts:
+            if (<Shape?>choice).is_plainly(value):
+                return None
         for choice in <tuple>self.parts:
             found = (<Shape?>choice).check(value, depth, walk)
             if found is None:
@@ -179,19 +189,27 @@ cdef class Shape:
         return None
 
     cdef Misfit check_fields(self, object value, int depth, Walk *walk):
-        cdef list values = []
-        cdef tuple names = access_of(value).gather(value, values)
-        cdef Py_ssize_t index, known = 0
-        for index in range(len(names)):
-            shape = (<dict>self.parts).get(names[index])
-            if shape is not None:
+        cdef ContentAccess access = access_of(value)
+        cdef Py_ssize_t known = 0
+        cdef Misfit found
+        for name, slot in access.slots:
+            try:
+                each = Py_TYPE(slot).tp_descr_get(slot, value, type(value))
+            except AttributeError:
+                continue            # the slot has no value
+            if (shape := (<dict>self.parts).get(name)) is not None:
                 known += 1
-                found = (<Shape?>shape).check(values[index], depth, walk)
-                if found is not None:
-                    return found.within(names[index])
-            elif not str(names[index]).startswith(self.further):
-                return Misfit(value, None).within(names[index])
-        if known < len(<dict>self.parts):
+                if (found := (<Shape?>shape).check(each, depth, walk)) is not None:
+                    return found.within(name)
+        for name, each in (<dict>PyObject_GenericGetDict(value, NULL) if access.has_dict else {}).items():
+            if (shape := (<dict>self.parts).get(name)) is not None:
+                known += 1
+                if (found := (<Shape?>shape).check(each, depth, walk)) is not None:
+                    return found.within(name)
+            elif name not in access.skipped and not str(name).startswith(self.further):
+                return Misfit(value, None).within(name)
+        if self.more and known < len(<dict>self.parts):
+            names = access.gather(value, [])
             for name in <tuple>self.more:
                 if name not in names:
                     return Misfit(ABSENT, self.parts[name].text).within(name)

@@ -74,7 +74,7 @@ class RowShapes(Annotations):
 
     def _check_attributes(self, description: Description) -> None:
         kind, slots = description.kind, description.slots
-        unannotated = [*slots, *(each.name for each in getattr(kind, "__attrs_attrs__", ()))]
+        unannotated = [each.name for each in getattr(kind, "__attrs_attrs__", ())]
         # A default or a property in the class stands in for an attribute of the object.
         required = tuple(name for name in description.fields if name in slots or name not in dir(kind))
         further = ANY_NAME if description.style.startswith("a class") else self._within(kind).further

@@ -255,6 +255,11 @@ def test_a_row_comes_back_exactly_and_reading_it_is_no_write(row: Any) -> None:
     assert not reports
 
 
+def test_objects_of_one_class_may_have_different_attributes() -> None:
+    row = [types.SimpleNamespace(**{name: name for name in names}) for names in ("ab", "ab", "a", "abc", "ac", "", "c")]
+    assert shop_with(a=row).rows["a"] == row
+
+
 def test_a_row_keeps_its_shared_parts_and_its_cycles() -> None:
     item = Item(price=Money(shared := []))
     item.stock, item.tags = (item, item.price), shared
