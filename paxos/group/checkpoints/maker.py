@@ -28,6 +28,7 @@ from paxos.group.system.machines import Machines
 from paxos.group.system.records import SYSTEM, Check
 from paxos.group.tasks.background import Background, Workers
 from paxos.logger import logger
+from paxos.machine.deploy.comparison import Counts
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, stores_state
 from paxos.machine.tables.stored import tables_in
@@ -243,7 +244,7 @@ class Maker:
             list(self._applied.machines.system.failed_calls.open.values()),
         )  # fmt: skip
 
-    def mirror_for(self, trial: Callable[[CodeInForce], object], newest: Manifest | None) -> Mirror | None:
+    def mirror_for(self, trial: Callable[[CodeInForce], Counts], newest: Manifest | None) -> Mirror | None:
         """Returns a mirror that tries an upgrade on the current state, or None if this process should run the trial."""
         applied, chain = self._applied, self._applied.chain
         if (

@@ -14,12 +14,12 @@ import zlib
 from collections import Counter, OrderedDict, deque
 from collections.abc import Mapping
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import msgspec
 from msgspec.structs import replace
 
 from paxos.machine.codec._values import FIELD_TAG, Codec, Layout
-from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import FIELDS_SET, describe, written_defaults
 from paxos.machine.codec.errors import Malformed, Unknown, Unstorable
@@ -57,8 +57,16 @@ def _tag(field: str) -> bytes:
     return FIELD_TAG + _id(field)[:2]
 
 
-@cached
-def _forms_for(classes: ClassCodec, kind: Any) -> dict[str, Form]:
+#: The keys are weak, because the codec of a conversion refers to a whole state.
+_forms: Final = WeakKeyDictionary[ClassCodec, dict[type, dict[str, Form]]]()
+
+
+def _forms_for(classes: ClassCodec, kind: type) -> dict[str, Form]:
+    known = _forms.setdefault(classes, {})
+    return known.get(kind) or known.setdefault(kind, _new_forms(classes, kind))
+
+
+def _new_forms(classes: ClassCodec, kind: Any) -> dict[str, Form]:
     """Returns the form of a class, and those of the classes in its defaults."""
     name = classes.name_of(kind, kind).decode()
     if issubclass(kind, enum.Flag):  # flags are stored as bits, not names
@@ -95,10 +103,10 @@ def comes_back_alike(kind: type, names: tuple[str, ...]) -> bool:
 
 
 class RowCodec(Codec):
-    """The codec of one table. Given an old table's ``forms``, it is read-only. One thread may write while others read."""
+    """The codec of one table. ``forms`` are those of existing rows. One thread may write while others read."""
 
     def __init__(self, classes: ClassCodec, forms: Mapping[str, Form] = {}) -> None:
-        self.classes = classes
+        self.classes, self.url_prefix = classes, classes.url_prefix
         #: The classes that rows may contain, by name.
         self.forms = dict(forms)
         self._names = {_id(name): name for name in forms}
