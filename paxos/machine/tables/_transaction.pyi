@@ -34,9 +34,6 @@ class RowStore:
     def scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
         """Yields keys, rows, or pairs of both, from ``low`` on and before ``high``."""
 
-    def is_used(self) -> bool:
-        """Whether the open transaction has used a row."""
-
 @disjoint_base
 class BaseTable:
     """The compiled methods of :class:`paxos.Table`."""

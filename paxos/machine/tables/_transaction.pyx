@@ -212,9 +212,6 @@ cdef class RowStore:
     def load(self, Rows rows not None, Codec codec=None):
         self.rows, self.codec = rows, codec or self.codec
 
-    def is_used(self):
-        return self.used
-
     cpdef str misfit(self, bytes key, row):
         if self.shape is None or (found := misfit_in_row(self.shape, row)) is None:
             return ""

@@ -18,7 +18,8 @@ _SITE: Final = AnnotationSite("a row", False)
 _ANY: Final = Shape("Any")
 #: How the names of the classes end that take part in pydantic's validation, but are known to keep the annotated type.
 _KEEP_THE_TYPE: Final = (
-    "BeforeValidator", "Serializer", "Discriminator", "Tag", "UuidVersion", "OrderedSet", "Url", "Dsn", "SecretStr",
+    "BeforeValidator", "Serializer", "Discriminator", "Tag", "UuidVersion", "OrderedSet", "SecretStr",
+    "Url", "Dsn", "UrlConstraints",
 )  # fmt: skip
 
 
