@@ -22,6 +22,7 @@ from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
 from paxos.machine.deploy.steps import full_name
+from paxos.machine.inspection import of_library
 from paxos.machine.state import StateSpec, value_checksum
 
 T = TypeVar("T")
@@ -109,6 +110,11 @@ class _Record:
         )
 
 
+def is_users(kind: type) -> bool:
+    """Whether the user has written a class, or the class that it stands for."""
+    return issubclass(kind, _Record) or not (is_foreign(kind) or of_library(kind))
+
+
 class _Value(_Record):
     """The record of a frozen object. It is hashable, because the object may be a dict key."""
 
@@ -160,7 +166,7 @@ def replace(row: T, /, **fields: object) -> T:
     if isinstance(row, tuple):
         return cast("T", tuple.__new__(kind, map(fields.get, items, row)))
     fill(made := copy.copy(row), fields | dict.fromkeys(resets_of(description)))
-    getattr(made, FIELDS_SET, set()).update(fields)
+    getattr(made, FIELDS_SET, set[str]()).update(fields)
     for name in description.cached:
         getattr(made, "__dict__", {}).pop(name, None)
     return made
@@ -378,7 +384,9 @@ class OldReader(ClassCodec):
 
         def adapt(target: object, values: dict[str, Any]) -> None:
             values = self.moved(name, values | kept) if moves else values | kept
-            fill(target, {each: new[each]() if each in new else values[each] for each in order})
+            for each, make in new.items():  # a pydantic model may have had the new field as an extra
+                values[each] = values[_EXTRA].pop(each) if each in (values.get(_EXTRA) or ()) else make()
+            fill(target, {each: values[each] for each in order})
 
         return layout(adapt)
 
