@@ -139,7 +139,7 @@ def cycle() -> list[Any]:
         ({"point": (1, 2)}, "point must be Point"),
         ({"point": Point(1, "2")}, r"point.* must be .*, but is"),
         ({"pair": (1,)}, r"pair must be tuple\[int, str\]"),
-        ({"options": {}}, "options must be"),
+        ({"options": {}}, "options..fast.. must be bool, but is missing"),
         ({"options": {"fast": 1}}, "options.* must be"),
         ({"lines": {1: []}}, "lines.* must be str"),
         ({"lines": {"a": [Line(1), Line("2")]}}, r"lines\['a'\]\[1\]\.count must be int"),

@@ -275,7 +275,7 @@ class Annotations:
         for hint in description.private:
             self.shape(hint, site)
         self.fields[kind] = {name: self._field(description, name, site) for name in description.fields}
-        if not issubclass(kind, tuple):
+        if not issubclass(kind, tuple) and not _is_leaf(kind):
             self._check_attributes(description)
 
     def _check_attributes(self, description: Description) -> None:

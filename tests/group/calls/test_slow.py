@@ -281,6 +281,12 @@ class ChatBank(Bank):
             STALL[0](self)
 
     @paxos.command
+    def open_many(self) -> None:
+        assert self.chats["hidden"]
+        self.chats.update((str(number), []) for number in range(1500))
+        STALL[0](self)
+
+    @paxos.command
     def remind(self) -> None:
         self.due = self.paxos.steady
 
@@ -313,5 +319,8 @@ def test_the_line_names_the_table_of_a_very_large_row(bank: type[ChatBank], way:
         assert f"bytes in {bank.__name__}.chats (split such a row: give the table a key of two parts)" in line
         assert "hidden" not in line
         assert msgspec.json.decode(msgspec.json.encode(s.recent()), type=Slowness) == s.recent()
+        await s.rest()
+        await s.group.execute(bank.open_many())
+        assert "used a row of 200,0" in str(s.blames("apply")), "although the command has released it"
 
     play(story, bank, way)

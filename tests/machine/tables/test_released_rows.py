@@ -83,6 +83,7 @@ class Plain:
 
 class Shop(paxos.Replicated):
     rows: paxos.Table[int, Row | Frozen | Model | Packed | Pair | Plain]
+    others: paxos.Table[int, Row]
     texts: paxos.Table[int, str]
 
     @paxos.command
@@ -203,6 +204,17 @@ def test_the_commit_names_the_first_wrong_row(room: int) -> None:
     assert caught.value.__context__ is None
 
 
+def test_a_frozen_object_with_a_mutable_part_is_no_constant() -> None:
+    def action() -> None:
+        many = [shop.rows[1]] * 100
+        assert shop.rows[0]
+        many[0].parts.append(1)
+
+    (shop := shop_with(AT_ONCE, 1)).rows[1] = Pair(0, [])
+    call(shop.do, action)
+    assert shop.rows[1].parts == [1]
+
+
 def test_another_thread_sees_no_released_row() -> None:
     def look() -> None:
         seen.extend([len(shop.rows), 1 in shop.rows, shop.rows[0], [*shop.rows.values()]])
@@ -250,14 +262,16 @@ def swap_sizes(shop: Shop) -> None:
         lambda shop: refuse(shop, lambda: (shop.rows[0].parts.append(1), shop.rows[1])),
         lambda shop: refuse(shop, lambda: call(shop.do, lambda: (shop.rows[0].parts.append(1), shop.rows[1]))),
         lambda shop: refuse(shop, lambda: swap_sizes(shop)),
+        lambda shop: refuse(shop, lambda: shop.rows[0].parts.append(shop.others[0].parts.pop())),
         lambda shop: refuse(shop, functools.partial((parts := shop.rows[0].parts).append, 1), given=[parts]),
         lambda shop: refuse(shop, change := functools.partial(shop.rows[0].parts.append, 1), given=change),
         lambda shop: (shop.rows[0].parts.append({1}), refuse(shop, lambda: swap_sizes(shop) or setattr(shop.rows[1], "size", 1))),
     ],
-    ids=["fetched", "two levels", "swapped", "argument", "unstorable argument", "unstorable row"],
+    ids=["fetched", "two levels", "swapped", "two tables", "argument", "unstorable argument", "unstorable row"],
 )  # fmt: skip
 def test_a_refusal_after_a_change_fails_the_caller(room: int, action: Any) -> None:
     (shop := shop_with(room, 1)).rows[1] = Row(1)
+    shop.others[0] = Row(0, [1])
     with pytest.raises(RuntimeError, match="has raised No after a change"):
         call(shop.do, lambda: action(shop))
     assert shop.rows == {0: Row(), 1: Row(1)}
