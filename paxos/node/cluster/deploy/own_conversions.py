@@ -72,13 +72,13 @@ class OwnConversions:
         """Runs the trials up to the first one that fails, or finds the outcomes of the conversions."""
         held = [group for id_ in question.groups if (group := self._running.get(id_)) is not None]
         members = [group for group in held if group.members.now.get(group.node_id) and group.kind == question.kind]
-        chosen = {group: max(group.engine.chosen(), group.engine.backlog()[0]) for group in members}
-        if any(group.applied + 1 < end for group, end in chosen.items()):
+        chosen = {group: _chosen(group) for group in members}
+        if question.code and any(group.applied + 1 < end for group, end in chosen.items()):
             await self._tasks.sleep(CATCH_UP)
         # After `paxos recover`, a group may wait for an upgrade that only the first group has lost.
         found = {group.id: Tried() for group in held if group.recovery.awaited > question.version}
         for group, end in chosen.items():
-            if not group.state.serves or group.applier.sure < end:
+            if question.code and (not group.state.serves or group.applier.sure < end):
                 continue
             if (tried := await (self._trial if question.code else self._outcome)(group, question)) is not None:
                 found[group.id] = tried
@@ -130,10 +130,16 @@ class OwnConversions:
         return Tried(error=error) if agreed.failed_at == failed_at else None
 
 
+def _chosen(group: GroupRuntime) -> int:
+    return max(group.engine.chosen(), group.engine.backlog()[0])
+
+
 def _has_settled(group: GroupRuntime, version: int) -> bool:
     """Whether a group has no state yet, or has the verdict on its conversion to ``version``."""
     agreed = group.agreed
     if not agreed.typed.begun:
-        return group.leadership.settled  # otherwise only this node may lack the state
+        return group.leadership.settled and group.applied + 1 >= _chosen(
+            group
+        )  # else only this node may lack the state
     is_busy = agreed.converts or agreed.typed.converting or group.applier.sure <= agreed.typed.converted_at
     return agreed.goal >= version and not is_busy

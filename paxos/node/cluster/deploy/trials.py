@@ -94,10 +94,13 @@ class Trials:
             logger.warning("%s", line)
         return seconds, lines
 
-    async def await_groups(self, kinds: Iterable[str], deadline: int, *, again: bool = False) -> str:
+    async def await_groups(
+        self, kinds: Iterable[str], deadline: int, *, again: bool = False, strict: bool = False
+    ) -> str:
         """Waits for the verdicts in the groups with tables. ``again``: failed conversions first run again.
 
         Raises VersionRefused if a conversion has failed. Returns a sentence about the groups without an answer, if there are any.
+        Only with ``strict`` do these include the groups that have stopped before their verdict.
         """
         schemas = self._table.schemas
         for kind in kinds:
@@ -107,7 +110,7 @@ class Trials:
             if again:
                 _, silent = await self._survey(replace(question, again=True), deadline)
             if not silent:
-                answers, silent = await self._survey(question, deadline)
+                answers, silent = await self._survey(question, deadline, strict=strict)
                 what = "reverse" if kind in schemas.withdrawn else "conversion"
                 self._raise_failure(answers, f"the {what} has failed in", ways_on(schemas, kind))
             if silent:
@@ -138,7 +141,9 @@ class Trials:
         groups = self._groups(kind)
         return listed([group_title(groups[id_][0]) if id_ in groups else "a dropped group" for id_ in ids])
 
-    async def _survey(self, question: AskConversions, deadline: int) -> tuple[list[Conversions], str]:
+    async def _survey(
+        self, question: AskConversions, deadline: int, *, strict: bool = False
+    ) -> tuple[list[Conversions], str]:
         """Asks the members in turn, until one has answered for each group. Returns the answers, and names the silent groups."""
         own, answers, heard, pause = self._first.node_id, list[Conversions](), set[int](), PAUSE / 10
         while True:
@@ -150,7 +155,7 @@ class Trials:
                     answer := await (self.own.answer(asked) if node == own else self._ask(node, asked, deadline))
                 ):
                     continue
-                stops.update(answer.stopped)
+                stops.update(() if strict else answer.stopped)
                 if answer.passed or answer.failed:
                     answers.append(answer)
                     heard.update(answer.passed, answer.failed)

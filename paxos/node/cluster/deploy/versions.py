@@ -488,7 +488,7 @@ class Versions:
             table = self._first.applier.machines.system.table
             if agreed.versions.kinds != kinds or (table and FIRST in [row.kind for row in table.rows.copy().values()]):
                 await self._wait_for_leaders(deadline)
-            if silent := await self.trials.await_groups(raised, deadline):
+            if silent := await self.trials.await_groups(raised, deadline, strict=True):
                 raise OutcomeUnknown(silent)
         if nodes:
             held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind], {})]
@@ -515,7 +515,9 @@ class Versions:
             if kind in raised and raised[kind].code == withdrawn:
                 continue  # this is a way on for a group whose reverse has failed
             until = self._step_deadline(deadline) if raised else deadline
-            if silent := await self.trials.await_groups([kind], until, again=again and withdrawn is None):
+            if silent := await self.trials.await_groups(
+                [kind], until, again=again and withdrawn is None, strict=not raised
+            ):
                 raise VersionRefused(f"nothing was upgraded: {silent}") if raised else OutcomeUnknown(silent)
 
     def _unready(self, kind: str, since: int) -> list[int]:

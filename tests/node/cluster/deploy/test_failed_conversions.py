@@ -101,7 +101,7 @@ class Shops(Failing):
             await self.node(1).admin.upgrade()
 
     def facts(self) -> Any:
-        return self.cluster.replicas[1].runtime.survey.facts(0)
+        return self.cluster.replicas[1].runtime.survey.own_facts(0)
 
     def alarmed(self) -> list[str]:
         return [each.group or "" for each in self.facts().alarms if each.active and each.cause == "conversion-failed"]
@@ -198,15 +198,15 @@ def test_a_failed_reverse_leaves_the_newer_code(way: str) -> None:
 @pytest.mark.usefixtures("late")
 def test_no_state_machine_converts_alone_and_auto_upgrade_does_not_repeat() -> None:
     async def story() -> None:
-        await sim.node(1).machine(0).execute(Old.put(0, "a"))
-        await sim.node(1).machine(1).execute(Old.put(0, "bad"))
+        await sim.node(1).execute(Old.put(0, "a"), machine=0)
+        await sim.node(1).execute(Old.put(0, "bad"), machine=1)
         for code in New, Next:
             node = await sim.deploy(1, {0: code, 1: code})
             await sim.sleep(3)
-            await node.machine(1).execute(Old.put(0, "b"))
-            assert await node.machine(0).read(Old.show()) == ["a"]
+            await node.execute(Old.put(0, "b"), machine=1)
+            assert await node.read(Old.show(), machine=0) == ["a"]
         assert await node.admin.upgrade() == 3
-        assert [await node.machine(id_).read(Old.show()) for id_ in (0, 1)] == [["+a"], ["+b"]]
+        assert [await node.read(Old.show(), machine=id_) for id_ in (0, 1)] == [["+a"], ["+b"]]
 
     with Failing({0: Old, 1: Old}, nodes=1, first=1, auto_upgrade=True) as sim:
         sim.run(story())
