@@ -26,6 +26,7 @@ from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.answers import Runs
+from paxos.group.system.deploy.code_in_force import Goal
 from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.machines import Machines
@@ -33,6 +34,7 @@ from paxos.group.system.records import SKIPS, SYSTEM, Check, Tombstone, decode
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList
 from paxos.group.system.system_machine import SystemMachine
+from paxos.machine.deploy.comparison import Counts
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import (
     NoMachine,
@@ -113,6 +115,11 @@ class OfflineReplica:
     def serving(self) -> list[StateMachine]:
         """Returns the objects that hold the state. Under an old version, these are frozen copies."""
         return [serving(each) for each in self.machines.values()]
+
+    def try_upgrade(self) -> Counts:
+        """Runs the trial of an upgrade to the code's newest version, and changes nothing. Raises PaxosError."""
+        with self._blaming(f"convert the state of version {self.state.agreed.in_force}"):
+            return self.state.agreed.typed.try_upgrade(Goal(self.state.agreed.code.schema))
 
     def upgrade(self) -> None:
         """Converts the state to the code's newest version. The log cannot be applied afterwards. Raises PaxosError."""

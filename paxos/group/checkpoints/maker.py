@@ -23,11 +23,12 @@ from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.checkpoints.same_code import CodeFiles
 from paxos.group.checkpoints.snapshot import Cut, HeldSnapshots, TooLong, Writing, can_be_held
 from paxos.group.checkpoints.unapplied import reach, unapplied_in
-from paxos.group.system.deploy.code_in_force import CodeInForce, Counts
+from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import SYSTEM, Check
 from paxos.group.tasks.background import Background, Workers
 from paxos.logger import logger
+from paxos.machine.deploy.comparison import Counts
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, stores_state
 from paxos.machine.tables.stored import tables_in

@@ -28,11 +28,12 @@ from paxos.group.checkpoints.snapshot import Cut, has_checkpoints, restore_machi
 from paxos.group.checkpoints.transfer import CheckpointSender
 from paxos.group.checkpoints.unapplied import Unapplied
 from paxos.group.members.member_table import MembershipTable, true_from
-from paxos.group.system.deploy.code_in_force import CodeInForce, Counts
+from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.folders import is_full_disk
 from paxos.group.tasks.garbage import unfreeze
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
+from paxos.machine.deploy.comparison import Counts
 from paxos.machine.statemachine import RESERVED, has_snapshot, stores_state, unwrapped
 from paxos.native.engine._node_engine import GroupEngine
 

@@ -48,7 +48,7 @@ from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.checkpoints.same_code import CodeFiles
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.group.system.deploy import schemas
-from paxos.group.system.deploy.code_in_force import CodeInForce, Counts
+from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.group_table import GroupTable, files_of_group
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import Check, Failure, Verdict
@@ -58,6 +58,7 @@ from paxos.group.tasks.children import search_path
 from paxos.group.tasks.garbage import freeze_if_slow
 from paxos.kernel import offer_to_oom_killer, process_work
 from paxos.logger import logger
+from paxos.machine.deploy.comparison import Counts
 from paxos.machine.replicated import expect_replay
 from paxos.machine.statemachine import StateMachineFactory, make_machines
 from paxos.native._kernel import end_with_parent

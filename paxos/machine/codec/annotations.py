@@ -23,6 +23,7 @@ from paxos.machine.codec.hints import alias_value, annotations_of, bounds_of, is
 from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import exact
+from paxos.machine.codec.urls import with_url_class
 
 _SETS: Final = (set, frozenset, OrderedSet, FrozenOrderedSet)
 #: Classes whose objects the codec writes without a layout.
@@ -39,6 +40,8 @@ _STANDS_FOR: Final = {
 }  # fmt: skip
 #: The base classes of all pydantic and msgspec models. The set of loaded subclasses differs between processes.
 MODEL_BASES: Final = ("pydantic.BaseModel", "pydantic.RootModel", "msgspec.Struct")
+#: Each name begins with the empty text; see :meth:`Shape.keys`.
+ANY_NAME: Final = ("",)
 #: Without brackets, these annotations allow objects of any class.
 _OPEN: Final = re.compile(r"Any|list|tuple|dict|(frozen)?set|collections\.\w+|paxos\.\w+Set|types\.SimpleNamespace")
 _WRAPPERS: Final = (Final, typing.Required, typing.NotRequired, getattr(typing_extensions, "ReadOnly", Final))
@@ -99,6 +102,8 @@ def _allows(limits: list[tuple[str, Any]]) -> Callable[[Any], bool]:
 class Annotations:
     """The annotations of a state machine, and all types that they reach. The methods raise TypeError for invalid ones."""
 
+    further: tuple[str, ...] = ()  # how the keys without an annotation may begin in a TypedDict
+
     def __init__(self) -> None:
         #: The classes of the objects and of the enums, in the order in which they were found.
         self.classes: dict[type, None] = {}
@@ -112,7 +117,7 @@ class Annotations:
         self.abstract: list[tuple[type, AnnotationSite]] = []
         #: The classes that the arguments of commands may contain, each with the first such site.
         self.in_commands: dict[type, AnnotationSite] = {}
-        self._checked: dict[type, dict[str, Shape]] = {}  # the fields that are checked in arguments
+        self._checked: dict[type, Shape] = {}  # the fields that are checked in arguments
         self._named: dict[tuple[object, bool, bool], Shape] = {}  # memoized: a named annotation may be recursive
 
     def copy(self) -> Annotations:
@@ -144,7 +149,8 @@ class Annotations:
         if hint is None:
             hint = type(None)
         if origin is Annotated:
-            return self._limited(self.shape(arguments[0], site), list(_limits(arguments[1:])))
+            inner, extras = with_url_class(arguments[0], arguments[1:])
+            return self._limited(self.shape(inner, site), list(_limits(extras)))
         if origin in _WRAPPERS:
             return self.shape(arguments[0], site)
         if origin in (typing.Union, types.UnionType):
@@ -157,7 +163,7 @@ class Annotations:
             return self.shape(hint.__supertype__, site)
         if isinstance(hint, TypeVar):
             return self._union([self.shape(each, site) for each in bounds_of(hint)])
-        kind = origin or hint
+        kind = origin or with_url_class(hint, ())[0]
         if is_alias(kind):
             return self._alias(kind, arguments, site)
         if not isinstance(kind, type) or kind in (Any, object):  # also Self, and the inner name of a recursive alias
@@ -237,7 +243,7 @@ class Annotations:
             qualifiers = {key: _need(hint) for key, hint in hints.items()}
             required = [key for key in hints if qualifiers[key] is typing.Required or key in kind.__required_keys__]
             required = [key for key in required if qualifiers[key] is not typing.NotRequired]
-            shape.keys(items, tuple(required))
+            shape.keys(items, tuple(required), self.further)
             self.fields[kind] = {
                 key: item if key in required else Shape(f"NotRequired[{item.text}]") for key, item in items.items()
             }
@@ -246,11 +252,10 @@ class Annotations:
     def declare(self, kind: type, site: AnnotationSite) -> None:
         """Declares a class, and the classes of its fields."""
         seen = self.in_state if site.in_state else self.in_commands if site.in_command else self.classes
-        if kind in seen or kind in _PLAIN or leaf_of(kind) is not None:
+        # A codec must know the classes of URLs, although they are leaves.
+        if kind in seen or kind in _PLAIN or (_is_leaf(kind) and not type_name(kind).startswith("pydantic.")):
             return
-        if is_foreign(kind) and (
-            inspect.isabstract(kind) or any(map(_is_leaf, kind.__subclasses__())) or kind is enum.Enum
-        ):
+        if is_foreign(kind) and (inspect.isabstract(kind) or _is_base_of_leaves(kind) or kind is enum.Enum):
             return  # such as Sequence, Path or tzinfo
         self.classes[kind] = None
         if site.in_state:
@@ -269,10 +274,13 @@ class Annotations:
                 self.shape(each, site)
         for hint in description.private:
             self.shape(hint, site)
-        shapes = {name: self._field(description, name, site) for name in description.fields}
-        self.fields[kind] = shapes
-        if not description.validates and not issubclass(kind, tuple):
-            self._checked[kind] = shapes
+        self.fields[kind] = {name: self._field(description, name, site) for name in description.fields}
+        if not issubclass(kind, tuple):
+            self._check_attributes(description)
+
+    def _check_attributes(self, description: Description) -> None:
+        if not description.validates:
+            self._checked[description.kind] = Shape("").keys(self.fields[description.kind], (), ANY_NAME)
 
     def _field(self, description: Description, name: str, site: AnnotationSite) -> Shape:
         shape = self.shape(description.fields[name], site.within(f"{description.kind.__name__}.{name}"))
@@ -291,6 +299,10 @@ def _need(hint: Any) -> object:
 
 def _is_leaf(kind: type) -> bool:
     return leaf_of(kind) is not None
+
+
+def _is_base_of_leaves(kind: type) -> bool:
+    return not _is_leaf(kind) and any(map(_is_leaf, kind.__subclasses__()))
 
 
 def _cannot(site: AnnotationSite, why: str) -> str:

@@ -8,17 +8,18 @@ from __future__ import annotations
 
 import contextlib
 import enum
+import functools
 import inspect
 import zlib
 from collections import Counter, OrderedDict, deque
 from collections.abc import Mapping
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import msgspec
 from msgspec.structs import replace
 
 from paxos.machine.codec._values import FIELD_TAG, Codec, Layout
-from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import FIELDS_SET, describe, written_defaults
 from paxos.machine.codec.errors import Malformed, Unknown, Unstorable
@@ -56,8 +57,16 @@ def _tag(field: str) -> bytes:
     return FIELD_TAG + _id(field)[:2]
 
 
-@cached
-def _forms_for(classes: ClassCodec, kind: Any) -> dict[str, Form]:
+#: The keys are weak, because the codec of a conversion refers to a whole state.
+_forms: Final = WeakKeyDictionary[ClassCodec, dict[type, dict[str, Form]]]()
+
+
+def _forms_for(classes: ClassCodec, kind: type) -> dict[str, Form]:
+    known = _forms.setdefault(classes, {})
+    return known.get(kind) or known.setdefault(kind, _new_forms(classes, kind))
+
+
+def _new_forms(classes: ClassCodec, kind: Any) -> dict[str, Form]:
     """Returns the form of a class, and those of the classes in its defaults."""
     name = classes.name_of(kind, kind).decode()
     if issubclass(kind, enum.Flag):  # flags are stored as bits, not names
@@ -82,11 +91,22 @@ def _forms_for(classes: ClassCodec, kind: Any) -> dict[str, Form]:
     return scratch.forms | {name: Form(fields, classes.types_of(kind), (*traits,))}
 
 
+@functools.lru_cache(maxsize=1024)
+def comes_back_alike(kind: type, names: tuple[str, ...]) -> bool:
+    """Whether a decoded copy of an object with these names in its ``__dict__`` has all its attributes, in the same order."""
+    description = describe(kind)
+    if description.transient or description.cached & {*description.slots} or description.skipped.intersection(names):
+        return False
+    fields = () if issubclass(kind, tuple) else [each for each in description.fields if each not in description.slots]
+    first = tuple(each for each in fields if each in names or each in description.defaults)
+    return names[: len(first)] == first
+
+
 class RowCodec(Codec):
-    """The codec of one table. Given an old table's ``forms``, it is read-only. One thread may write while others read."""
+    """The codec of one table. ``forms`` are those of existing rows. One thread may write while others read."""
 
     def __init__(self, classes: ClassCodec, forms: Mapping[str, Form] = {}) -> None:
-        self.classes = classes
+        self.classes, self.url_prefix = classes, classes.url_prefix
         #: The classes that rows may contain, by name.
         self.forms = dict(forms)
         self._names = {_id(name): name for name in forms}

@@ -9,7 +9,8 @@ from typing import Any, Final
 
 from paxos.machine.codec._checksum import Checksum
 from paxos.machine.codec._objects import attributes
-from paxos.machine.codec.classes import name_of_member, type_name
+from paxos.machine.codec._shapes import ABSENT
+from paxos.machine.codec.classes import name_in_checksums, name_of_member, type_name
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.leaves import leaf_of
 
@@ -32,7 +33,7 @@ def exact(value: object) -> str:
         return f"{type_name(type(value))}.{name_of_member(value)}"
     checksum = Checksum(_STEPS)
     checksum.add(value)
-    return f"<{type_name(type(value))} with the checksum {checksum.value:016x}>"
+    return f"<{name_in_checksums(type(value))} with the checksum {checksum.value:016x}>"
 
 
 def brief(value: Any) -> str:
@@ -44,13 +45,22 @@ def brief(value: Any) -> str:
     return f"<{type(value).__name__}>"
 
 
+def with_class(value: object) -> str:
+    """Returns a text such as ``the int 3``, for the value of a misfit."""
+    if value is ABSENT:
+        return "missing"
+    kind, shown = type(value).__name__, brief(value)
+    return shown if shown == "None" else f"a {kind}" if shown.startswith("<") else f"the {kind} {shown}"
+
+
 def path_text(steps: Iterable[Any]) -> str:
     """Returns a text such as ``.orders[3]``. A step is the name of an attribute, or a list with one index or key."""
     texts = [f"[{brief(step[0])}]" if isinstance(step, list) else f".{step}" for step in steps]
     return "".join(texts if len(texts) <= 20 else [*texts[:12], " ... ", *texts[-6:]])
 
 
-def _parts(value: Any) -> Iterator[tuple[Any, object]]:
+def parts_of(value: Any) -> Iterator[tuple[Any, object]]:
+    """Yields each direct part of a value, after the step that leads to it."""
     if type(value) in _SCALARS or isinstance(value, type) or leaf_of(type(value)) is not None:
         return
     if isinstance(value, dict):
@@ -87,7 +97,7 @@ def _way_to(part: object, root: object) -> list[tuple[object, Any]]:
                 step, way = way
                 steps.append(step)
             return steps[::-1]
-        for step, each in _parts(value):
+        for step, each in parts_of(value):
             if type(each) not in _SCALARS and id(each) not in seen:
                 seen.add(id(each))
                 waiting.append((each, ((value, step), way)))

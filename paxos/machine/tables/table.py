@@ -42,7 +42,8 @@ class Table(BaseTable, MutableMapping[K, V]):
     another type than the annotated one raises TypeError, and NaN raises ValueError. A datetime with a zone comes back in UTC.
 
     **Rows** are stored as bytes. A command changes them in place, and stores them when it ends. It fails with TypeError if a row
-    cannot be stored, or if two rows share a mutable object. ``__init__`` counts as a command. Other code gets copies of rows.
+    cannot be stored, if a changed row does not fit its annotation, or if two rows share a mutable object.
+    ``__init__`` counts as a command. Other code gets copies of rows.
 
     **Loops** may delete rows. In a command they may also add rows, and do not visit the new rows.
 
@@ -62,6 +63,9 @@ class Table(BaseTable, MutableMapping[K, V]):
 
     def __reversed__(self) -> Iterator[K]:
         return store_of(self).scan(b"", None, True, True, False)
+
+    def _scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
+        return store_of(self).scan(low, high, reverse, keys, rows)
 
     def __repr__(self) -> str:
         rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _SHOWN)]
@@ -130,10 +134,10 @@ class _Range(Generic[T]):
                 self._high = end if self._high is None else min(self._high, end)
 
     def __iter__(self) -> Iterator[T]:
-        return self._store.scan(self._low, self._high, self._reverse, *self._yields)
+        return self._mapping._scan(self._low, self._high, self._reverse, *self._yields)
 
     def __reversed__(self) -> Iterator[T]:
-        return self._store.scan(self._low, self._high, not self._reverse, *self._yields)
+        return self._mapping._scan(self._low, self._high, not self._reverse, *self._yields)
 
     def __len__(self) -> int:
         return sum(1 for _ in self._keys()) if self._low or self._high is not None else len(self._mapping)

@@ -12,22 +12,22 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
-from paxos.machine.codec.classes import type_name
+from paxos.machine.codec.classes import own_classes, type_name
+from paxos.machine.codec.hints import annotated_names
 from paxos.machine.declarations import ClassRules
-from paxos.machine.deploy.conversion import check_conversion, needed_drops
 from paxos.machine.deploy.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
-from paxos.machine.deploy.imported import is_installed, is_standard
+from paxos.machine.deploy.imported import is_installed, is_standard, own_packages
 from paxos.machine.deploy.nondeterminism import checked_constants, refusal_of
+from paxos.machine.deploy.route import check_conversion
 from paxos.machine.deploy.schema import (
     CODE,
-    IN_ATTRIBUTES,
-    STORAGE,
     Schema,
     conversions_in,
     differences,
     identity,
     schema_of,
 )
+from paxos.machine.deploy.source import outline_of
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
@@ -128,29 +128,53 @@ def _warnings_for_callers(old: ClassRules, new: ClassRules) -> Iterator[str]:
             )
 
 
+def _warnings_for_packages(rules: ClassRules) -> Iterator[str]:
+    """Yields a warning if the schema depends on installed classes. A copy would import their next release (rule 38)."""
+    owner, fields = rules.owner, rules.logged.fields
+    kinds = {*own_classes(owner)}
+    for kind in *rules.logged.classes, *fields:
+        kinds |= {
+            each for each in own_classes(kind) if each is kind or {*annotated_names(each)} & {*fields.get(kind, ())}
+        }
+    is_own = outline_of(owner).program.is_own
+    outside = [each for each in kinds if not (is_standard(each.__module__) or is_own(each.__module__))]
+    if names := sorted(f"{each.__module__}.{each.__name__}" for each in outside):
+        packages = tuple(sorted({*own_packages(owner), *(name.partition(".")[0] for name in names)}))
+        yield (
+            f"warning: no copy has {listed(names)}, which another package defines. If such a class changes, nodes will not "
+            f"start. Before it changes, write `own_packages = {packages}` into {owner.__name__}, freeze again, and deploy that"
+        )
+
+
 def _way_forward(old: StateSpec, new: StateSpec) -> Iterator[str]:
     """Yields lines that describe what an upgrade will do. Raises TypeError if nodes would refuse the upgrade."""
     had, has = conversions_in(schema_of(old)), conversions_in(schema_of(new))
     had.check_count(has)
     yield from (f"warning: {each}" for each in had.edits_in(has))
     steps = had.steps_to(has)
-    if schema_of(old)[STORAGE] == IN_ATTRIBUTES:
-        check_conversion(schema_of(old), new, steps)
+    check_conversion(schema_of(old), new, steps)
     yield from (f"{name} runs at the upgrade" for name in steps.up)
     if lacking := has.lacking_reverses(had.count):
         yield f"a rollback of this release would need {listed(lacking)}"
     elif steps.up:
         try:
-            list(_way_back(new, old))
+            if drop := _drops_back(new, old):
+                yield f"a rollback of this release would need `--drop {' --drop '.join(drop)}`"
         except TypeError as error:
+            if any(getattr(new.rules.owner, each, None) for each in has.steps_to(had).down):
+                raise TypeError(f"the upgrade tries the reverse, and would be refused: {error}") from None
             yield f"warning: a rollback of this release would be refused: {error}"
+
+
+def _drops_back(new: StateSpec, old: StateSpec) -> tuple[str, ...]:
+    """Returns the names that a rollback must drop. Raises TypeError if there can be no rollback."""
+    steps = conversions_in(schema_of(new)).steps_to(conversions_in(schema_of(old)))
+    return check_conversion(schema_of(new), old, steps, new.rules.owner, may_drop=True)
 
 
 def _way_back(new: StateSpec, old: StateSpec) -> Iterator[str]:
     """Yields a warning if only a rollback can return to earlier code. Raises TypeError if even a rollback cannot."""
-    steps = conversions_in(schema_of(new)).steps_to(conversions_in(schema_of(old)))
-    drop = schema_of(new)[STORAGE] == IN_ATTRIBUTES and needed_drops(schema_of(new), old, steps, new.rules.owner)
-    if drop or steps.down:
+    if conversions_in(schema_of(new)).steps_to(conversions_in(schema_of(old))).down or _drops_back(new, old):
         yield "warning: this earlier code lacks a field or a conversion, so it starts only after `paxos admin rollback`"
 
 
@@ -234,6 +258,7 @@ class CopySeries:
             if not self._has_present_rules():
                 raise refusal
             yield f"warning: {refusal}"  # only a warning, because this code may be in force already
+        yield from _warnings_for_packages(state_in(self._machine).rules)
         earlier = self._copies[:-1] if self._has_present_rules() else self._copies
         changes = [*self._changes(earlier)] if earlier else []
         if self.is_complete():

@@ -10,7 +10,7 @@ beginning of the next instance it adopts all of them or none, as the verdict say
 from __future__ import annotations
 
 import traceback
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -31,6 +31,8 @@ from paxos.group.system.deploy.schemas import (
 from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.records import GroupSchema
 from paxos.group.tasks.garbage import unfreeze
+from paxos.machine.deploy.comparison import Counts, summed
+from paxos.machine.deploy.route import route
 from paxos.machine.deploy.schema import CONVERSIONS, TIMER, Schema, conversions_in, schema_of
 from paxos.machine.deploy.source import source_of
 from paxos.machine.deploy.steps import Conversions, Steps
@@ -48,19 +50,6 @@ from paxos.machine.replicated import (
     state_in,
 )
 from paxos.machine.statemachine import StateMachine, has_marks, stores_state
-
-#: What a conversion has changed: (count, total), by the format text that shows these two numbers.
-Counts = dict[str, tuple[int, int]]
-
-
-def summed(parts: Iterable[Counts]) -> Counts:
-    """Adds up the counts of several states."""
-    sums: Counts = {}
-    for part in parts:
-        for text, (count, total) in part.items():
-            before = sums.get(text, (0, 0))
-            sums[text] = before[0] + count, before[1] + total
-    return sums
 
 
 @dataclass(slots=True)
@@ -336,7 +325,9 @@ class CodeInForce:
         had = conversions_in(self._layouts.get(id_, {}))
         try:
             steps = had.steps_to(Conversions(source_of(found).conversion), count)
-        except TypeError as error:  # code that stands in may lack a conversion
+            if id_ in self._layouts:
+                route(self._layouts[id_], type(self.machines[id_]), found, steps)
+        except TypeError as error:  # this node may lack a conversion, or the copy of a skipped release
             raise self.missing(version, f"{error}. The log needs") from None
         if steps.down and serving(self.machines[id_]).commands_of is None:
             raise self.missing(version - 1, "the reverse of a conversion needs")

@@ -10,11 +10,12 @@ from typing import Final
 from paxos.errors import PaxosError
 from paxos.group.checkpoints.mirror import Tried, error_lines
 from paxos.group.group import GroupRuntime
-from paxos.group.system.deploy.code_in_force import Goal, summed
+from paxos.group.system.deploy.code_in_force import Goal
 from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.system.records import EMPTY, ConvertAgain
 from paxos.group.tasks.messages import AskConversions, Conversions
 from paxos.group.tasks.runner import Tasks
+from paxos.machine.deploy.comparison import summed
 
 #: Seconds for which a node keeps its answer to another node.
 KEPT: Final = 10

@@ -14,11 +14,12 @@ from msgspec.structs import replace
 from paxos.alarm import text_of_peer
 from paxos.errors import SchemaDiffers, VersionRefused, group_title, kind_title, listed
 from paxos.group.group import GroupRuntime
-from paxos.group.system.deploy.code_in_force import Goal, summed
+from paxos.group.system.deploy.code_in_force import Goal
 from paxos.group.system.deploy.schemas import FIRST
 from paxos.group.tasks.messages import AskConversions, Conversions
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.logger import logger
+from paxos.machine.deploy.comparison import summed
 from paxos.node.cluster.deploy.own_conversions import OwnConversions, ways_on
 from paxos.node.cluster.deploy.schema_guard import SchemaChecks
 
