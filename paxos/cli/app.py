@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from paxos import ConfigError, PaxosError, SchemaDiffers, __version__
+from paxos import ConfigError, PaxosError, SchemaDiffers, VersionRefused, __version__
 from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name.
@@ -80,8 +80,9 @@ def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
         complain("paxos: terminated")
         return 143
     except (PaxosError, OSError) as error:
-        # Keep the line breaks of ConfigError and SchemaDiffers: they may show code to copy, or a list of invalid lines.
-        text = str(error) if isinstance(error, ConfigError | SchemaDiffers) else " ".join(str(error).split())
+        # Keep the line breaks of these errors: they may show code to copy, or a list of invalid lines.
+        has_lines = isinstance(error, ConfigError | SchemaDiffers) or isinstance(error.__cause__, VersionRefused)
+        text = str(error) if has_lines else " ".join(str(error).split())
         for line in f"paxos: {text or type(error).__name__}".split("\n"):
             complain(line)
         return 1

@@ -143,6 +143,8 @@ PROOFS = (
     Scope("conversion-all", "it fails on each set of nodes, with two, three or four voters", "verdict", (
         f"first, change 2|4?, {all_outcomes('aK')}, upgrade 1",
         f"{KINDS}, outcomes aaaa|KKKK|aKKa|MaKa|aMMa, subscribe 1, deafen 1234?, upgrade 3",
+        "named, crowd, outcomes aaaa|KKKK|aKKa, deafen 1234, upgrade 1, cut 1234",
+        "named, crowd, outcomes aaaa|KKKK, deafen 1234, upgrade 1, cut 1234, restart 2|1234",
     ), votes=Conversions),
     Scope("conversion-faults", "each fault at each moment of the verdict on a conversion", "verdict", (
         "first|named, outcomes aKKa, upgrade 3, wait 3",

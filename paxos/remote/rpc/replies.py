@@ -171,14 +171,18 @@ class Raised(Exception):
         return TypeError("the query has run, but this process cannot read its exception")
 
 
+_BREAK: Final = "\N{LINE SEPARATOR}"
+
+
 def _encode_error(error: BaseException) -> bytes:
     name, text = type(error).__name__, error_text(error)
     if _ERRORS.get(name) is not type(error) and type(error) is not Raised:
         name, text = PaxosError.__name__, f"the node has raised {error_repr(error)}"
     if isinstance(error, Overloaded) and error.expected_wait is not None:
         text = f"{_WAIT}{error.expected_wait!r} {text}"
-    # A line break would end the error early.
-    return f"-{name} {' '.join(text.splitlines())}\r\n".encode("utf-8", "backslashreplace")
+    # A line break would end the error early. The advice for a conversion has lines of code, so those must come back.
+    between = _BREAK if isinstance(error, errors.VersionRefused) else " "
+    return f"-{name} {between.join(text.splitlines())}\r\n".encode("utf-8", "backslashreplace")
 
 
 def decode_error(text: str) -> Exception:
@@ -191,4 +195,4 @@ def decode_error(text: str) -> Exception:
     if message.startswith(_WAIT):
         wait, _, message = message.removeprefix(_WAIT).partition(" ")
         return Overloaded(message, float(wait))
-    return _ERRORS[name](message)
+    return _ERRORS[name](message.replace(_BREAK, "\n"))

@@ -142,5 +142,5 @@ def _has_settled(group: GroupRuntime, version: int) -> bool:
         return group.leadership.settled and group.applied + 1 >= _chosen(
             group
         )  # else only this node may lack the state
-    is_busy = agreed.converts or agreed.typed.converting or group.applier.sure <= agreed.typed.converted_at
-    return agreed.goal >= version and not is_busy
+    has_switched = agreed.typed.taking.version == agreed.in_force and group.applier.sure > agreed.typed.converted_at
+    return agreed.goal >= version and not agreed.converts and has_switched

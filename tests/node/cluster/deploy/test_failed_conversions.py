@@ -22,6 +22,7 @@ from paxos.group.checks.failed_call_vote import Verdicts
 from paxos.group.system.deploy import code_in_force
 from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.offline.backups.restore_group import GroupRestore
+from process_cluster import wait_until
 from releases import follows
 
 
@@ -247,12 +248,13 @@ def test_a_mirror_and_a_replay_keep_the_old_state_although_their_conversion_succ
         node.execute(Old.put(0, "a"), timeout=DEADLINE)
     monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SMALL", 0)
     with monkeypatch.context() as patch, opened(state_machine=New) as node:
-        patch.setattr(code_in_force, "prepare_state", Mock(side_effect=KeyError))
+        patch.setattr(code_in_force, "prepare_state", Mock(side_effect=TypeError("write:\n    this")))
         patch.setattr(Verdicts, "_propose", after_a_write)
         assert main(["admin", "upgrade", *at]) == 1
+        assert "write:\n    this\n" in capsys.readouterr().err
         assert main(["status", *at]) != 0
     capsys.readouterr()
-    assert main(["inspect", "state", f"{__name__}:New", "--path", str(tmp_path / "node")]) == 0
+    assert main(["inspect", "state", "--app", f"{__name__}:New", "--path", str(tmp_path / "node")]) == 0
     assert '"a"' in capsys.readouterr().out
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
     with opened(state_machine=New) as node:
@@ -262,4 +264,34 @@ def test_a_mirror_and_a_replay_keep_the_old_state_although_their_conversion_succ
     with opened(state_machine=New) as node:
         assert node.read(Old.show(), timeout=DEADLINE) == ["a", "b"]
         assert main(["admin", "upgrade", *at]) == main(["admin", "rollback", *at]) == 0
-        assert "2 of 2 rows" in capsys.readouterr().out
+        assert capsys.readouterr().out.count("2 of 2 rows") == 2
+
+
+@follows(Old)
+class Greedy(Old):
+    def upgrade_from_1(self, old: Any) -> None:
+        raise MemoryError
+
+
+@follows(Old, Greedy)
+class Corrected(New):
+    pass
+
+
+@pytest.mark.proof
+@pytest.mark.usefixtures("late")
+def test_an_error_of_the_host_stops_the_group_and_corrected_code_repairs_it(tmp_path: Path) -> None:
+    opened = partial(paxos.SyncNode.open, tmp_path, node_id=1, cluster=book(1))
+    with opened(kinds={"shop": Old}) as node:
+        node.create_group("a", kind="shop", timeout=DEADLINE).execute(Old.put(0, "a"), timeout=DEADLINE)
+    with opened(kinds={"shop": Greedy}) as node:
+
+        def names_the_group() -> bool:
+            with pytest.raises(paxos.PaxosError) as raised:
+                node.admin.upgrade(timeout=1)
+            return "in force in group 'a'" in str(raised.value) and "apply-failed" in node.status().alarms
+
+        wait_until(names_the_group, "the group stops")
+    assert main(["admin", "accept-code", str(tmp_path), "--yes"]) == 0
+    with opened(kinds={"shop": Corrected}) as node:
+        assert node.group("a").read(Old.show(), timeout=DEADLINE) == ["+a"]
