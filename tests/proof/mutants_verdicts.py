@@ -64,8 +64,8 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "observers-count-for-a-verdict",
         "64: one voter and one observer decide that a call has failed",
         "group/checks/failed_call_vote.py:_count",
-        "node in voters.nodes",
-        "True",
+        "answer in round_.heard.items() if node in voters.nodes",
+        "answer in round_.heard.items()",
         hunt="explore verdict",
     ),
     Mutant(
@@ -278,10 +278,10 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "failed-version-not-passed",
-        "38: a rollback leads through the conversion that has failed",
+        "38: a group whose conversion has failed does not follow the rollback",
         "group/system/agreed.py:_pass_failed_versions",
-        "self._move_to(version)",
-        "pass",
+        "range(self.goal, self.in_force, -1)",
+        "()",
         hunt=f"{_FAILED}test_only_a_rollback_may_follow_and_it_runs_no_reverse_there",
     ),
 )

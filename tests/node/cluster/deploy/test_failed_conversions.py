@@ -108,7 +108,7 @@ class Shops(Failing):
         return [each.group or "" for each in self.facts().alarms if each.active and each.cause == "conversion-failed"]
 
 
-def test_each_group_has_its_trial_at_one_of_its_nodes(caplog: pytest.LogCaptureFixture) -> None:
+def test_each_group_has_its_trial_at_one_of_its_nodes() -> None:
     async def story(sim: Shops) -> None:
         await sim.put("far", "bad")
         async with await sim.connect(1) as client:
@@ -122,9 +122,10 @@ def test_each_group_has_its_trial_at_one_of_its_nodes(caplog: pytest.LogCaptureF
             await sim.node(1).admin.upgrade(timeout=20)
         assert (await sim.node(1).status()).version == 1
         await sim.start(2)
+        async with await sim.connect(1) as client:
+            assert await call(client, "TRYUPGRADE", 10, kind="shop") == ["names: 3 of 3 rows changed"]
         await sim.node(1).admin.upgrade()
         assert await sim.show("far") == ["+a", "+b"]
-        assert "3 of 3 rows" in caplog.text
 
     Shops().play(story)
 
@@ -292,6 +293,6 @@ def test_an_error_of_the_host_stops_the_group_and_corrected_code_repairs_it(tmp_
             return "in force in group 'a'" in str(raised.value) and "apply-failed" in node.status().alarms
 
         wait_until(names_the_group, "the group stops")
-    assert main(["admin", "accept-code", str(tmp_path), "--yes"]) == 0
+    assert main(["admin", "accept-code", str(tmp_path)]) == 0
     with opened(kinds={"shop": Corrected}) as node:
         assert node.group("a").read(Old.show(), timeout=DEADLINE) == ["+a"]
