@@ -36,6 +36,7 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
 _TABLE: Final = ClassCodec((), {})
 _WAIT: Final = "expected_wait="
 _LIMITS: Final = struct.Struct("<QQII?")
+_BREAK: Final = "\N{LINE SEPARATOR}"  # stands for a line break in the text of an error
 _BYTES: Final = {bytes}
 _SHORT: Final = 256  # a result of this many bytes takes no more room than an error in its place
 
@@ -169,9 +170,6 @@ class Raised(Exception):
         except BaseException as error:
             return error
         return TypeError("the query has run, but this process cannot read its exception")
-
-
-_BREAK: Final = "\N{LINE SEPARATOR}"
 
 
 def _encode_error(error: BaseException) -> bytes:

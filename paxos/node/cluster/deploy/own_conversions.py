@@ -73,15 +73,18 @@ class OwnConversions:
         """Runs the trials up to the first one that fails, or finds the outcomes of the conversions."""
         held = [group for id_ in question.groups if (group := self._running.get(id_)) is not None]
         members = [group for group in held if group.members.now.get(group.node_id) and group.kind == question.kind]
-        chosen = {group: _chosen(group) for group in members}
+        # Without a leader, this node may lack acknowledged writes, so its trial would prove nothing.
+        chosen = {group: _chosen(group) for group in members if group.leadership.settled}
         if question.code and any(group.applied + 1 < end for group, end in chosen.items()):
             await self._tasks.sleep(CATCH_UP)
         # After `paxos recover`, a group may wait for an upgrade that only the first group has lost.
         found = {group.id: Tried() for group in held if group.recovery.awaited > question.version}
-        for group, end in chosen.items():
-            if question.code and (not group.state.serves or group.applier.sure < end):
-                continue
-            if (tried := await (self._trial if question.code else self._outcome)(group, question)) is not None:
+        for group in members:
+            is_current = group in chosen and group.applier.sure >= chosen[group]
+            tried = await (
+                self._trial(group, question, is_current) if question.code else self._outcome(group, question)
+            )
+            if tried is not None:
                 found[group.id] = tried
                 if tried.error and question.code:
                     group.alarms.log(logging.ERROR, "the trial of a conversion has failed\n%s", tried.trace)
@@ -94,9 +97,9 @@ class OwnConversions:
             sum(each.seconds for each in found.values()), summed(each.counts for each in found.values()),
         )  # fmt: skip
 
-    async def _trial(self, group: GroupRuntime, question: AskConversions) -> Tried | None:
+    async def _trial(self, group: GroupRuntime, question: AskConversions, is_current: bool) -> Tried | None:
         agreed, schema = group.agreed, self._table.schemas.texts.get(question.code)
-        if schema is None or agreed.code.lacks(schema):
+        if schema is None or not group.state.serves or agreed.code.lacks(schema):
             return None
         goal = Goal(schema, question.drop, question.only_defaults)
 
@@ -105,7 +108,7 @@ class OwnConversions:
                 return None
             if agreed.failed_at is not None or not agreed.typed.needs_trial(goal):
                 return Tried()  # a failed conversion allows only the code that the group still runs
-            return await group.checkpoints.run_trial(methodcaller("try_upgrade", goal))
+            return await group.checkpoints.run_trial(methodcaller("try_upgrade", goal)) if is_current else None
 
         group.tasks.start(attempt(), done := self._tasks.future())  # it runs between two instances
         if (failure := await done.error()) is None:
@@ -138,9 +141,7 @@ def _chosen(group: GroupRuntime) -> int:
 def _has_settled(group: GroupRuntime, version: int) -> bool:
     """Whether a group has no state yet, or has the verdict on its conversion to ``version``."""
     agreed = group.agreed
-    if not agreed.typed.begun:
-        return group.leadership.settled and group.applied + 1 >= _chosen(
-            group
-        )  # else only this node may lack the state
+    if not agreed.typed.begun:  # a node that is behind may be the only one without the state
+        return group.leadership.settled and group.applied + 1 >= _chosen(group)
     has_switched = agreed.typed.taking.version == agreed.in_force and group.applier.sure > agreed.typed.converted_at
     return agreed.goal >= version and not agreed.converts and has_switched
