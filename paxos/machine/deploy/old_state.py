@@ -22,6 +22,7 @@ from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
 from paxos.machine.deploy.steps import full_name
+from paxos.machine.inspection import of_library
 from paxos.machine.state import StateSpec, value_checksum
 
 T = TypeVar("T")
@@ -101,12 +102,22 @@ class _Record:
     """The data of an old object, without its methods."""
 
     def __getattr__(self, name: str) -> object:
+        if name in (
+            "__pydantic_decorators__",
+            "__pydantic_validator__",
+        ):  # isinstance() of older pydantic looks for these
+            return getattr(self.__class__, name)
         for holder in () if name.startswith("__") else (_EXTRA, _PRIVATE):
             if name in (values := getattr(self, holder, None) or {}):
                 return values[name]
         raise AttributeError(
             f"the old {type(self).__name__} has no attribute {name}. It has only its stored data, and no methods or constants"
         )
+
+
+def is_users(kind: type) -> bool:
+    """Whether the user has written a class, or the class that it stands for."""
+    return issubclass(kind, _Record) or not (is_foreign(kind) or of_library(kind))
 
 
 class _Value(_Record):
@@ -252,7 +263,10 @@ class OldReader(ClassCodec):
             old = self._changes.old[name]
             base = collections.namedtuple("Old", fields, rename=True) if fields else old.container
             bases = (_Value if old.by_value else _Record, *([base] if base else []))
-            body = {"__slots__": (_EXTRA, _PRIVATE)} if old.style.startswith(MODEL) else {}
+            body: dict[str, object] = {"__slots__": (_EXTRA, _PRIVATE)} if old.style.startswith(MODEL) else {}
+            if name and self._changes.has_fields(name):  # isinstance() must not depend on what else a release changes
+                kind = self._changes.new[name]
+                body["__class__"] = property(lambda _: kind)
             self._records[name] = type(title, bases, body | self.defaults(old))
         return self._records[name]
 
@@ -378,7 +392,9 @@ class OldReader(ClassCodec):
 
         def adapt(target: object, values: dict[str, Any]) -> None:
             values = self.moved(name, values | kept) if moves else values | kept
-            fill(target, {each: new[each]() if each in new else values[each] for each in order})
+            for each, make in new.items():  # a pydantic model may have had the new field as an extra
+                values[each] = values[_EXTRA].pop(each) if each in (values.get(_EXTRA) or ()) else make()
+            fill(target, {each: values[each] for each in order})
 
         return layout(adapt)
 
