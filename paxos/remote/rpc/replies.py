@@ -36,6 +36,7 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
 _TABLE: Final = ClassCodec((), {})
 _WAIT: Final = "expected_wait="
 _LIMITS: Final = struct.Struct("<QQII?")
+_BREAK: Final = "\N{LINE SEPARATOR}"  # stands for a line break in the text of an error
 _BYTES: Final = {bytes}
 _SHORT: Final = 256  # a result of this many bytes takes no more room than an error in its place
 
@@ -177,8 +178,9 @@ def _encode_error(error: BaseException) -> bytes:
         name, text = PaxosError.__name__, f"the node has raised {error_repr(error)}"
     if isinstance(error, Overloaded) and error.expected_wait is not None:
         text = f"{_WAIT}{error.expected_wait!r} {text}"
-    # A line break would end the error early.
-    return f"-{name} {' '.join(text.splitlines())}\r\n".encode("utf-8", "backslashreplace")
+    # A line break would end the error early. The advice for a conversion has lines of code, so those must come back.
+    between = _BREAK if isinstance(error, errors.VersionRefused) else " "
+    return f"-{name} {between.join(text.splitlines())}\r\n".encode("utf-8", "backslashreplace")
 
 
 def decode_error(text: str) -> Exception:
@@ -191,4 +193,4 @@ def decode_error(text: str) -> Exception:
     if message.startswith(_WAIT):
         wait, _, message = message.removeprefix(_WAIT).partition(" ")
         return Overloaded(message, float(wait))
-    return _ERRORS[name](message)
+    return _ERRORS[name](message.replace(_BREAK, "\n"))

@@ -21,7 +21,10 @@ from paxos.group.checkpoints import maker
 from paxos.group.checks.failed_call_vote import Verdicts
 from paxos.group.system.deploy import code_in_force
 from paxos.group.system.deploy.code_in_force import CodeInForce
+from paxos.group.tasks.runner import Future
+from paxos.machine.commands import value_bytes
 from paxos.offline.backups.restore_group import GroupRestore
+from process_cluster import wait_until
 from releases import follows
 
 
@@ -101,13 +104,13 @@ class Shops(Failing):
             await self.node(1).admin.upgrade()
 
     def facts(self) -> Any:
-        return self.cluster.replicas[1].runtime.survey.facts(0)
+        return self.cluster.replicas[1].runtime.survey.own_facts(0)
 
     def alarmed(self) -> list[str]:
         return [each.group or "" for each in self.facts().alarms if each.active and each.cause == "conversion-failed"]
 
 
-def test_each_group_has_its_trial_at_one_of_its_nodes(caplog: pytest.LogCaptureFixture) -> None:
+def test_each_group_has_its_trial_at_one_of_its_nodes() -> None:
     async def story(sim: Shops) -> None:
         await sim.put("far", "bad")
         async with await sim.connect(1) as client:
@@ -121,9 +124,10 @@ def test_each_group_has_its_trial_at_one_of_its_nodes(caplog: pytest.LogCaptureF
             await sim.node(1).admin.upgrade(timeout=20)
         assert (await sim.node(1).status()).version == 1
         await sim.start(2)
+        async with await sim.connect(1) as client:
+            assert await call(client, "TRYUPGRADE", 10, kind="shop") == ["names: 3 of 3 rows changed"]
         await sim.node(1).admin.upgrade()
         assert await sim.show("far") == ["+a", "+b"]
-        assert "3 of 3 rows" in caplog.text
 
     Shops().play(story)
 
@@ -198,15 +202,15 @@ def test_a_failed_reverse_leaves_the_newer_code(way: str) -> None:
 @pytest.mark.usefixtures("late")
 def test_no_state_machine_converts_alone_and_auto_upgrade_does_not_repeat() -> None:
     async def story() -> None:
-        await sim.node(1).machine(0).execute(Old.put(0, "a"))
-        await sim.node(1).machine(1).execute(Old.put(0, "bad"))
+        await sim.node(1).execute(Old.put(0, "a"), machine=0)
+        await sim.node(1).execute(Old.put(0, "bad"), machine=1)
         for code in New, Next:
             node = await sim.deploy(1, {0: code, 1: code})
             await sim.sleep(3)
-            await node.machine(1).execute(Old.put(0, "b"))
-            assert await node.machine(0).read(Old.show()) == ["a"]
+            await node.execute(Old.put(0, "b"), machine=1)
+            assert await node.read(Old.show(), machine=0) == ["a"]
         assert await node.admin.upgrade() == 3
-        assert [await node.machine(id_).read(Old.show()) for id_ in (0, 1)] == [["+a"], ["+b"]]
+        assert [await node.read(Old.show(), machine=id_) for id_ in (0, 1)] == [["+a"], ["+b"]]
 
     with Failing({0: Old, 1: Old}, nodes=1, first=1, auto_upgrade=True) as sim:
         sim.run(story())
@@ -238,7 +242,7 @@ def test_a_mirror_and_a_replay_keep_the_old_state_although_their_conversion_succ
         if self._engine.chosen() > verdict.end:
             propose(self, round_, verdict)
         else:
-            self._proposals.submit_unchecked(Mock(), bytes(Old.put(1, "b")), self._peers.deadline(DEADLINE), 0)
+            self._proposals.submit_unchecked(Future(), value_bytes(Old.put(1, "b")), self._peers.deadline(DEADLINE), 0)
 
     monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
     opened = partial(paxos.SyncNode.open, tmp_path / "node", node_id=1, cluster=book(1), serve=f"unix:{tmp_path}/s")
@@ -247,12 +251,13 @@ def test_a_mirror_and_a_replay_keep_the_old_state_although_their_conversion_succ
         node.execute(Old.put(0, "a"), timeout=DEADLINE)
     monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SMALL", 0)
     with monkeypatch.context() as patch, opened(state_machine=New) as node:
-        patch.setattr(code_in_force, "prepare_state", Mock(side_effect=KeyError))
+        patch.setattr(code_in_force, "prepare_state", Mock(side_effect=TypeError("write:\n    this")))
         patch.setattr(Verdicts, "_propose", after_a_write)
         assert main(["admin", "upgrade", *at]) == 1
+        assert "write:\n    this\n" in capsys.readouterr().err
         assert main(["status", *at]) != 0
     capsys.readouterr()
-    assert main(["inspect", "state", f"{__name__}:New", "--path", str(tmp_path / "node")]) == 0
+    assert main(["inspect", "state", "--app", f"{__name__}:New", "--path", str(tmp_path / "node")]) == 0
     assert '"a"' in capsys.readouterr().out
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
     with opened(state_machine=New) as node:
@@ -262,4 +267,34 @@ def test_a_mirror_and_a_replay_keep_the_old_state_although_their_conversion_succ
     with opened(state_machine=New) as node:
         assert node.read(Old.show(), timeout=DEADLINE) == ["a", "b"]
         assert main(["admin", "upgrade", *at]) == main(["admin", "rollback", *at]) == 0
-        assert "2 of 2 rows" in capsys.readouterr().out
+        assert capsys.readouterr().out.count("2 of 2 rows") == 2
+
+
+@follows(Old)
+class Greedy(Old):
+    def upgrade_from_1(self, old: Any) -> None:
+        raise MemoryError
+
+
+@follows(Old, Greedy)
+class Corrected(New):
+    pass
+
+
+@pytest.mark.proof
+@pytest.mark.usefixtures("late")
+def test_an_error_of_the_host_stops_the_group_and_corrected_code_repairs_it(tmp_path: Path) -> None:
+    opened = partial(paxos.SyncNode.open, tmp_path, node_id=1, cluster=book(1))
+    with opened(kinds={"shop": Old}) as node:
+        node.create_group("a", kind="shop", timeout=DEADLINE).execute(Old.put(0, "a"), timeout=DEADLINE)
+    with opened(kinds={"shop": Greedy}) as node:
+
+        def names_the_group() -> bool:
+            with pytest.raises(paxos.PaxosError) as raised:
+                node.admin.upgrade(timeout=1)
+            return "in force in group 'a'" in str(raised.value) and "apply-failed" in node.status().alarms
+
+        wait_until(names_the_group, "the group stops")
+    assert main(["admin", "accept-code", str(tmp_path)]) == 0
+    with opened(kinds={"shop": Corrected}) as node:
+        assert node.group("a").read(Old.show(), timeout=DEADLINE) == ["+a"]
