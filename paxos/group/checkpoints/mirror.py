@@ -40,7 +40,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, error_repr, error_text
+from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, error_text
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.chosen import ChosenLog
 from paxos.group.checkpoints.files import MANIFEST, file_name
@@ -102,8 +102,9 @@ class Tried(Struct, frozen=True):
 
 
 def error_lines(error: BaseException) -> str:
-    """Describes the error of a conversion. ``repr`` would make the lines of code in its advice unreadable."""
-    return f"{_error_text(error)}\n" if "\n" in error_text(error) else error_repr(error)
+    """Describes the error of a conversion, with its notes. ``repr`` would make the code in its advice unreadable."""
+    text = "\n".join([_error_text(error), *getattr(error, "__notes__", ())])
+    return f"{text}\n" if "\n" in text else text
 
 
 def tried(work: Callable[[], Counts], clock: Callable[[], int]) -> Tried:
