@@ -120,7 +120,6 @@ class Agreed:
         self.known = known_versions(self.classes)
         #: The live code of this process.
         self.code = code_of(bare)
-        self._first = first
         self._context = GroupContext()
         self._machines = bare
         self._with_timers = {id_: machine for id_, machine in bare.items() if _has_timers(machine)}
@@ -355,7 +354,7 @@ class Agreed:
         A state whose conversion has failed stays as it is, so that the operator can correct its data.
         """
         self.typed.discard(self.in_force)
-        self._first = self.unbound = False
+        self.unbound = False
         self.versions.restore({}, {}, NO_SCHEMAS)
         self.typed.renumber(kind, schemas)
         self.begin(instance, [])
@@ -430,7 +429,7 @@ class Agreed:
         if self.typed.restoring:
             self.typed.after_restore()
             self._find_timers()
-        if self.goal != self.in_force or (self._first and not (self.typed.begun or self.unbound)):
+        if self.goal != self.in_force or (not (self.typed.begun or self.unbound) and self.typed.is_first):
             self._put_in_force()
             if self.converts:
                 self._prepare_conversion()
@@ -471,7 +470,7 @@ class Agreed:
             self._check_schemas(used=True)
 
     def _check_schemas(self, *, used: bool = False) -> None:
-        if self._first:
+        if self.typed.is_first:
             self._refusal = self.versions.schemas.refusal(FIRST, self.code, used=used)
             self.unbound &= FIRST not in self.versions.schemas.bound
 

@@ -110,8 +110,7 @@ class FailedCalls:
         self._reports = []
         # A group with any state on disk uses no verdicts, because that state would commit the instance before its verdict.
         if not any(map(stores_state, machines.values())):
-            agreed.typed.watch(partial(self._note_initial, machines))
-            agreed.typed.on_prepared = self._note_conversion
+            agreed.typed.watch(partial(self._note_initial, machines), self._note_conversion)
             for id_, machine in machines.items():
                 root = unwrapped(machine)
                 if isinstance(root, Replicated):
@@ -169,7 +168,7 @@ class FailedCalls:
         """Gives up the prepared conversion if a verdict has it among its ``failures``, even if it has succeeded here."""
         prepared = self._agreed.typed.prepared
         if prepared is not None and any(each.instance == prepared.instance and each.unconverted for each in failures):
-            prepared.failed = True
+            prepared.give_up()
             self.open[prepared.instance] = self.open[prepared.instance]._replace(unconverted=True)
 
     def look_ahead(self, later: Iterable[Runs]) -> None:

@@ -285,7 +285,7 @@ class AskConversions(Message, frozen=True):
     asked: Time = 0  # by the clock of the sender
 
 
-class Conversions(AnswerMessage, frozen=True):
+class ConversionReply(AnswerMessage, frozen=True):
     """The lists leave out the groups that the sender does not hold, or in which it is behind."""
 
     question: AskConversions
@@ -414,7 +414,7 @@ ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
-    RoomLeft, ArchiveNews, LatestChecksums, AskConversions, Conversions,
+    RoomLeft, ArchiveNews, LatestChecksums, AskConversions, ConversionReply,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (

@@ -61,6 +61,10 @@ class Prepared:
     #: Whether the group keeps its old states, because the conversion has failed here, or because a verdict says so.
     failed: bool = False
 
+    def give_up(self) -> None:
+        """Call this after a verdict of failure."""
+        self.failed = True
+
 
 class Taking(NamedTuple):
     """A version, and the classes that execute commands in that version, by the id of the state machine."""
@@ -128,12 +132,16 @@ class CodeInForce:
         self.prepared: Prepared | None = None
         #: The exception of the last prepared conversion in this process.
         self.error: Exception | None = None
-        #: Is called after each :meth:`prepare`. None: the group has no verdicts.
-        self.on_prepared: Callable[[Prepared], object] | None = None
+        self._on_prepared: Callable[[Prepared], object] | None = None  # None: the group has no verdicts
 
-    def watch(self, call: Callable[[GroupSchema, GroupSchema], object]) -> None:
-        """Calls ``call`` with the old and the new schema, after the code of a version has taken over."""
-        self._watcher = call
+    def watch(
+        self, call: Callable[[GroupSchema, GroupSchema], object], on_prepared: Callable[[Prepared], object]
+    ) -> None:
+        """Calls ``call`` with the old and the new schema, after the code of a version has taken over.
+
+        Calls ``on_prepared`` with each conversion that needs a verdict.
+        """
+        self._watcher, self._on_prepared = call, on_prepared
 
     # -- the versions of the kind
 
@@ -143,6 +151,11 @@ class CodeInForce:
         if self._code.name and self._table is None:
             self.heard, self.begun = lambda: schemas().newest(kind), False
         self._note(1, {})
+
+    @property
+    def is_first(self) -> bool:
+        """Whether this is the first group."""
+        return self._table is not None
 
     @property
     def chooses(self) -> bool:
@@ -266,7 +279,9 @@ class CodeInForce:
         """Whether a change of the version takes two steps. This depends only on the schemas, so all processes agree on it."""
         schemas = self.schemas()
         has_tables = schemas.has_tables(self.kind, old) or schemas.has_tables(self.kind, new)
-        return has_tables and self.begun and self.on_prepared is not None and not schemas.same_code(self.kind, old, new)
+        return (
+            has_tables and self.begun and self._on_prepared is not None and not schemas.same_code(self.kind, old, new)
+        )
 
     def prepare(self, version: int, instance: int) -> None:
         """Converts the states for ``version``, but keeps the old ones in use. Raises UnknownVersion, and errors of the host."""
@@ -283,8 +298,8 @@ class CodeInForce:
             traceback.clear_frames(error.__traceback__)  # they hold the half-made state
             prepared.failed, self.error = True, error
         self.converting, self.waits, self.prepared = False, True, prepared
-        assert self.on_prepared is not None
-        self.on_prepared(prepared)
+        assert self._on_prepared is not None
+        self._on_prepared(prepared)
 
     def discard(self, version: int) -> None:
         """Drops the prepared states, if there are any. ``version`` stays in force."""

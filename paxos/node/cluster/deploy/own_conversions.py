@@ -13,7 +13,7 @@ from paxos.group.group import GroupRuntime
 from paxos.group.system.deploy.code_in_force import Goal
 from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.system.records import EMPTY, ConvertAgain
-from paxos.group.tasks.messages import AskConversions, Conversions
+from paxos.group.tasks.messages import AskConversions, ConversionReply
 from paxos.group.tasks.runner import Tasks
 from paxos.machine.deploy.comparison import summed
 
@@ -39,7 +39,7 @@ class OwnConversions:
 
     def __init__(self, first: GroupRuntime, running: Mapping[int, GroupRuntime], tasks: Tasks) -> None:
         self._table, self._peers, self._running, self._tasks = first.agreed.versions, first.peers, running, tasks
-        self._answers: dict[tuple[int, AskConversions], Conversions] = {}
+        self._answers: dict[tuple[int, AskConversions], ConversionReply] = {}
         self._alarmed: dict[int, int] = {}  # by group: the instance of the failed conversion
         first.peers.on(AskConversions, self._on_question)
 
@@ -65,11 +65,11 @@ class OwnConversions:
                 del self._answers[key]
 
         if (key := (node, question)) not in self._answers:
-            self._answers[key] = Conversions(question, done=False)
+            self._answers[key] = ConversionReply(question, done=False)
             self._tasks.start(work())
         self._peers.send(node, self._answers[key])
 
-    async def answer(self, question: AskConversions) -> Conversions:
+    async def answer(self, question: AskConversions) -> ConversionReply:
         """Runs the trials up to the first one that fails, or finds the outcomes of the conversions."""
         held = [group for id_ in question.groups if (group := self._running.get(id_)) is not None]
         members = [group for group in held if group.members.now.get(group.node_id) and group.kind == question.kind]
@@ -90,7 +90,7 @@ class OwnConversions:
                     group.alarms.log(logging.ERROR, "the trial of a conversion has failed\n%s", tried.trace)
                     break
         failed = {id_: each.error for id_, each in found.items() if each.error}
-        return Conversions(
+        return ConversionReply(
             question, True, tuple(id_ for id_ in found if id_ not in failed), tuple(failed),
             tuple(group.id for group in held if group.error is not None or group.state.hangs),
             next(iter(failed.values()), "").encode(errors="replace")[:LONGEST],

@@ -16,7 +16,7 @@ from paxos.errors import SchemaDiffers, VersionRefused, group_title, kind_title,
 from paxos.group.group import GroupRuntime
 from paxos.group.system.deploy.code_in_force import Goal
 from paxos.group.system.deploy.schemas import FIRST
-from paxos.group.tasks.messages import AskConversions, Conversions
+from paxos.group.tasks.messages import AskConversions, ConversionReply
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.logger import logger
 from paxos.machine.deploy.comparison import summed
@@ -119,7 +119,7 @@ class Trials:
             self.failed.pop(kind, None)
         return ""
 
-    def _raise_failure(self, answers: list[Conversions], what: str, advice: str) -> None:
+    def _raise_failure(self, answers: list[ConversionReply], what: str, advice: str) -> None:
         if failures := [each for each in answers if each.failed]:
             kind, error = failures[0].question.kind, "\n".join(map(text_of_peer, failures[0].error.split(b"\n")))
             names = self._titles(kind, [id_ for each in failures for id_ in each.failed])
@@ -144,9 +144,9 @@ class Trials:
 
     async def _survey(
         self, question: AskConversions, deadline: int, *, strict: bool = False
-    ) -> tuple[list[Conversions], str]:
+    ) -> tuple[list[ConversionReply], str]:
         """Asks the members in turn, until one has answered for each group. Returns the answers, and names the silent groups."""
-        own, answers, heard, pause = self._first.node_id, list[Conversions](), set[int](), PAUSE / 10
+        own, answers, heard, pause = self._first.node_id, list[ConversionReply](), set[int](), PAUSE / 10
         while True:
             stops = Counter[int]()
             for node in own, *[node for node, up in self._first.engine.node.peers().items() if up]:
@@ -170,11 +170,11 @@ class Trials:
                 return answers, self._titles(question.kind, silent)
             await self._tasks.sleep(pause := min(2 * pause, AGAIN))
 
-    async def _ask(self, node: int, question: AskConversions, deadline: int) -> Conversions | None:
+    async def _ask(self, node: int, question: AskConversions, deadline: int) -> ConversionReply | None:
         """Returns the answer of another node. A trial that has begun has no time limit, and may keep its node from answering."""
         peers, pause, has_begun = self._first.peers, PAUSE / 10, False
         while peers.link(node) is not None:
-            answer = (await peers.ask([node], question, Conversions, peers.deadline(AGAIN))).get(node)
+            answer = (await peers.ask([node], question, ConversionReply, peers.deadline(AGAIN))).get(node)
             if answer is not None and answer.done:
                 return answer
             has_begun |= answer is not None

@@ -22,7 +22,6 @@ from paxos.group.checks.failed_call_vote import Verdicts
 from paxos.group.system.deploy import code_in_force
 from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.tasks.runner import Future
-from paxos.machine.commands import value_bytes
 from paxos.offline.backups.restore_group import GroupRestore
 from process_cluster import wait_until
 from releases import follows
@@ -242,7 +241,7 @@ def test_a_mirror_and_a_replay_keep_the_old_state_although_their_conversion_succ
         if self._engine.chosen() > verdict.end:
             propose(self, round_, verdict)
         else:
-            self._proposals.submit_unchecked(Future(), value_bytes(Old.put(1, "b")), self._peers.deadline(DEADLINE), 0)
+            self._proposals.submit_unchecked(Future(), Old.put(1, "b").data, self._peers.deadline(DEADLINE), 0)
 
     monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
     opened = partial(paxos.SyncNode.open, tmp_path / "node", node_id=1, cluster=book(1), serve=f"unix:{tmp_path}/s")
