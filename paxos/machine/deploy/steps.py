@@ -191,7 +191,8 @@ class Conversions:
             raise TypeError(
                 f"the state has had a conversion whose code has no reverse {lacking[-1]}. To undo it, keep that "
                 f"conversion, and deploy a release whose {CONVERT}_{self.count + 1} converts the state back. To remove "
-                f"only the method, keep its number with the line `{CONVERT}_{self.count} = None`"
+                f"only the method, keep its number with the line `{CONVERT}_{self.count} = None`. If the conversion has failed "
+                "in another group, first deploy a release that corrects it, and run `paxos admin upgrade`"
             )
         return Steps(tuple(new._up[each] for each in up), tuple(self._down[each] for each in down))
 

@@ -54,9 +54,10 @@ from paxos.machine.statemachine import StateMachine, has_marks, stores_state
 
 @dataclass(slots=True)
 class Prepared:
-    """A conversion that has run in this process at the end of ``instance``, and has no effect yet."""
+    """A conversion to ``version`` that has run in this process at the end of ``instance``, and has no effect yet."""
 
     instance: int
+    version: int
     actions: Actions = field(default_factory=list)
     #: Whether the group keeps its old states, because the conversion has failed here, or because a verdict says so.
     failed: bool = False
@@ -285,9 +286,11 @@ class CodeInForce:
 
     def prepare(self, version: int, instance: int) -> None:
         """Converts the states for ``version``, but keeps the old ones in use. Raises UnknownVersion, and errors of the host."""
-        choices, prepared = self._choose_needed(version, instance), Prepared(instance)
+        choices, prepared = self._choose_needed(version, instance), Prepared(instance, version)
         self.converting, self.error = True, None
         try:
+            if self.schemas().lacks_reverse(self.kind, self.taking.version, version):
+                raise TypeError("the group has the newer code, which has no reverse. So only `upgrade` can help")
             for id_, (found, _) in choices.items():
                 if found is not None and type(serving(machine := self.machines[id_])) is not found:
                     steps = self._steps(version, id_, found)

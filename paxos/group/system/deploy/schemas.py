@@ -212,7 +212,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
     drops: dict[str, dict[int, tuple[str, ...]]] = {}
     #: The last release. A rollback undoes only this release, so rollbacks are idempotent.
     release: Release | None = None
-    #: For each kind whose newest version is a rollback: the name of the code that was rolled back.
+    #: For each kind without an upgrade since a rollback: the name of the code that was rolled back.
     withdrawn: dict[str, str] = {}
     #: The next two fields are local to one node, by kind. They are stored only in that node's file.
     stopped: dict[str, dict[int, StoppedVersion]] = {}
@@ -241,6 +241,18 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         bound = self.bound.get(kind, {})
         return one in bound and other in bound and bound[one].code == bound[other].code
 
+    def _conversions(self, kind: str, old: int, new: int) -> list[tuple[Conversions, Conversions]]:
+        before, after = self.schema(kind, old), self.schema(kind, new)
+        return [(conversions_in(before[id_]), conversions_in(after[id_])) for id_ in before if id_ in after]
+
+    def needs_reverse(self, kind: str, old: int, new: int) -> bool:
+        """Returns whether a change between two versions undoes a conversion."""
+        return any(has.count < had.count for had, has in self._conversions(kind, old, new))
+
+    def lacks_reverse(self, kind: str, old: int, new: int) -> bool:
+        """Returns whether a change between two versions undoes a conversion that has no reverse."""
+        return any(had.lacking_reverses(has.count) for had, has in self._conversions(kind, old, new))
+
     def versions(self) -> dict[str, int]:
         """Returns the highest version of each typed kind."""
         return {kind: self.newest(kind) for kind in self.bound}
@@ -249,6 +261,11 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         """Returns the version that a rollback would add to each kind. It is empty if no rollback is possible."""
         before = self.release.before if self.release and not self.release.rolled_back else {}
         return {kind: Version(self.bound[kind][each].code, self.in_force(kind).number) for kind, each in before.items()}
+
+    def awaited(self) -> dict[str, str]:
+        """Returns the code of the last release for the kinds that still await their upgrade. A rollback withdraws it, too."""
+        codes = self.release.codes if self.release else {}
+        return {kind: codes[kind] for kind in self.bound if codes.get(kind, "") not in ("", self.in_force(kind).code)}
 
     def accepted_stops(self, kind: str) -> list[StoppedVersion]:
         """Returns the failures of the code in force for which the operator has allowed other code as a substitute."""

@@ -116,7 +116,7 @@ class VersionTable:
         if old.release is None or record.versions != old.versions() or not (previous := old.previous()):
             return {}
         raised = {kind: self.raise_to(kind, each, old.texts[each.code], record.drop) for kind, each in previous.items()}
-        withdrawn = self.schemas.withdrawn | {kind: old.in_force(kind).code for kind in previous}
+        withdrawn = self.schemas.withdrawn | old.awaited() | {kind: old.in_force(kind).code for kind in previous}
         self.schemas = replace(self.schemas, release=replace(old.release, rolled_back=True), withdrawn=withdrawn)
         return raised
 

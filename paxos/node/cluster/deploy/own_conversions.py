@@ -29,8 +29,9 @@ def ways_on(schemas: Schemas, kind: str) -> str:
     """Returns the advice for a group whose conversion or reverse has failed."""
     failed, other = ("rollback", "upgrade") if kind in schemas.withdrawn else ("upgrade", "rollback")
     return (
-        f"The group serves with the code from before the {failed}, so keep the present build. Correct its data, and repeat "
-        f"`paxos admin {failed}`. Or run `paxos admin {other}`. Until then, further releases are refused"
+        f"The group serves with the code from before the {failed}. Keep the build of that release on all nodes, or start it "
+        f"again. Then correct the data, and repeat `paxos admin {failed}`. Or run `paxos admin {other}`. Until then, further "
+        "releases are refused" + ", except one that corrects the conversion" * (failed == "upgrade")
     )
 
 
@@ -106,8 +107,9 @@ class OwnConversions:
         async def attempt() -> Tried | None:
             if group.error is not None or not _has_settled(group, question.version):
                 return None
-            if agreed.failed_at is not None or not agreed.typed.needs_trial(goal):
-                return Tried()  # a failed conversion allows only the code that the group still runs
+            has_code = agreed.typed.schemas().schema(group.kind, agreed.in_force) == schema
+            if has_code or (agreed.failed_at is None and not agreed.typed.needs_trial(goal)):
+                return Tried()
             return await group.checkpoints.run_trial(methodcaller("try_upgrade", goal)) if is_current else None
 
         group.tasks.start(attempt(), done := self._tasks.future())  # it runs between two instances

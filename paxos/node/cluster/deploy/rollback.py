@@ -12,7 +12,7 @@ from paxos.errors import OutcomeUnknown, PaxosError, VersionRefused, kind_title,
 from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.system.deploy.code_in_force import Goal
-from paxos.group.system.deploy.schemas import BYTES, GUIDE, Version
+from paxos.group.system.deploy.schemas import BYTES, GUIDE, Schemas, Version
 from paxos.group.system.records import Rollback
 from paxos.group.tasks.completion import Completion, nanoseconds
 from paxos.group.tasks.runner import Tasks
@@ -66,7 +66,8 @@ class Rollbacks:
             return []
         if not any(build.get(kind) == release.codes[kind] for build in builds.values() for kind in release.before):
             raise _refusal(
-                "the last release was taken back already. To go further back, deploy that code as a new release"
+                "the last release was taken back already. To go further back, deploy that code as a new release. If a reverse "
+                "has failed, first start the nodes with the build that was taken back, and repeat the rollback"
             )
         return [*release.before]
 
@@ -76,7 +77,7 @@ class Rollbacks:
         if not (previous := schemas.previous()):
             raise _refusal(f"no upgrade of a paxos.Replicated is left to take back; see {GUIDE}")
         expected = {
-            kind: ("", schemas.in_force(kind).code, schemas.withdrawn.get(kind))
+            kind: ("", schemas.in_force(kind).code, schemas.withdrawn.get(kind), schemas.awaited().get(kind))
             for kind in self._versions.in_use(schemas.bound)
         }
         for node, build in sorted(builds.items()):
@@ -91,7 +92,8 @@ class Rollbacks:
                 f"there is no frozen copy of the previous code on {node_names(lacking)}. Add it to the present build with "
                 "`paxos freeze MODULE:CLASS --from OLD_CHECKOUT`, and restart the nodes with it"
             )
-        needed = sorted({name for kind, each in previous.items() for name in self._needed_drops(kind, each)})
+        checked = {kind: each for kind, each in previous.items() if not await self._may_lack_reverse(schemas, kind)}
+        needed = sorted({name for kind, each in checked.items() for name in self._needed_drops(kind, each)})
         if not {*needed} <= {*drop}:
             raise _refusal(
                 f"the previous code lacks {listed(needed)}. To give up these values in all groups, add "
@@ -100,6 +102,15 @@ class Rollbacks:
         run = self._versions.trials.run
         tried = [await run(kind, each.code, Goal(schemas.texts[each.code], drop)) for kind, each in previous.items()]
         return [line for _, lines in tried for line in lines]
+
+    async def _may_lack_reverse(self, schemas: Schemas, kind: str) -> bool:
+        """Whether a conversion without a reverse has failed. The trial then refuses only if another group has converted.
+
+        The failure proves that the kind has verdicts. So a group that converts after the trial only gets a failed reverse.
+        """
+        assert schemas.release is not None
+        lacks = schemas.lacks_reverse(kind, schemas.newest(kind), schemas.release.before[kind])
+        return lacks and await self._versions.trials.has_failed(kind)
 
     def _needed_drops(self, kind: str, version: Version) -> tuple[str, ...]:
         checks, schemas = self._versions.schemas, self._table.schemas

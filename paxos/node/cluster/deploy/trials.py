@@ -83,7 +83,9 @@ class Trials:
     async def _try_groups(self, question: AskConversions) -> tuple[float, list[str]]:
         self.failed.pop(kind := question.kind, None)
         answers, silent = await self._survey(question, self._first.peers.deadline(SILENT))
-        advice = "Nothing was changed. Correct the data or the code. If a rollback needs other code, deploy a further conversion"
+        advice = "Nothing was changed. Correct the data or the code"
+        if not question.only_defaults:  # only a rollback may drop other values
+            advice += ". If a rollback needs other code, deploy a further conversion"
         self._raise_failure(answers, "the code cannot convert the state of", advice)
         if silent:
             raise VersionRefused(f"no node has tried the code on {silent}, so nothing was changed. {_REPAIR}")
@@ -118,6 +120,12 @@ class Trials:
                 return f"no node has reported that version {question.version} is in force in {silent}. {_REPAIR}"
             self.failed.pop(kind, None)
         return ""
+
+    async def has_failed(self, kind: str) -> bool:
+        """Returns whether a failed conversion keeps a group of a kind on earlier code."""
+        question = AskConversions(kind, self._table.version_of(kind))
+        answers, _ = await self._survey(question, self._first.peers.deadline(SILENT))
+        return any(each.failed for each in answers)
 
     def _raise_failure(self, answers: list[ConversionReply], what: str, advice: str) -> None:
         if failures := [each for each in answers if each.failed]:

@@ -457,7 +457,7 @@ class Versions:
         await self.poll(
             lambda: self.reported and not (held_back() or changed() or may_resolve()), self._step_deadline(deadline)
         )
-        await self._finish_last_release(deadline, only, overrules, again=by_operator)
+        corrects = await self._finish_last_release(deadline, only, overrules, again=by_operator)
         # Entries and members may change while a record is in flight. So loop until no version is left to raise.
         while True:
             nodes, kinds = held_back(), agreed.versions.kinds
@@ -488,7 +488,7 @@ class Versions:
             table = self._first.applier.machines.system.table
             if agreed.versions.kinds != kinds or (table and FIRST in [row.kind for row in table.rows.copy().values()]):
                 await self._wait_for_leaders(deadline)
-            if silent := await self.trials.await_groups(raised, deadline, strict=True):
+            if silent := await self.trials.await_groups(raised, deadline, again=corrects, strict=True):
                 raise OutcomeUnknown(silent)
         if nodes:
             held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind], {})]
@@ -505,9 +505,12 @@ class Versions:
 
     async def _finish_last_release(
         self, deadline: int, only: str | None, overrules: dict[str, int], *, again: bool
-    ) -> None:
-        """Raises an error unless all groups have followed the last release. A further one would end their way back."""
-        table = self._first.agreed.versions
+    ) -> bool:
+        """Raises an error unless all groups have followed the last release. A further one would end their way back.
+
+        Returns True instead if an operator brings new code for a failed conversion. The trial then decides.
+        """
+        table, corrects = self._first.agreed.versions, False
         schemas, raised = table.schemas, table.possible(self.members(), only, overrules)
         last = schemas.release.before if schemas.release else {}
         for kind in [kind for kind in schemas.bound if only in (None, kind) or kind in last]:
@@ -515,10 +518,16 @@ class Versions:
             if kind in raised and raised[kind].code == withdrawn:
                 continue  # this is a way on for a group whose reverse has failed
             until = self._step_deadline(deadline) if raised else deadline
-            if silent := await self.trials.await_groups(
-                [kind], until, again=again and withdrawn is None, strict=not raised
-            ):
+            repeats = again and (withdrawn is None or kind not in last)  # only a rollback repeats its reverses
+            try:
+                silent = await self.trials.await_groups([kind], until, again=repeats, strict=not raised)
+            except VersionRefused:
+                if not (repeats and kind in raised):
+                    raise
+                silent, corrects = "", True
+            if silent:
                 raise VersionRefused(f"nothing was upgraded: {silent}") if raised else OutcomeUnknown(silent)
+        return corrects
 
     def _unready(self, kind: str, since: int) -> list[int]:
         nodes = [node for node, report in self.reports(since).items() if kind in report.unready]

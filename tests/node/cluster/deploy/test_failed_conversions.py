@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest import mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -22,6 +23,7 @@ from paxos.group.checks.failed_call_vote import Verdicts
 from paxos.group.system.deploy import code_in_force
 from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.tasks.runner import Future
+from paxos.node.cluster.deploy.versions import Versions
 from paxos.offline.backups.restore_group import GroupRestore
 from process_cluster import wait_until
 from releases import follows
@@ -74,13 +76,13 @@ class Shops(Failing):
     def __init__(self, **options: Any) -> None:
         super().__init__(Old, nodes=3, **options)
 
-    def play(self, story: Callable[[Shops], Awaitable[None]]) -> None:
+    def play(self, story: Callable[[Shops], Awaitable[None]], code: type = New) -> None:
         async def run() -> None:
             await self.node(2).create_group("near", kind="shop")
             await self.node(2).create_group("far", kind="shop", voters=[2])
             for name in "", "near", "far":
                 await self.put(name, "a", 0)
-            await self.roll_out(New)
+            await self.roll_out(code)
             await story(self)
 
         with self:
@@ -99,7 +101,10 @@ class Shops(Failing):
 
     async def fail_in(self, group: str) -> None:
         await self.put(group, "bad")
-        with pytest.raises(paxos.VersionRefused, match=f"conversion has failed in .*{group or 'main'}.*a bad name"):
+        with (
+            mock.patch.object(CodeInForce, "needs_trial", return_value=False),
+            pytest.raises(paxos.VersionRefused, match=f"conversion has failed in .*{group or 'main'}.*a bad name"),
+        ):
             await self.node(1).admin.upgrade()
 
     def facts(self) -> Any:
@@ -163,7 +168,7 @@ def test_only_a_rollback_may_follow_and_it_runs_no_reverse_there(group: str) -> 
         await sim.fail_in(group)
         await sim.roll_out(Next)
         for kind in None, "", "shop":
-            with pytest.raises(paxos.VersionRefused, match="further releases are refused"):
+            with pytest.raises(paxos.VersionRefused, match=r"(the data or the code|corrects the conversion)$"):
                 await sim.node(1).admin.upgrade(kind=kind)
         await sim.roll_out(New)
         assert await sim.node(1).admin.rollback() == {"": 3, "shop": 3}
@@ -185,6 +190,12 @@ def test_a_failed_reverse_leaves_the_newer_code(way: str) -> None:
         assert (await sim.show("far"), await sim.show("near"), sim.alarmed()) == (["+a", "b"], ["a"], ["far"])
         if way == "repeat":
             await sim.put("far", "+b")
+            await sim.roll_out(Next)
+            with pytest.raises(paxos.VersionRefused, match="build of that release on all nodes, or start it again"):
+                await sim.node(1).admin.upgrade()
+            with pytest.raises(paxos.VersionRefused, match="start the nodes with the build that was taken back"):
+                await sim.node(1).admin.rollback()
+            await sim.roll_out(New)
             await sim.node(1).admin.rollback()
             await sim.roll_out(Old)
             assert await sim.show("far") == ["a", "b"]
@@ -196,6 +207,151 @@ def test_a_failed_reverse_leaves_the_newer_code(way: str) -> None:
         assert sim.alarmed() == []
 
     Shops().play(story)
+
+
+@follows(Old)
+class OneWay(Old):
+    @paxos.conversion(changes=["names"])
+    def upgrade_from_1(self, old: Any) -> None:
+        for key, name in self.names.items():
+            if name == "bad":
+                raise TypeError("a bad name")
+            self.names[key] = f"+{name}"
+
+
+@follows(Old, OneWay)
+class Tolerant(Old):
+    @paxos.conversion(changes=["names"])
+    def upgrade_from_1(self, old: Any) -> None:
+        for key, name in self.names.items():
+            self.names[key] = f"+{name}"
+
+
+@pytest.mark.parametrize("races", [False, *proofs(True)])
+def test_a_rollback_needs_no_reverse_if_no_group_has_converted(races: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(sim: Shops) -> None:
+        await sim.put("near", "bad")
+        await sim.put("far", "bad")
+        await sim.fail_in("")
+        if races:
+            monkeypatch.setattr(CodeInForce, "needs_trial", lambda *arguments: False)
+            await sim.node(2).create_group("late", kind="shop")
+            await sim.put("late", "+c")
+            with pytest.raises(paxos.VersionRefused, match=r"reverse has failed in group 'late'.*only `upgrade`"):
+                await sim.node(1).admin.rollback()
+            await sim.fail_in("")
+        else:
+            assert await sim.node(1).admin.rollback() == {"": 3, "shop": 3}
+            await sim.roll_out(Old)
+        assert await sim.show("far") == ["a", "bad"]
+        await sim.roll_out(Tolerant)
+        await sim.node(1).admin.upgrade()
+        assert await sim.show("") == await sim.show("far") == ["+a", "+bad"]
+        assert not races or await sim.show("late") == ["+c"]
+
+    Shops().play(story, OneWay)
+
+
+@pytest.mark.parametrize("group", ["near", *proofs("", "far")])
+def test_a_release_may_correct_the_conversion(group: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(sim: Shops) -> None:
+        await sim.fail_in(group)
+        with pytest.raises(paxos.VersionRefused, match=r"no reverse.*deploy a release that corrects it"):
+            await sim.node(1).admin.rollback()
+        await sim.roll_out(Tolerant)
+        assert await sim.node(1).admin.upgrade() == 3
+        assert sim.alarmed() == []
+        await sim.restart(1, 2, 3)
+        for name in "", "near", "far":
+            assert await sim.show(name) == (["+a", "+bad"] if name == group else ["+a"])
+
+    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)  # so the restart replays each attempt
+    Shops().play(story, OneWay)
+
+
+@pytest.mark.proof
+def test_a_further_attempt_passes_no_reverse(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(sim: Shops) -> None:
+        await sim.node(1).admin.upgrade()
+        await sim.put("far", "b")
+        with pytest.raises(paxos.VersionRefused, match="the reverse has failed"):
+            await sim.node(1).admin.rollback()
+        await sim.put("far", "x+b")
+        await sim.roll_out(Next)
+        # A group that has stopped holds up no release.
+        monkeypatch.setattr(Versions, "_finish_last_release", AsyncMock(return_value=True))
+        await sim.node(1).admin.upgrade()
+        assert await sim.show("far") == ["+a", "+b"]
+
+    monkeypatch.setattr(CodeInForce, "needs_trial", lambda *arguments: False)
+    Shops().play(story)
+
+
+@pytest.mark.proof
+@pytest.mark.usefixtures("late")
+def test_a_rollback_also_withdraws_the_kinds_that_await_their_upgrade() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.put("far", "bad")
+        for kind in "shop", "":
+            with pytest.raises(paxos.VersionRefused, match="Or run `paxos admin rollback`"):
+                await sim.node(1).admin.upgrade(kind=kind)
+        assert await sim.node(1).admin.rollback() == {"shop": 3}
+        first = sim.cluster.replicas[0].groups.first
+        members = [(each.node_id, each.incarnation) for each in first.members.now.members]
+        assert not first.agreed.versions.possible(members)  # so auto_upgrade does nothing
+        await sim.roll_out(Old)
+        assert [await sim.show(name) for name in ("", "near", "far")] == [["a"], ["a"], ["a", "bad"]]
+
+    Shops().play(story)
+
+
+@pytest.mark.proof
+def test_the_rollback_of_another_kind_leaves_the_way_on() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.fail_in("")
+        for name in "near", "far":
+            await sim.node(2).drop_group(name)
+        await sim.roll_out(Next)
+        await sim.node(2).create_group("only", kind="shop")  # this begins the next release
+        assert await sim.node(1).admin.rollback() == {"shop": 4}
+        await sim.roll_out(New)
+        await sim.put("", "b")
+        await sim.node(1).admin.upgrade()
+        assert await sim.show("") == ["+a", "+b"]
+
+    Shops().play(story)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("way", ["watches", "observer", "voter", "checkpoint"])
+def test_observers_and_new_members_keep_the_old_state(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(sim: Shops) -> None:
+        add = partial(sim.node(1).admin.add, 3, "node3:7000", observer=way in ("watches", "observer"))
+        if way == "watches":
+            await add()
+            await sim.sleep(5)
+        await sim.put("near", "bad")
+        await sim.fail_in("")
+        if way == "checkpoint":
+            await sim.node(1).create_group("busy", kind="sum")
+            for name in "", "near":
+                await sim.cut_log(name, (await sim.at(1, name).status()).chosen - 1, 1, 2)
+        await add()
+        await sim.sleep(15)
+        for name in "", "near":
+            assert await sim.at(3, name).read(Old.show()) == ["a", "bad"]
+            await sim.at(3, name).execute(Old.put(1, "b"))
+        await sim.node(3).admin.upgrade()
+        for name in "", "near":
+            assert await sim.at(3, name).read(Old.show()) == ["+a", "+b"]
+        assert {
+            each.applier.machines.system.events.end
+            for each in sim.cluster.replicas[2].groups.running.values()
+            if each.kind != "sum"
+        } == {1}
+
+    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
+    Shops(first=2).play(story)
 
 
 @pytest.mark.usefixtures("late")
