@@ -25,6 +25,7 @@ from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.tasks.runner import Future
 from paxos.node.cluster.deploy.versions import Versions
 from paxos.offline.backups.restore_group import GroupRestore
+from paxos.recipes import Outbox, run_outbox
 from process_cluster import wait_until
 from releases import follows
 
@@ -454,3 +455,46 @@ def test_an_error_of_the_host_stops_the_group_and_corrected_code_repairs_it(tmp_
     assert main(["admin", "accept-code", str(tmp_path)]) == 0
     with opened(kinds={"shop": Corrected}) as node:
         assert node.group("a").read(Old.show(), timeout=DEADLINE) == ["+a"]
+
+
+class Mailer(Outbox[str]):
+    names: paxos.Table[int, str]
+
+    @paxos.command
+    def put(self, name: str) -> None:
+        self.names[0] = name
+        self.add_effect(name)
+
+
+@follows(Mailer)
+class NewMailer(Mailer):
+    @paxos.conversion(changes=["recipes"])
+    def upgrade_from_1(self, old: Any) -> None:
+        self.upgrade_items(lambda item: f"+{item}")
+        self.add_effect("converted")
+        if self.names[0] == "bad":
+            raise TypeError("a bad name")
+
+
+@pytest.mark.proof
+@pytest.mark.usefixtures("late")
+def test_a_failed_conversion_leaves_the_outbox_as_it_was() -> None:
+    async def story() -> None:
+        await sim.node(1).execute(Mailer.put("bad"))
+        node = await sim.deploy(1, NewMailer)
+        with pytest.raises(paxos.VersionRefused, match="a bad name"):
+            await node.admin.upgrade()
+        await node.execute(Mailer.put("good"))
+        await node.admin.upgrade()
+        sent: list[str] = []
+
+        async def send(effect: Any) -> None:
+            sent.append(effect.item)
+
+        sender = asyncio.ensure_future(run_outbox(node, NewMailer, send))
+        await sim.sleep(5)
+        sender.cancel()
+        assert sorted(sent) == ["+bad", "+good", "converted"]
+
+    with Failing(Mailer, nodes=1, first=1) as sim:
+        sim.run(story())
