@@ -102,7 +102,7 @@ cdef class HeldRow:
             self.store.keep_original()
         self.write(data)
         for watch in self.store.transaction.watches:
-            (<Watch>watch).remove(self, data)
+            (<CallWatch>watch).remove(self, data)
         del self.store.held[self.key]
         self.note_size()
         return True
@@ -141,7 +141,7 @@ cdef bint _is_in_reach(HeldRow held) except -1:
 
 @cython.final
 @cython.internal
-cdef class Watch:
+cdef class CallWatch:
     """Finds out whether a nested call changes the attributes, or the rows that it fetches or assigns.
 
     It sums up how the checksums of the rows change. The sum is the same, no matter how often a row is released in between.
@@ -283,7 +283,7 @@ cdef class RowStore:
         else:
             row, data = held.row, None
         for watch in self.transaction.watches:
-            (<Watch>watch).add(held, data)
+            (<CallWatch>watch).add(held, data)
         if self.transaction.room < 0:
             self.transaction.release()
         return row
@@ -573,7 +573,7 @@ cdef class TableTransaction:
 
     cdef object nested(self, function, machine, tuple args, dict kwargs):
         """Runs a nested command, and notes if it raises after a change. No savepoint: the caller may hold the same rows."""
-        cdef Watch watch = Watch(self, machine)
+        cdef CallWatch watch = CallWatch(self, machine)
         cdef bytes arguments = self.encoded_arguments(args, kwargs)
         self.watches.append(watch)
         try:
@@ -593,7 +593,7 @@ cdef class TableTransaction:
 
     cdef object nested_query(self, function, machine, tuple args, dict kwargs):
         """Runs a query inside a command, and rejects any change. Outside a command, rows are copies, so changes are harmless."""
-        cdef Watch watch = Watch(self, machine)
+        cdef CallWatch watch = CallWatch(self, machine)
         self.watches.append(watch)
         try:
             return function(machine, *args, **kwargs)

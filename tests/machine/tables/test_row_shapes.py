@@ -221,7 +221,7 @@ def model_with(hint: Any, body: dict[str, Any]) -> Any:
         (Phone, "1", {}),
         (tuple[pydantic.HttpUrl, pydantic.SecretStr, pydantic.IPvAnyAddress], ("http://a.example", "a", "::1"), {}),
         (tuple[pydantic.AwareDatetime, pydantic.ByteSize, pydantic.Base64Str], (0, "1kB", "YQ=="), {}),
-        (tuple[Page[int], pydantic.RootModel[list[int]]], (Page(items=[1]), [1]), {}),
+        (tuple[Page[int], pydantic.RootModel[list[int]]], ({"items": [1]}, [1]), {}),
         (tuple[paxos.OrderedSet[int], Sequence[int]], (["1"], ("1",)), {}),
         (list[int], ..., {"x": ()}),
         (str, ..., {"x": None}),
