@@ -248,7 +248,7 @@ def test_a_mirror_and_a_replay_keep_the_old_state_although_their_conversion_succ
     at = ["--at", f"unix:{tmp_path}/s"]
     with opened(state_machine=Old) as node:
         node.execute(Old.put(0, "a"), timeout=DEADLINE)
-    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SMALL", 0)
+    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.Closing.make_checkpoints", Mock())
     with monkeypatch.context() as patch, opened(state_machine=New) as node:
         patch.setattr(code_in_force, "prepare_state", Mock(side_effect=TypeError("write:\n    this")))
         patch.setattr(Verdicts, "_propose", after_a_write)
