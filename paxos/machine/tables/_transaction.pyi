@@ -24,7 +24,7 @@ class RowStore:
         self, transaction: TableTransaction, name: str, key_type: Any, key_text: str, codec: RowCodec,
         shape: Shape | None = None,
     ) -> None: ...  # fmt: skip
-    def load(self, rows: Rows, codec: RowCodec | None = None) -> None:
+    def load(self, rows: Rows) -> None:
         """Replaces the content, which no undo brings back. An open transaction must not have used a row of the table."""
 
     def misfit(self, key: bytes, row: object) -> str:

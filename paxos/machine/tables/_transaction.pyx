@@ -209,8 +209,8 @@ cdef class RowStore:
         self.rows, self.held, self.has_datetimes, self.shape = Rows(), {}, has_datetimes(key_type), shape
         self.weight = zlib.crc32(name.rpartition(".")[2].encode()) | 1
 
-    def load(self, Rows rows not None, Codec codec=None):
-        self.rows, self.codec = rows, codec or self.codec
+    def load(self, Rows rows not None):
+        self.rows = rows
 
     cpdef str misfit(self, bytes key, row):
         if self.shape is None or (found := misfit_in_row(self.shape, row)) is None:
