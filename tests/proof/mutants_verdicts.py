@@ -207,7 +207,7 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "attempt-passes-reverse",
         "38: a further attempt skips a reverse and the conversion after it",
-        "group/system/agreed.py:_next_version",
+        "group/system/deploy/code_in_force.py:next_version",
         " and not goes_back",
         "",
         hunt=f"{_FAILED}test_a_further_attempt_passes_no_reverse",

@@ -139,7 +139,6 @@ class Agreed:
         self.in_force = self.goal = 1
         #: The instance whose failed conversion keeps ``in_force`` below ``goal``, or None.
         self.failed_at: int | None = None
-        self._tries_again = False  # only within an instance
         self.times = Timeline(self._context)
         self._context.share(bare, self.times.last_stamp)
         self._resets_time = False
@@ -299,17 +298,8 @@ class Agreed:
         self.typed.move_to(version, self._instance)
         self._timers.pauses.clear()  # retry paused timers: the new code may have fixed them
 
-    def _next_version(self) -> int:
-        """A further attempt uses the newest code, which may correct the conversion.
-
-        It passes no reverse, because a later release may have given the same number to another conversion.
-        """
-        schemas, later = self.typed.schemas(), range(self.in_force + 1, self.goal + 1)
-        goes_back = any(schemas.needs_reverse(self.typed.kind, self.in_force, each) for each in later)
-        return later[-1] if self._tries_again and not goes_back else later[0]
-
     def _prepare_conversion(self) -> None:
-        old, new = self.in_force, self._next_version()
+        old, new = self.in_force, self.typed.next_version(self.in_force, self.goal, self._instance)
         self._context.version = (self.typed.bound(new) or Version("")).number
         try:
             self._check_rules()
@@ -330,7 +320,8 @@ class Agreed:
     def convert_again(self, record: ConvertAgain) -> None:
         """Lets the failed conversion run again, at the end of this instance."""
         if record.failed_at == self.failed_at:
-            self.failed_at, self._tries_again = None, True
+            self.failed_at = None
+            self.typed.note_attempt(self._instance)
 
     def _set_version(self, version: int) -> None:
         self.in_force = self._context.version = version
@@ -443,7 +434,6 @@ class Agreed:
             self._put_in_force()
             if self.converts:
                 self._prepare_conversion()
-            self._tries_again = False
         if self._resets_time:
             self._resets_time = False
             self.times.reset_time()
@@ -550,6 +540,6 @@ class Agreed:
         self._timers = Timers(self._context, self.check_values, saved.pauses)
         self._context.instance = saved.instance
         self._context.rewind()
-        self._resets_time = self._tries_again = False
+        self._resets_time = False
         self.keys = KeyTable.restored(take)
         self.news = True

@@ -133,6 +133,7 @@ class CodeInForce:
         self.prepared: Prepared | None = None
         #: The exception of the last prepared conversion in this process.
         self.error: Exception | None = None
+        self._again_at: int | None = None
         self._on_prepared: Callable[[Prepared], object] | None = None  # None: the group has no verdicts
 
     def watch(
@@ -244,7 +245,7 @@ class CodeInForce:
     def before_restore(self, version: int, instance: int) -> None:
         """Prepares the state machines to restore a checkpoint of ``version``. ``instance`` is the checkpoint's last instance."""
         version, self.restoring = version if self.begun else 0, True
-        self.prepared = self.error = None
+        self.prepared = self.error = self._again_at = None
         stored = self.schemas().schema(self.kind, version)
         if version and not stored:
             raise self.missing(version, "the checkpoint needs")
@@ -283,6 +284,18 @@ class CodeInForce:
         return (
             has_tables and self.begun and self._on_prepared is not None and not schemas.same_code(self.kind, old, new)
         )
+
+    def note_attempt(self, instance: int) -> None:
+        """Call this if a failed conversion runs again at the end of ``instance``."""
+        self._again_at = instance
+
+    def next_version(self, old: int, goal: int, instance: int) -> int:
+        """Returns the version to prepare. A further attempt uses the newest code, which may correct the conversion.
+
+        It passes no reverse, because a later release may have given the same number to another conversion.
+        """
+        goes_back = any(self.schemas().needs_reverse(self.kind, old, each) for each in range(old + 1, goal + 1))
+        return goal if instance == self._again_at and not goes_back else old + 1
 
     def prepare(self, version: int, instance: int) -> None:
         """Converts the states for ``version``, but keeps the old ones in use. Raises UnknownVersion, and errors of the host."""
