@@ -22,9 +22,8 @@ from paxos.cli.inspect_sources import group_at, node_options
 from paxos.cli.output import printable
 from paxos.cli.params import json_option
 from paxos.errors import group_title, kind_title, listed
-from paxos.machine.deploy.comparison import summed
 from paxos.offline.backups.backup_reader import groups_in_backup
-from paxos.offline.rehearsal import Rehearsal, rehearse
+from paxos.offline.rehearsal import Rehearsal, changes_in, rehearse
 from paxos.offline.replay import GroupSource, StoredGroup, known_name, machines_of
 from paxos.offline.stopped_node import Progress
 
@@ -138,7 +137,7 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
             f"the conversion from version {longest.old} to {longest.new} takes {longest.seconds:.3f} s in "
             f"{group_title(group)}{total if len(upgrades) > 1 else ''}"
         )
-        yield from (text.format(*numbers) for text, numbers in summed(each.counts for each, _ in upgrades).items())
+        yield from changes_in(reports)
     elif all(each.problem is None for each in reports):
         yield "no conversion: this code is in force"
     if others:

@@ -17,11 +17,12 @@ from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import code_of
 from paxos.group.system.records import BATCHES, CALLS, SYSTEM, Check, JoinParts, Samples, decode
 from paxos.group.system.results import OtherResults
+from paxos.machine.deploy.comparison import summed
 from paxos.machine.deploy.nondeterminism import refusal_of
 from paxos.machine.statemachine import RESERVED, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, raised_at, replica, scratch_files
 
-__all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
+__all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "changes_in", "rehearse", "replayed"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +69,12 @@ class Rehearsal:
     """Whether the new code lacks a frozen copy of the version in force. If so, it cannot run alongside the old code."""
     problem: str | None = None
     """Why a node with this code would stop, or not start."""
+
+
+def changes_in(reports: Iterable[Rehearsal]) -> list[str]:
+    """Returns a line for each count of the conversions, summed over the groups."""
+    counts = summed(each.upgrade.counts for each in reports if each.upgrade is not None)
+    return [text.format(*numbers) for text, numbers in counts.items()]
 
 
 class _Replay:

@@ -15,7 +15,7 @@ COUNTS = {
     "options": 29,
     "options for tuning": 13,
     "public errors": 27,
-    "public names": 66,
+    "public names": 68,
     "methods of StateMachine": 17,
     "top-level commands": 15,
 }

@@ -97,8 +97,8 @@ class _Conversion:
     def run(self) -> Counts:
         machine, changes, root = self._machine, self._changes, self._root
         self._refuse(changes.obstacles)
-        reader = OldReader(changes, self._after, lambda *got: self._take(reader, *got), self._newer and self._newer[1])
-        reader.stand_ins = self._stand_ins
+        newer = self._newer[1] if self._newer else None
+        reader = OldReader(changes, self._after, lambda *got: self._take(reader, *got), self._stand_ins, newer)
         self._read(reader)
         self._refuse(changes.obstacles)
         carried = {name: each for name, each in root.moved(self._tables).items() if name not in root.unset}
@@ -149,8 +149,8 @@ class _Conversion:
         def take(target: object, stored: dict[str, Any]) -> None:
             fill(waiting.pop() if target is self._machine else target, reader.defaults(self._root) | stored)
 
-        reader = OldReader(Changes(self._schema, self._after), self._after, take)
-        reader.stand_ins, record = self._stand_ins, reader.record("", self._owner.__name__)()
+        reader = OldReader(Changes(self._schema, self._after), self._after, take, self._stand_ins)
+        record = reader.record("", self._owner.__name__)()
         waiting = [record]  # `take` must not keep the record alive
         self._read(reader)
         fill(record, {name: OldTable.of(f"old.{name}", each, reader) for name, each in self._tables.items()})
@@ -222,7 +222,7 @@ class _Conversion:
             old: filled[new] for new, old in self._root.moved({each: each for each in given}).items() if new in filled
         }
         for name, table in tables.items():
-            table.refusal, table.watches = refusal(name), name in carried
+            table.guard(refusal(name), rows=name in carried)
         others = [each for each in carried if self._compares and each not in tables and not each.startswith("__pyd")]
         checksums = {name: self._checksum(given[name]) for name in others}
         twins = [*_twins([(given[name], carried[name]) for name in others])]

@@ -11,7 +11,7 @@ import enum
 import functools
 import operator
 from collections.abc import Callable, Hashable
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, Final, NoReturn, TypeVar, cast
 
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec._values import Layout, set_attribute
@@ -27,7 +27,8 @@ from paxos.machine.state import StateSpec, value_checksum
 
 T = TypeVar("T")
 
-_EXTRA, _PRIVATE = "__pydantic_extra__", "__pydantic_private__"
+_EXTRA: Final = "__pydantic_extra__"
+_PRIVATE: Final = "__pydantic_private__"
 #: Prefixes the name of a class whose objects a conversion has written. They must not be converted a second time.
 _READY = "="
 
@@ -200,6 +201,7 @@ class OldReader(ClassCodec):
         changes: Changes,
         after: StateSpec,
         take: Callable[[Any, dict[str, Any]], None],
+        stand_ins: dict[type, str] | None = None,
         newer: StateSpec | None = None,
     ) -> None:
         super().__init__(
@@ -214,14 +216,14 @@ class OldReader(ClassCodec):
         #: The dropped attributes and fields that held a non-default value.
         self.lost: set[str] = set()
         #: Placeholders for old classes and enum members that do not convert, with the reason. The new state must hold none.
-        self.stand_ins: dict[type, str] = {}
+        self.stand_ins = {} if stand_ins is None else stand_ins
         self._records: dict[str, type] = {}
         self._members: dict[tuple[bytes, bytes], enum.Enum] = {}
 
     def final(self) -> OldReader:
         """Returns a reader that gives the classes of the receiving code to all that this one has written."""
-        made = OldReader(self._changes, self._after, fill)
-        made._classes, made.stand_ins, made.lost = self._classes, self.stand_ins, self.lost
+        made = OldReader(self._changes, self._after, fill, self.stand_ins)
+        made._classes, made.lost = self._classes, self.lost
         return made
 
     def name_of(self, kind: type, value: object) -> bytes:
@@ -392,8 +394,9 @@ class OldReader(ClassCodec):
 
         def adapt(target: object, values: dict[str, Any]) -> None:
             values = self.moved(name, values | kept) if moves else values | kept
-            for each, make in new.items():  # a pydantic model may have had the new field as an extra
-                values[each] = values[_EXTRA].pop(each) if each in (values.get(_EXTRA) or ()) else make()
+            extras: dict[str, Any] = values.get(_EXTRA) or {}  # a pydantic model may have had a new field as an extra
+            for each, make in new.items():
+                values[each] = extras.pop(each) if each in extras else make()
             fill(target, {each: values[each] for each in order})
 
         return layout(adapt)

@@ -40,10 +40,8 @@ def stays(name: str, stored: Stored, machine: object, changes: Changes) -> bool:
 class OldTable(Table[Any, Any]):
     """A read-only table of the state that is converted."""
 
-    #: The message for an attempt to change the table.
-    refusal = ""
-    #: Whether a change to one of its rows is refused, too. Rows are copies, so the change would silently have no effect.
-    watches = False
+    _refusal = ""
+    _watches = False
     _given: deque[tuple[object, bytes]]
 
     @classmethod
@@ -54,6 +52,10 @@ class OldTable(Table[Any, Any]):
         (table := cls(store))._given = deque()
         return table
 
+    def guard(self, refusal: str, *, rows: bool) -> None:
+        """Sets the message for a change. With ``rows``, a change within a row counts too: it would silently have no effect."""
+        self._refusal, self._watches = refusal, rows
+
     def check(self, keep: int = 0) -> None:
         """Raises TypeError if a row was changed. Leaves the latest ``keep`` rows for a later check."""
         while len(self._given) > keep:
@@ -62,7 +64,7 @@ class OldTable(Table[Any, Any]):
                 self._refuse()
 
     def _watch(self, row: Any) -> Any:
-        if self.watches:
+        if self._watches:
             self._given.append((row, store_of(self).codec.encode_row(row)))
             self.check(_WATCHED)
         return row
@@ -77,7 +79,7 @@ class OldTable(Table[Any, Any]):
         return Mapping.get(self, key, default)
 
     def _refuse(self, *_: object) -> NoReturn:
-        raise TypeError(self.refusal)
+        raise TypeError(self._refusal)
 
     __setitem__ = __delitem__ = setdefault = _refuse
 
