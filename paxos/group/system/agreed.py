@@ -273,7 +273,7 @@ class Agreed:
             raise self._refusal
         if self.failed_at is not None:
             self._pass_failed_versions()
-        # An idle group may get several versions at once. Each `upgrade_from` expects the state of the version before it.
+        # An idle group may get several versions at once. Each conversion expects the state of the version before it.
         for version in range(self.in_force + 1 if self.typed.begun else self.goal, self.goal + 1):
             if self.failed_at is not None or (with_verdict and self.typed.needs_verdict(self.in_force, version)):
                 break

@@ -63,15 +63,17 @@ def _is_key(value: object) -> bool:
 def _is_same_atom(old: Any, new: Any) -> bool:
     if type(old) is not type(new):
         return (type(old), type(new)) == (int, float) and old == new  # pydantic makes a float of an int
-    if (
-        type(old) not in _SCALARS and (leaf := leaf_of(type(old))) is not None
-    ):  # equal moments may differ in their zones
-        return LEAVES[leaf].encode(old) == LEAVES[leaf].encode(new)
+    if type(old) not in _SCALARS and (leaf := leaf_of(type(old))) is not None:
+        return LEAVES[leaf].encode(old) == LEAVES[leaf].encode(new)  # equal moments may differ in their zones
     return bool(old == new or (old != old and new != new))
 
 
 def _has_rows(value: object) -> bool:
     return isinstance(value, dict | Table | list | deque)
+
+
+def _has_keys(value: object) -> bool:
+    return isinstance(value, Table) or (isinstance(value, dict) and all(map(_is_key, value)))
 
 
 def _stored(value: Any) -> dict[str, Any]:
@@ -120,28 +122,13 @@ class Comparison:
     def attribute(self, name: str, old: Any, new: Any) -> None:
         """Compares one attribute. ``name`` is its new name. Raises TypeError if an object lacks a field."""
         root, title = self._changes.old[""], RECIPES if name in self._recipes else name
-        self._found, self._examples, self._seen, self._counted = Counter(), {}, set(), {}
-        held = {
-            each: self._changes.old[each]
-            for each in sorted(self._changes.classes_in(root.moved(root.fields).get(name, "")))
-        }
-        for each, was in held.items():  # a count of 0 shows a conversion that has missed its rows
-            self._found.update(
-                {(full_name(each, field), "changed"): 0 for field in was.moved(was.fields) if field in was.named}
-            )
-        self._typed_dicts = {
-            each: {*was.fields, *self._changes.new_fields(each)}
-            for each, was in held.items()
-            if was.style == "a TypedDict"
-        }
+        self._begin(root.moved(root.fields).get(name, ""))
         self._has_table = isinstance(old, Table) or isinstance(new, Table)
         has_rows, is_named = _has_rows(old) and _has_rows(new), title in root.named
         place = _Place(title, is_named, is_named and not has_rows and title != RECIPES)
         if not has_rows or old is new:
             self._row(place, name, old, new)
-        elif all(
-            isinstance(each, Table) or (isinstance(each, dict) and all(map(_is_key, each))) for each in (old, new)
-        ):
+        elif _has_keys(old) and _has_keys(new):
             self._by_keys(place, name, old, new)
         elif self._has_table:  # the other one is a list, or has objects as keys
             self._note(place, "changed", name, old, new, len(old))
@@ -158,6 +145,16 @@ class Comparison:
             self.counts = summed([self.counts, {text: (count, total)}])
             if example := self._examples.get((each, verb)):
                 self.unnamed.setdefault(each, f"{text.format(count, total)}. For example, {example}")
+
+    def _begin(self, hint: str) -> None:
+        """Prepares for an attribute that had this type."""
+        self._found, self._examples, self._seen, self._counted, self._typed_dicts = Counter(), {}, set(), {}, {}
+        for name in sorted(self._changes.classes_in(hint)):
+            was = self._changes.old[name]
+            for field in sorted(was.named.intersection(was.moved(was.fields))):
+                self._found[full_name(name, field), "changed"] = 0  # this shows a conversion that has missed its rows
+            if was.style == "a TypedDict":
+                self._typed_dicts[name] = {*was.fields, *self._changes.new_fields(name)}
 
     def _note(self, place: _Place, verb: str, where: str, old: object, new: object, count: int = 1) -> None:
         self._found[place.name, verb] += count

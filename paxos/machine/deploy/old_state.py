@@ -394,7 +394,7 @@ class OldReader(ClassCodec):
 
         def adapt(target: object, values: dict[str, Any]) -> None:
             values = self.moved(name, values | kept) if moves else values | kept
-            extras: dict[str, Any] = values.get(_EXTRA) or {}  # a pydantic model may have had a new field as an extra
+            extras: Any = values.get(_EXTRA) or {}  # a pydantic model may have had a new field as an extra
             for each, make in new.items():
                 values[each] = extras.pop(each) if each in extras else make()
             fill(target, {each: values[each] for each in order})
