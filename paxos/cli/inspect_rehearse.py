@@ -96,7 +96,9 @@ def _findings(reports: list[Rehearsal]) -> Iterator[str]:
         if report.problem is not None:
             problems.setdefault(report.problem, []).append(report)
     for problem, same in problems.items():
-        yield f"{listed([group_title(each.group) for each in same])}: {problem}"
+        first, *more = problem.split("\n")
+        yield f"{listed([group_title(each.group) for each in same])}: {first}"
+        yield from (f"  {line}" for line in more)  # indented, so that no quoted data pass for a line of the report
     if differing := [(each.group, each.difference) for each in reports if each.difference is not None]:
         group, found = differing[0]
         start = "a new object" if found.checkpoint is None else f"checkpoint {found.checkpoint}"

@@ -343,9 +343,13 @@ class Agreed:
         """Simulates an upgrade to the live code at ``instance``. Use this only on a copy of the state outside of any node."""
         self.typed.discard(self.in_force)
         self.begin(instance, [])
+        if self.failed_at is not None:
+            self.typed.note_attempt(instance)
         self.goal, self.failed_at = self.known[1], None
         if self.code.name:
             self.goal = self.typed.add_live_version(self.known[1])
+            if self.typed.next_version(self.in_force, self.goal, instance) > self.in_force + 1:
+                self._move_to(self.goal)  # the live code may correct the failed conversion
         self._put_in_force(with_verdict=False)
         self.end()
 

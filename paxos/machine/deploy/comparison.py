@@ -1,7 +1,7 @@
 """Compares a state before and after a conversion, and finds the changes that the conversion has not named (rule 46).
 
 A table, a dict or a list is compared row by row. Its name covers added and removed rows, but not the fields of its rows. Any
-other name covers its whole value. But in a table, no name covers a field of an inner object that falls back to its default.
+other name covers its whole value. But the name of a field covers no field of an inner object that gets its default back.
 """
 
 from __future__ import annotations
@@ -119,20 +119,28 @@ class Comparison:
         self._counted: dict[int, object] = {}  # by address, so that linked rows do not take quadratic time
         self._places, self._must_stay = cached(self._places_of), cached(self._is_old_and_unnamed)
 
-    def attribute(self, name: str, old: Any, new: Any) -> None:
-        """Compares one attribute. ``name`` is its new name. Raises TypeError if an object lacks a field."""
+    def attribute(self, name: str, old: Any, new: Any, *, is_dropped: bool = False) -> None:
+        """Compares one attribute, by its new name. Raises TypeError if an object lacks a field, or if new keys collide.
+
+        If an attribute ``is_dropped`` and filled again, only a field that has got its default back counts.
+        """
         root, title = self._changes.old[""], RECIPES if name in self._recipes else name
         self._begin(root.moved(root.fields).get(name, ""))
         self._has_table = isinstance(old, Table) or isinstance(new, Table)
         has_rows, is_named = _has_rows(old) and _has_rows(new), title in root.named
         place = _Place(title, is_named, is_named and not has_rows and title != RECIPES)
-        if not has_rows or old is new:
+        if has_rows and isinstance(old, Mapping) != isinstance(new, Mapping) and not is_dropped:
+            _check_count(name, old, new)
+        if is_dropped:
+            if has_rows:
+                self._moved(name, _rows_in(old), _rows_in(new), only_defaults=True)
+        elif not has_rows or old is new:
             self._row(place, name, old, new)
         elif _has_keys(old) and _has_keys(new):
             self._by_keys(place, name, old, new)
         elif self._has_table:  # the other one is a list, or has objects as keys
             self._note(place, "changed", name, old, new, len(old))
-            self._moved(name, *(each.values() if isinstance(each, Mapping) else each for each in (old, new)))
+            self._moved(name, _rows_in(old), _rows_in(new))
         elif is_named or len(old) != len(new) or isinstance(old, Mapping) or type(old) is not type(new):
             has_rows = False
             self._row(place, name, old, new)
@@ -171,11 +179,8 @@ class Comparison:
             self._row(place, f"{name}[{key!r}]", row, now)
             if self._has_table:
                 self._seen.clear()  # the next row may get the addresses of this one
-        if not common and len(new) < len(old) and name in self._changes.old[""].unset:
-            raise TypeError(
-                f"{name} had {len(old):,} rows, and would have {len(new):,} under its new keys. Give each row a key of its "
-                f'own. If you intend to join or remove rows, move "{name}" from changes= to drops='
-            )
+        if not common and place.is_named and (new or name in self._changes.old[""].unset):
+            _check_count(name, old, new)
         if common < len(new):
             key = next((key for key in new if _row_of(old, key) is ABSENT), None)
             self._note(place, "added", f"{name}[{key!r}]", ABSENT, _row_of(new, key), len(new) - common)
@@ -190,14 +195,15 @@ class Comparison:
             self._note(field, "changed", f"one value in {name}", was, now, count)
 
     def _typed_dict(self, value: object) -> str:
-        """Returns the name of the TypedDict that has all keys of a value, or ""."""
+        """Returns the name of the smallest TypedDict that has all keys of a value, or ""."""
         if type(value) is not dict or not value:
             return ""
-        return next((name for name, keys in self._typed_dicts.items() if value.keys() <= keys), "")
+        found = [(len(keys), name) for name, keys in self._typed_dicts.items() if value.keys() <= keys]
+        return min(found)[1] if found else ""
 
     def _keys(self, name: str, old: Any, new: Any) -> Iterator[tuple[str, _Place | None, object, object]]:
         """Like :meth:`_fields`, for a TypedDict."""
-        was = self._changes.old[name]
+        was, new = self._changes.old[name], new if type(new) is dict else _with_defaults(new)
         for key in {**old, **new}:
             if key not in was.dropped and (key in was.fields or key not in self._typed_dicts[name]):
                 place = _Place(full_name(name, key), key in was.named, key in was.named)
@@ -217,7 +223,9 @@ class Comparison:
                     yield pair
             elif old is not new and (key := (id(old), id(new), place.name)) not in self._seen:
                 self._seen.add(key)
-                typed = self._typed_dict(old) if type(new) is dict else ""
+                typed = (
+                    self._typed_dict(old) if type(old) is dict and (type(new) is dict or is_users(type(new))) else ""
+                )
                 was, now = ([], []) if typed else (_items(old), _items(new))
                 if type_name(type(old)) != type_name(type(new)) or len(was) != len(now):
                     yield pair
@@ -228,7 +236,7 @@ class Comparison:
                 if len(was) == len(now):
                     waiting += [(place, f"{where:.200}[...]", a, b) for a, b in zip(was, now, strict=True)]
                 for name, field, a, b in self._keys(typed, old, new) if typed else self._fields(where, old, new):
-                    if field and field.covers and self._has_table and not (place.covers or _is_atom(a)):
+                    if field and field.covers and not (place.covers or _is_atom(a)):
                         reset = self._unpaired([a], [b], only_defaults=True)  # objects that were built again
                         yield from (
                             (each, f"one value in {where}.{name}", lost, default) for each, _, lost, default in reset
@@ -311,6 +319,18 @@ class Comparison:
         was = self._changes.old[name]
         is_new = was.style and field in self._changes.new_fields(name) and field not in was.moved(was.fields)
         return not (is_new or field in was.named or self._changes.is_named(full_name(name, field)))
+
+
+def _check_count(name: str, old: Collection[object], new: Collection[object]) -> None:
+    if len(new) < len(old):
+        raise TypeError(
+            f"{name} had {len(old):,} rows, and would have {len(new):,} under its new keys. Give each row a key of its own. "
+            f'If this method shall join or remove rows, add drops=["{name}"] to its @paxos.conversion, and assign all rows'
+        )
+
+
+def _rows_in(rows: Iterable[object]) -> Iterable[object]:
+    return rows.values() if isinstance(rows, Mapping) else rows
 
 
 def _only_in(rows: Mapping[Any, Any], others: Mapping[Any, Any]) -> Iterator[object]:

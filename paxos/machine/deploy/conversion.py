@@ -329,9 +329,11 @@ class _Conversion:
 
     def _compare(self, untouched: list[str]) -> Counts:
         machine, comparison = self._machine, Comparison(self._changes, of_recipes(type(self._machine)))
-        for name, old in self._root.moved(vars(self._as_it_was())).items():
+        for name, old in self._root.moved(before := vars(self._as_it_was())).items():
             if not name.startswith("__pydantic_"):
                 comparison.attribute(name, old, old if name in untouched else getattr(machine, name, ABSENT))
+        for name in sorted(self._root.dropped.intersection(before).difference(self._root.renamed.values())):
+            comparison.attribute(name, before[name], getattr(machine, name, ABSENT), is_dropped=True)
         if unnamed := comparison.unnamed:
             lines = "".join(f"\n- {each}" for each in unnamed.values())
             raise TypeError(

@@ -188,6 +188,12 @@ SLIPS = {
     ),
     "a frozen row is assigned": case("paxos.replace", "", EACH + "row.a = 0", style=FROZEN[2]),
     "a renamed class": case("cannot rename the class", "renames={'Order': 'Sale'}", "..."),
+    "keys of the same type collide": case(
+        "had 2 rows", "changes=['x']", "self.x = {7: row for row in self.x.values()}"
+    ),
+    "the keys for a list collide": case(
+        "had 2 rows", "changes=['x']", "self.x = {7: row for row in old.x}", state=f"«{LIST}→{TABLE}»", fill=FILL_LIST
+    ),
     "a table gets a list": case("must give it a dict", "changes=['x']", "self.x = []"),
     "a row gets another type": case(r"M.x\[1\].a .*int", "changes=['Order.a']", EACH + "row.a /= 2"),
     "an attribute gets another type": case(
@@ -314,8 +320,18 @@ UNNAMED = {
         "Order.paid: 1 of 1",
         "changes=['Order.a']",
         "self.x[1].a = [Order([])]",
+        state=DICT,
         fields="a: list[Order]",
         fill="self.x[1] = Order([Order([], True)])",
+    ),
+    "the same in a dropped table": case(
+        "Order.paid", "changes=['x'], drops=['x']", "self.x = {'1': Order(1)}", state=REKEYED
+    ),
+    "the same after a TypedDict": case(
+        "Order.paid: 2 of 2",
+        "changes=['x']",
+        "self.x = {n: Order(row['a']) for n, row in old.x.items()}",
+        style=f"«class Order(TypedDict):→{MUTABLE[0]}»",
     ),
     "under a new name": case("Order.b: 1 of 2", "renames={'Order.a': 'b'}", "self.x[2].b = 0", fields="«a→b»: int"),
     "an added row": case("x: 1 of 3 rows added. For example, x[3] was absent", "", "self.x[3] = Order()"),

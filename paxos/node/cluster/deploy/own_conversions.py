@@ -29,7 +29,7 @@ def ways_on(schemas: Schemas, kind: str) -> str:
     """Returns the advice for a group whose conversion or reverse has failed."""
     failed, other = ("rollback", "upgrade") if kind in schemas.withdrawn else ("upgrade", "rollback")
     return (
-        f"The group serves with the code from before the {failed}. Keep the build of that release on all nodes, or start it "
+        f"The group serves with the code from before the {failed}. Keep the newer build on all nodes, or start it "
         f"again. Then correct the data, and repeat `paxos admin {failed}`. Or run `paxos admin {other}`. Until then, further "
         "releases are refused" + ", except one that corrects the conversion" * (failed == "upgrade")
     )

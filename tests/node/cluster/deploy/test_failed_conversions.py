@@ -192,7 +192,7 @@ def test_a_failed_reverse_leaves_the_newer_code(way: str) -> None:
         if way == "repeat":
             await sim.put("far", "+b")
             await sim.roll_out(Next)
-            with pytest.raises(paxos.VersionRefused, match="build of that release on all nodes, or start it again"):
+            with pytest.raises(paxos.VersionRefused, match="newer build on all nodes, or start it again"):
                 await sim.node(1).admin.upgrade()
             with pytest.raises(paxos.VersionRefused, match="start the nodes with the build that was taken back"):
                 await sim.node(1).admin.rollback()
@@ -455,6 +455,28 @@ def test_an_error_of_the_host_stops_the_group_and_corrected_code_repairs_it(tmp_
     assert main(["admin", "accept-code", str(tmp_path)]) == 0
     with opened(kinds={"shop": Corrected}) as node:
         assert node.group("a").read(Old.show(), timeout=DEADLINE) == ["+a"]
+
+
+@follows(Old, New)
+class Lenient(New):
+    @paxos.conversion(changes=["names"])
+    def upgrade_from_1(self, old: Any) -> None:
+        self.names.update({key: f"+{name}" for key, name in old.names.items()})
+
+
+@pytest.mark.proof
+@pytest.mark.usefixtures("late")
+def test_a_rehearsal_passes_the_release_that_corrects_a_failed_conversion(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    opened = partial(paxos.SyncNode.open, tmp_path, node_id=1, cluster=book(1))
+    with opened(state_machine=Old) as node:
+        node.execute(Old.put(0, "bad"), timeout=DEADLINE)
+    with opened(state_machine=New) as node, pytest.raises(paxos.VersionRefused, match="has failed"):
+        node.admin.upgrade(timeout=DEADLINE)
+    for code, words in ("New", "\n  in upgrade_from_1, at line"), ("Lenient", "names: 1 of 1 rows changed"):
+        main(["inspect", "rehearse", "--app", f"{__name__}:{code}", "--path", str(tmp_path)])
+        assert words in capsys.readouterr().out
 
 
 class Mailer(Outbox[str]):
