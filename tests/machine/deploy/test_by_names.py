@@ -235,6 +235,7 @@ def test_an_object_and_its_checkpoint_give_the_same_new_state(case: str) -> None
         ("dict[str, list[int]]", "Mapping[str, Sequence[int | str]]"),
         ("tuple[int, int]", "tuple[int, ...]"),
         ("Literal['a | b', ']']", "Literal['a | b', ']', 'c']"),
+        ("tuple[int, str]", "Sequence"),
         ("Literal['a']", "str"),
         ("dict[Annotated[int, msgspec.Meta(ge=0, le=5)], str]", "dict[int | None, str]"),
         ("B", "A"),

@@ -404,6 +404,22 @@ def test_the_counts_show_a_reverse_that_has_missed_its_rows() -> None:
     assert counts["in a rollback, Order.a: {:,} of {:,} rows changed"] == (0, 2)
 
 
+def test_a_model_may_begin_to_allow_extras() -> None:
+    row = moved(*shop(style="class Order(pydantic.BaseModel«→, extra='allow'»):", state=DICT)).x[1]
+    row.note = 1
+    assert row.model_extra == {"note": 1}
+
+
+def test_reordered_fields_get_the_order_of_the_new_class() -> None:
+    row = moved(*shop(fields="«a: int = 0; b→b: int = 0; a»: int = 0", state=DICT)).x[1]
+    assert [*vars(row)] == ["b", "a", "paid"]
+
+
+@pytest.mark.parametrize("up", ["...", "self.x[1].a = 0"])
+def test_a_default_in_the_body_of_a_plain_class_counts_as_the_value(up: str) -> None:
+    assert tried(*shop("", up, style="class Order:", state=DICT, fill="self.x[1] = Order()")) == {}
+
+
 def test_the_trial_counts_the_changes() -> None:
     counts = tried(
         *shop(

@@ -14,7 +14,7 @@ import pytest
 
 import paxos
 from campaign.brought_back import call, newest_checkpoint
-from failing import Failing
+from failing import Bug, Failing
 from marks import proofs
 from nodes import DEADLINE, book
 from paxos.cli import main
@@ -113,6 +113,17 @@ class Shops(Failing):
 
     def alarmed(self) -> list[str]:
         return [each.group or "" for each in self.facts().alarms if each.active and each.cause == "conversion-failed"]
+
+
+def test_a_group_that_has_stopped_does_not_hold_up_the_release_that_may_repair_it() -> None:
+    async def story(sim: Shops) -> None:
+        with mock.patch.object(Old, "apply_batch", side_effect=Bug), pytest.raises(paxos.PaxosError):
+            await sim.at(2, "far").execute(Old.put(1, "b"), timeout=2)
+        with pytest.raises(paxos.OutcomeUnknown, match="in force in group 'far'"):
+            await sim.node(1).admin.upgrade()
+        assert await sim.show("near") == ["+a"]
+
+    Shops().play(story)
 
 
 def test_each_group_has_its_trial_at_one_of_its_nodes() -> None:
