@@ -74,6 +74,7 @@ class Shop(paxos.Replicated):
     def __init__(self) -> None:
         self.total = 0
 
+    @paxos.conversion(drops=["items", "stock"])
     def upgrade_from_1(self, old: Any) -> None:
         self.total = sum(old.stock.values()) + len(old.items)
 
