@@ -134,7 +134,7 @@ DEPLOYMENTS = (
         "machine/deploy/schema_changes.py",
         " if each in drop]",
         "]",
-        hunt=_TEST + "the_command_drops_a_new_field_only_at_the_word_of_the_operator",
+        hunt="test machine/deploy/test_by_names.py::test_a_loss_is_refused_without_the_state",
     ),
     Mutant(
         "lone-node-drops-a-value",
