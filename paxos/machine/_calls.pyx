@@ -18,7 +18,7 @@ from paxos.alarm import ends_process
 from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.errors import DamagedState
 from paxos.machine import outcomes as _outcomes
-from paxos.machine.failed_calls import fails_call, is_declared
+from paxos.machine.failed_calls import CallUndone, Decided, fails_call, goes_on, is_declared
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
@@ -182,6 +182,11 @@ cdef class Decoder:
         if command_timer is not None:
             command_timer.present_row = None    # `wake` or a conversion may have left a stale entry
         for call in calls:
+            if type(call) is not bytes:
+                if type(call) is Decided:
+                    outcomes.append(call.outcome)
+                    continue
+                call = bytes(memoryview(call))
             try:
                 plan = self.plan_for(<bytes?>call)
                 if plan is not timed:
@@ -203,6 +208,9 @@ cdef class Decoder:
             except BaseException as error:
                 declared = is_declared(error, plan.method.raises)
                 if not declared and not fails_call(root, machine, plan.method.name, len(outcomes), error):
+                    if transaction is not None and goes_on(root, machine) and isinstance(error, (OSError, RecursionError, MemoryError)):
+                        what = f"{plan.label} has raised {type(error).__name__}"
+                        raise CallUndone(outcomes, raised(error, declared=False), what) from error
                     raise
                 outcomes.append(raised(error, declared=declared))
                 continue

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Self
 from weakref import WeakValueDictionary
 
 from paxos.errors import DamagedState
@@ -14,6 +14,33 @@ _LOCAL: Final = MemoryError, RecursionError, ImportError, OSError, SystemError, 
 
 #: Maps id(state machine) to its group's callback, which gets ``name``, ``index`` and ``error`` from :func:`fails_call`.
 REPORTS: Final[WeakValueDictionary[int, Callable[[str, int | None, Exception], object]]] = WeakValueDictionary()
+
+
+class CallUndone(Exception):
+    """A command has failed for a reason that another node might not have, and has left no trace. The nodes vote (rule 78).
+
+    ``outcomes`` belong to the earlier calls of its batch. The caller gets ``outcome`` if the call fails. ``what`` names the method
+    and the kind of the error, as in "Bank.pay has raised OSError".
+    """
+
+    def __init__(self, outcomes: list[bytes], outcome: bytes, what: str) -> None:
+        super().__init__(what)
+        self.outcomes, self.outcome, self.what = outcomes, outcome, what
+
+
+class Decided(bytes):
+    """A call in a batch that must not run, because its ``outcome`` is known."""
+
+    outcome: bytes
+
+    def __new__(cls, call: bytes, outcome: bytes) -> Self:
+        self = super().__new__(cls, call)
+        self.outcome = outcome
+        return self
+
+
+class Unlimited(bytes):
+    """A call in a batch that runs without a time limit."""
 
 
 def is_local(error: BaseException) -> bool:
